@@ -7,8 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.fetched import fetch_from_conda_forge
 from tests.integration.server import Server, clean_environment
 
+AWS_CLI_V2 = "awscli ==2.36.47"
 SIZES = {"empty": 0, "five": 5, "dir/eight.bin": 8 << 20, "dir/deep er/ünï.txt": 1_000}
 PROGRAMS = Path(sys.executable).parent
 """Where pip puts the pinned clients; Debian's of the same names come after them."""
@@ -69,6 +71,11 @@ class Shell:
     def aws(self, *arguments: str) -> str:
         """`aws --endpoint-url ... ARGUMENTS`."""
         return self.run("aws", "--endpoint-url", self.server.endpoint, *arguments)
+
+    def aws_v2(self, *arguments: str) -> str:
+        """As `aws`, with version 2 of the CLI. It is not on PyPI, so it is fetched once from conda-forge."""
+        program = fetch_from_conda_forge(AWS_CLI_V2) / "bin" / "aws"
+        return self.run(str(program), "--endpoint-url", self.server.endpoint, *arguments)
 
     def rclone(self, *arguments: str) -> str:
         """`rclone ARGUMENTS` with the remote z:."""

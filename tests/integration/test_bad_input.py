@@ -167,7 +167,7 @@ CASES = [
     Case("key that is not UTF-8", aimed_at("%ff%fe"), 400, "InvalidURI"),
     Case("broken percent escape", aimed_at("%zz"), 400, "InvalidURI"),
     Case("unknown sub-resource", aimed_at(KEY + "?no-such-thing"), 501, "NotImplemented"),
-    Case("sub-resource of a later release", aimed_at(KEY + "?annotation"), 501, "NotImplemented"),
+    Case("sub-resource of a later release", aimed_at(KEY + "?annotation&annotationName=a"), 501, "NotImplemented"),
     Case("part number without upload", aimed_at(KEY + "?partNumber=1"), 400, "InvalidArgument"),
     Case("part number that is none", aimed_at(KEY + "?partNumber=x&uploadId=00"), 400, "InvalidArgument"),
     Case("upload nobody began", aimed_at(KEY + "?partNumber=1&uploadId=nobody"), 404, "NoSuchUpload"),

@@ -1,10 +1,11 @@
-"""The clients people use, each by round trip, sync and multipart: aws-cli, rclone, s3cmd, s5cmd."""
+"""The clients people use, each by round trip, sync and multipart: aws-cli 1 and 2, rclone, s3cmd, s5cmd."""
 
 import os
 import subprocess
 from pathlib import Path
 
 import pytest
+from botocore.exceptions import ClientError
 
 from tests.integration.shell import SIZES, Shell, digest, tree_digests
 from tests.integration.test_objects import MIB
@@ -44,6 +45,41 @@ def test_aws_cli_carries_three_hundred_mebibytes_there_and_back(shell: Shell, tm
     shell.aws("s3", "cp", "--no-progress", "s3://large/big", str(tmp_path / "back"))
     assert digest(tmp_path / "back") == digest(big)
     shell.aws("s3", "rb", "--force", "s3://large")
+
+
+@pytest.mark.slow
+def test_aws_cli_v2_syncs_copies_and_moves_between_buckets(shell: Shell, tree: Path, tmp_path: Path) -> None:
+    client = shell.server.client()
+    client.create_bucket(Bucket="cli2")
+    client.create_bucket(Bucket="cli2-copy")
+    shell.aws_v2("s3", "sync", str(tree), "s3://cli2/first")
+    shell.aws_v2("s3", "sync", "s3://cli2/first", "s3://cli2-copy/synced")
+    shell.aws_v2("s3", "cp", "--recursive", "--copy-props", "none", "s3://cli2-copy/synced", "s3://cli2/copied")
+    shell.aws_v2("s3", "mv", "--recursive", "s3://cli2/copied", "s3://cli2/moved")
+    assert client.list_objects_v2(Bucket="cli2", Prefix="copied")["KeyCount"] == 0
+    shell.aws_v2("s3", "sync", "s3://cli2/moved", str(tmp_path / "down"))
+    assert tree_digests(tmp_path / "down") == tree_digests(tree)
+
+
+@pytest.mark.slow
+def test_aws_cli_v2_copies_all_properties_of_small_and_large_objects(shell: Shell) -> None:
+    client = shell.server.client()
+    client.create_bucket(Bucket="cli2-props")
+    client.put_bucket_versioning(Bucket="cli2-props", VersioningConfiguration={"Status": "Enabled"})
+    bodies = {"small": b"small", "large": os.urandom(9 * MIB)}  # the CLI copies in parts from 8 MiB
+    for name, body in bodies.items():
+        client.put_object(Bucket="cli2-props", Key=f"a/{name}", Body=body, Metadata={"m": "1"}, Tagging="t=2")
+    shell.aws_v2("s3", "cp", "--recursive", "--copy-props", "all", "s3://cli2-props/a", "s3://cli2-props/b")
+    for name, body in bodies.items():
+        copy = client.get_object(Bucket="cli2-props", Key=f"b/{name}")
+        assert (copy["Body"].read(), copy["Metadata"]) == (body, {"m": "1"})
+        assert client.get_object_tagging(Bucket="cli2-props", Key=f"b/{name}")["TagSet"] == [{"Key": "t", "Value": "2"}]
+        listed = client.list_object_annotations(Bucket="cli2-props", Key=f"b/{name}")
+        assert (listed["AnnotationCount"], listed["ObjectVersionId"]) == (0, copy["VersionId"])
+    with pytest.raises(ClientError, match="NoSuchKey"):
+        client.list_object_annotations(Bucket="cli2-props", Key="absent")
+    with pytest.raises(ClientError, match="InvalidArgument"):
+        client.copy_object(Bucket="cli2-props", Key="c", CopySource="cli2-props/a/small", AnnotationDirective="KEEP")
 
 
 @pytest.mark.slow

@@ -200,7 +200,6 @@ ELSEWHERE = {
     "PutBucketLifecycle",
     "GetBucketNotification",
     "PutBucketNotification",
-    "ListObjectAnnotations",
 }
 
 
@@ -212,6 +211,8 @@ def test_every_operation_of_the_service_model_works_or_is_refused_by_name(name):
         target += "?uploadId=u&partNumber=1" if name in table.TAKES_PART else "?uploadId=u"
     if name in table.LIST_VARIANTS:
         target += "&id=i"
+    if name == "GetObjectAnnotation":
+        target += "&annotationName=a"
     headers = COPY if name in ("CopyObject", "UploadPartCopy") else HOST
     if name in table.SUPPORTED:
         assert operation(model.http["method"], target, headers).name == name

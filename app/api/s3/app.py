@@ -423,6 +423,7 @@ def operation_handlers(use_cases: S3UseCases) -> dict[str, Handler]:
         "HeadObject": objects.head_object,
         "ListBuckets": buckets.list_buckets,
         "ListMultipartUploads": listings.list_multipart_uploads,
+        "ListObjectAnnotations": objects.list_object_annotations,
         "ListObjectVersions": listings.list_object_versions,
         "ListObjects": listings.list_objects,
         "ListObjectsV2": listings.list_objects_v2,

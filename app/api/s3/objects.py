@@ -184,6 +184,25 @@ class ObjectHandlers:
         response_headers = version_header(described.response_version_id)
         return xml_response(writer, [("Last-Modified", http_date(version.modified_ms)), *response_headers])
 
+    def list_object_annotations(self, request: S3Request) -> Response:
+        """Always an empty list, because annotations cannot be written. The AWS CLI v2 requests it for large copies.
+
+        https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectAnnotations.html
+        """
+        parameters = request.parameters
+        limit = parse_number_parameter(parameters, "max-annotation-results", limits.LIST_KEYS_MAX, limits.LIST_KEYS_MAX)
+        bucket, version = self._objects.find(request.call, request.target(), "s3:ListObjectAnnotations")
+        writer = Writer("ListObjectAnnotationsOutput")
+        writer.raw("<Annotations/>")
+        writer.text("Bucket", bucket.name)
+        writer.key("Key", version.key, url=False)
+        if "annotation-prefix" in parameters:
+            writer.text("AnnotationPrefix", parameters["annotation-prefix"])
+        writer.text("MaxAnnotationResults", limit)
+        writer.text("AnnotationCount", 0)
+        headers = [("x-amz-object-version-id", value) for _, value in version_id_header(request, version)]
+        return xml_response(writer, headers)
+
     def _write_parts(self, writer: Writer, request: S3Request, version: Version) -> None:
         headers = request.headers
         limit = parse_number_parameter(headers, "x-amz-max-parts", limits.LIST_KEYS_MAX, limits.LIST_KEYS_MAX)

@@ -37,7 +37,8 @@ _SIGNED: Final = frozenset({
 })  # fmt: skip
 _NOT_COVERED: Final = frozenset({
     "abac", "annotation", "annotation-prefix", "annotationName", "attributes", "default-storage-class", "encryption",
-    "id", "intelligent-tiering", "legal-hold", "max-directory-buckets", "metadataAnnotationTable",
+    "id", "intelligent-tiering", "legal-hold", "max-annotation-results", "max-directory-buckets",
+    "metadataAnnotationTable",
     "metadataConfiguration", "metadataInventoryTable", "metadataJournalTable", "metadataTable", "ownershipControls",
     "part", "policyStatus", "publicAccessBlock", "renameObject", "retention", "session",
 })  # fmt: skip

@@ -146,6 +146,7 @@ OBJECT_PERMISSION: Final[Mapping[str, str]] = {
     "s3:GetObjectVersion": READ,
     "s3:GetObjectAttributes": READ,
     "s3:GetObjectVersionAttributes": READ,
+    "s3:ListObjectAnnotations": READ,
     "s3:GetObjectAcl": READ_ACP,
     "s3:GetObjectVersionAcl": READ_ACP,
     "s3:PutObjectAcl": WRITE_ACP,

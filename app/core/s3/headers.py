@@ -41,6 +41,7 @@ _REFUSED: Final = (
     "x-amz-object-annotation",
     "x-amz-bucket-namespace",
 )
+_ANNOTATION_DIRECTIVE: Final = "x-amz-object-annotation-directive"
 _CONTROL: Final = frozenset(chr(code) for code in (*range(0x20), 0x7F)) - {"\t"}
 
 
@@ -91,11 +92,16 @@ def _user_metadata(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def refuse_unimplemented(headers: Mapping[str, str]) -> None:
-    """Raises NotImplemented for a header whose effect this server does not implement."""
+    """Raises NotImplemented for a header whose effect this server does not implement, InvalidArgument for an
+    unknown annotation directive."""
     for name in headers:
         if not name.startswith("x-amz-"):
             continue
-        if name.startswith(_REFUSED):
+        if name == _ANNOTATION_DIRECTIVE:  # no object has annotations, so both directives hold
+            if headers[name] not in ("COPY", "EXCLUDE"):
+                fields = {"ArgumentName": name, "ArgumentValue": headers[name]}
+                raise S3Error("InvalidArgument", "The annotation directive must be COPY or EXCLUDE.", fields=fields)
+        elif name.startswith(_REFUSED):
             raise S3Error("NotImplemented", f"The header {name} is not implemented by this server.")
 
 

@@ -143,6 +143,7 @@ TAKES_VERSION: Final = frozenset(
         "GetObjectRetention",
         "GetObjectTagging",
         "HeadObject",
+        "ListObjectAnnotations",
         "OptionsObject",
         "PutObjectAcl",
         "PutObjectLegalHold",
@@ -209,9 +210,8 @@ OLDER_NAMES: Final[Mapping[str, str]] = {
 }
 """Deprecated operations -> the operation with the same requests."""
 
-OTHER_KINDS: Final = frozenset({"ListDirectoryBuckets", "ListObjectAnnotations", "WriteGetObjectResponse"})
-"""Operations without a request here: those of directory buckets and object lambdas, which have hosts of their own,
-and of annotations, whose sub-resource is refused."""
+OTHER_KINDS: Final = frozenset({"ListDirectoryBuckets", "WriteGetObjectResponse"})
+"""Operations without a request here: those of directory buckets and object lambdas, which have hosts of their own."""
 
 
 def _operation_names() -> frozenset[str]:
@@ -222,7 +222,7 @@ def _operation_names() -> frozenset[str]:
         BUCKET_OPERATIONS,
         OBJECT_OPERATIONS,
     ]
-    variants = {*COPY_VARIANTS.values(), *LIST_VARIANTS.values()}
+    variants = {*COPY_VARIANTS.values(), *LIST_VARIANTS.values(), "ListObjectAnnotations"}
     return frozenset(name for table in tables for name in table.values()) | variants | CONTROL_OPERATIONS
 
 
@@ -242,6 +242,7 @@ PARAMETERS: Final = frozenset(
         "key-marker",
         "list-type",
         "marker",
+        "max-annotation-results",
         "max-buckets",
         "max-directory-buckets",
         "max-keys",
@@ -419,6 +420,8 @@ def _name(method: str, bucket: str, key: bytes, parameters: Mapping[str, str]) -
             return _list_objects(parameters)
         return LIST_VARIANTS.get(name, name) if parameters and "id" not in parameters else name
     name = _look_up_operation(method, OBJECT_OPERATIONS, OBJECT_SUBRESOURCES, parameters)
+    if name == "GetObjectAnnotation" and "annotationName" not in parameters:
+        return "ListObjectAnnotations"
     if name == "UploadPart" and "partNumber" not in parameters:
         raise S3Error("InvalidArgument", "This operation needs a partNumber.", fields={"ArgumentName": "partNumber"})
     return name
