@@ -13,6 +13,7 @@ from typing import Final
 
 from app.config.settings import Settings
 from app.core.errors import Unavailable
+from app.runtime.durable_files import write_whole
 from app.runtime.memory_file import create_memory_file
 
 DESCRIPTOR_VARIABLE = "_ZAPFS_HANDOVER"
@@ -76,7 +77,7 @@ def write(config: InheritedConfig) -> int:
         "lock": config.lock,
     }
     fd = create_memory_file("zapfs-handover")
-    os.write(fd, json.dumps(plain).encode())
+    write_whole(fd, json.dumps(plain).encode())
     return fd
 
 

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from app.core.blob_protocol import derive_cluster_key
+from app.runtime.durable_files import write_whole
 from app.runtime.memory_file import create_memory_file
 
 CERTIFICATE_NAME: Final = "zapfs.internal"
@@ -76,7 +77,7 @@ def socket_context(identity: TlsIdentity, *, server: bool) -> ssl.SSLContext:
     # The ssl module loads keys only from files. This one is in memory.
     fd = create_memory_file("zapfs-key")
     try:
-        os.write(fd, identity.key + identity.certificate)
+        write_whole(fd, identity.key + identity.certificate)
         context.load_cert_chain(f"/proc/self/fd/{fd}")
     finally:
         os.close(fd)

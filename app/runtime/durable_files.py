@@ -1,7 +1,15 @@
-"""What makes a change of a file durable beside the sync of the file itself."""
+"""Complete writes, and durable directory entries."""
 
 import os
 from pathlib import Path
+
+
+def write_whole(fd: int, data: bytes | bytearray | memoryview, offset: int | None = None) -> None:
+    """Write all of `data`, at `offset` or else at the file's position. A single write may store only a part and report
+    no error, as on a nearly full file system. Raises OSError."""
+    view, done = memoryview(data).cast("B"), 0
+    while done < len(view):
+        done += os.write(fd, view[done:]) if offset is None else os.pwrite(fd, view[done:], offset + done)
 
 
 def sync_directory(path: Path) -> None:

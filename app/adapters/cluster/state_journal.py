@@ -26,6 +26,7 @@ from app.adapters.cluster.state_file import FileSignature, file_signature
 from app.core.cluster import ClusterState, apply
 from app.core.errors import Corrupt, LaterRelease, Missing, StoreError, Unavailable
 from app.core.limits import STATE_FILE_BYTES_PER_JOURNAL_BYTE, STATE_JOURNAL_BYTES_MIN
+from app.runtime.durable_files import write_whole
 
 HEADER_BYTES: Final = 32
 _MAGIC: Final = b"zapfs-journal 1\n"
@@ -161,7 +162,7 @@ class StateJournal:
         self._acknowledge()
 
     def _acknowledge(self) -> None:
-        os.pwrite(self._fd, _END_FIELD.pack(self.end), len(_MAGIC))
+        write_whole(self._fd, _END_FIELD.pack(self.end), len(_MAGIC))
 
     def close(self) -> None:
         """Close the file."""

@@ -36,7 +36,9 @@ class FileRepairQueue:
         with suppress(OSError):
             fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
-                os.write(fd, data)
+                written = os.write(fd, data)
+                if written % ID_BYTES:  # a full disk: the rest of an id would shift all later ones
+                    os.ftruncate(fd, os.fstat(fd).st_size // ID_BYTES * ID_BYTES)
                 full = os.fstat(fd).st_size >= REPAIR_QUEUE_MAX * ID_BYTES // 2
             finally:
                 os.close(fd)

@@ -34,7 +34,7 @@ from app.core.limits import (
 )
 from app.ports.storage import BlobName, DiskError
 from app.runtime import disk_space
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, write_whole
 
 FORMAT = 1
 PAGE = RECORD_ALIGN_BYTES
@@ -636,12 +636,16 @@ def is_full(error: OSError) -> bool:
 
 
 def write_file(path: Path, data: bytes) -> None:
-    """Replace a small file atomically and durably."""
+    """Replace a small file atomically and durably. Raises OSError; the old file is unchanged then."""
     fresh = path.with_suffix(f".{os.getpid()}.new")
     fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
-        os.write(fd, data)
+        write_whole(fd, data)
         os.fsync(fd)
+    except OSError:
+        with suppress(OSError):
+            fresh.unlink()
+        raise
     finally:
         os.close(fd)
     fresh.replace(path)

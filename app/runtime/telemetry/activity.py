@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from app.core.limits import ACTIVITY_STEPS
+from app.runtime.durable_files import write_whole
 from app.runtime.telemetry.history import History
 
 LATENCY_BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 60.0)
@@ -92,7 +93,7 @@ class ActivityCounts:
         try:
             fd = os.open(Path(directory) / f"{_FILE}{os.getpid()}", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
-                os.pwrite(fd, self._sums, 0)
+                write_whole(fd, memoryview(self._sums), 0)
             finally:
                 os.close(fd)
         except OSError:

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from app.core.errors import Unavailable
+from app.runtime.durable_files import write_whole
 
 _BLOCK: Final = 512
 _HEAD_BYTES_MAX: Final = 64 * _BLOCK
@@ -59,7 +60,7 @@ class HistoryFile:
                 former = self._read_step(fd, begun_s)
                 if former is not None:
                     sums = [one + other for one, other in zip(sums, former.values[: self._sums], strict=True)]
-                os.pwrite(fd, self._encode(begun_s, (*sums, *latest)), offset)
+                write_whole(fd, self._encode(begun_s, (*sums, *latest)), offset)
             finally:
                 os.close(fd)
         except OSError as error:
@@ -110,10 +111,10 @@ class HistoryFile:
         try:
             with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb", buffering=0) as file:
                 os.posix_fallocate(file.fileno(), 0, len(self._head) + self._steps * self._record.size)
-                file.write(self._head)
+                write_whole(file.fileno(), self._head)
                 for at_s, values in kept.items():
                     offset, begun_s = self._place(at_s)
-                    os.pwrite(
+                    write_whole(
                         file.fileno(), self._encode(begun_s, [values.get(name, 0) for name in self._names]), offset
                     )
             fresh.replace(self._path)
