@@ -263,12 +263,56 @@ class Unavailable(StoreError):
     """The store cannot answer now: busy, closing, or an I/O error. The only store error worth a retry."""
 
 
+class Overloaded(Unavailable):
+    """A bounded queue of a working store is full. The only store error for which clients should slow down."""
+
+
+class DataUnavailable(Unavailable):
+    """Object data cannot be read or stored because too few devices work, or because it is lost."""
+
+
 class OutcomeUnknown(Unavailable):
     """The store failed while it made a change, which may or may not have happened."""
 
 
 class RemoteUnavailable(Unavailable):
     """Bytes that lie at another S3 server cannot be read now. The text is for clients."""
+
+
+_STORE_ERRORS: Final[tuple[tuple[type[StoreError], str, str | None], ...]] = (
+    (Overloaded, "SlowDown", None),
+    (
+        OutcomeUnknown,
+        "ServiceUnavailable",
+        "The server failed while it made this change, which may or may not have happened. Try again.",
+    ),
+    (
+        DataUnavailable,
+        "ServiceUnavailable",
+        "Object data cannot be read or stored: too many disks or hosts are unavailable, or the data is lost. "
+        "The operator should run `zapfs admin status`.",
+    ),
+    (
+        Unavailable,
+        "ServiceUnavailable",
+        "The server cannot use its metadata database, or another service that this request needs. "
+        "The server log has the cause under this request id.",
+    ),
+    # Damaged data may be readable later, from another copy or after repair, so clients should retry.
+    (Corrupt, "ServiceUnavailable", "Stored data or metadata is damaged. The operator should run `zapfs fsck`."),
+    (Conflict, "OperationAborted", None),
+    (Full, "InsufficientStorage", None),
+)
+"""The first match decides. Messages are fixed: the text of a store error names hosts and paths."""
+
+
+def s3_error_of(error: StoreError) -> S3Error:
+    """The response to a store error. Its text goes to the log as the reason."""
+    if isinstance(error, RemoteUnavailable):
+        return S3Error("ServiceUnavailable", str(error))
+    found = ((code, message) for kind, code, message in _STORE_ERRORS if isinstance(error, kind))
+    code, message = next(found, ("InternalError", None))
+    return S3Error(code, message, reason=f"{type(error).__name__}: {error}")
 
 
 _STATUS: Final = {

@@ -11,7 +11,17 @@ from app.api.s3.request import HandlerTable
 from app.api.wsgi import PROBE_AGENT, InputBody, Response
 from app.core import limits
 from app.core.cluster import AccessKey, Account, build_state
-from app.core.errors import Conflict, Corrupt, Full, Missing, OutcomeUnknown, S3Error, Unavailable
+from app.core.errors import (
+    Conflict,
+    Corrupt,
+    DataUnavailable,
+    Full,
+    Missing,
+    OutcomeUnknown,
+    Overloaded,
+    S3Error,
+    Unavailable,
+)
 from app.core.s3.xml import DECLARATION
 from app.runtime.tasks import ThreadPool
 from app.services.auth.authentication import Authenticator, CredentialStore
@@ -162,7 +172,9 @@ def test_the_details_of_a_request_bear_no_signature(ask):
     ("error", "status", "code", "is_bug"),
     [
         (S3Error("NoSuchKey", fields={"Key": "k"}), 404, "NoSuchKey", False),
-        (Unavailable("busy"), 503, "SlowDown", False),
+        (Overloaded("busy"), 503, "SlowDown", False),
+        (Unavailable("the database does not answer"), 503, "ServiceUnavailable", False),
+        (DataUnavailable("chunk lost"), 503, "ServiceUnavailable", False),
         (OutcomeUnknown("cut off"), 503, "ServiceUnavailable", False),
         (Conflict("changed"), 409, "OperationAborted", False),
         (Full("disk"), 507, "InsufficientStorage", False),
@@ -249,7 +261,7 @@ def test_a_copy_that_fails_late_says_so_in_its_document(ask, monkeypatch):
 
     def handler(request):
         gevent.sleep(0.05)
-        raise Unavailable("busy")
+        raise Overloaded("busy")
 
     seen = copy(ask, handler)
     assert seen.status == "200 OK"

@@ -323,4 +323,4 @@ def test_a_store_that_is_busy_for_one_key_answers_for_the_others(house: House) -
     wishes = [DeleteRequest(ObjectRef("bucket", b"a"), busy), DeleteRequest(ObjectRef("bucket", b"b"))]
     first, second = house.deleting.delete_many(house.call(), wishes)
     assert first.error is not None
-    assert (first.error.code, second.error) == ("SlowDown", None)
+    assert (first.error.code, second.error) == ("ServiceUnavailable", None)

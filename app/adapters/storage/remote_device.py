@@ -29,7 +29,7 @@ from app.core.blob_protocol import (
     transfer_checksum,
 )
 from app.core.checksums import block_checksums
-from app.core.errors import Conflict, Corrupt, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Overloaded, StoreError, Unavailable
 from app.core.limits import BLOCK_BYTES, FRAGMENT_BYTES_MAX, FRAGMENT_NAMES_MAX
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import OUT, Placement
@@ -345,7 +345,7 @@ class FileHostClient:
                 raise Unavailable(f"file host {self._address} is down: {self._failed}")
             self._down_until_s = now + limits.BLOB_HOST_RETRY_SECONDS  # this call tries again; others are refused
         if not self._places.acquire(timeout=limits.BLOB_ANSWER_SECONDS_MAX):
-            raise Unavailable(f"file host {self._address}: too many requests are in progress")
+            raise Overloaded(f"file host {self._address}: too many requests are in progress")
         self._memory.begin()
 
     def _leave_place(self) -> None:

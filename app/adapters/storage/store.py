@@ -27,7 +27,7 @@ from app.adapters.storage.compaction import DeleteOutcome, SegmentMaintenance, d
 from app.adapters.storage.index import Index, IndexEntry, RecordLocation
 from app.adapters.storage.segments import PAGE, DeviceFiles, OpenSegment, RecordHead, SegmentFile, head_page, padding
 from app.core.checksums import block_checksums
-from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, Missing, Overloaded, StoreError, Unavailable
 from app.core.limits import (
     BATCH_BYTES_MAX,
     BLOCK_BYTES,
@@ -374,7 +374,7 @@ class BatchQueue(Generic[T, R]):
         if self._closed:
             raise Unavailable("the chunk store is closing")
         if len(self._pending) >= COMMIT_QUEUE_MAX:
-            raise Unavailable("too many operations are waiting for the device")
+            raise Overloaded("too many operations are waiting for the device")
         waiting = _QueuedItem(item)
         self._pending.append(waiting)
         if self._idle.is_set():

@@ -44,7 +44,7 @@ from app.api.s3.website import CorsHandler
 from app.api.wsgi import NO_PROXY, Environ, Request, Response, StartResponse, TrustedProxies
 from app.core import limits
 from app.core.auth.sigv4 import SignedRequest
-from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, RemoteUnavailable, S3Error, StoreError, Unavailable
+from app.core.errors import Conflict, Full, S3Error, StoreError, Unavailable, s3_error_of
 from app.core.model import BodyPiece, FileSpan
 from app.core.s3 import control, operations
 from app.core.s3.operations import PREFLIGHTS, TAKES_CONTENT, Operation
@@ -93,7 +93,6 @@ NO_MIDDLEWARE: Final = Middleware()
 
 RETRY_AFTER_SECONDS: Final = "1"
 _CHARGED: Final = ("x-amz-request-charged", "requester")
-_OUTCOME_UNKNOWN: Final = "The server failed while it made this change, which may or may not have happened. Try again."
 _UNKNOWN: Final = Operation("Unknown", "", b"", {})
 
 
@@ -249,20 +248,9 @@ class S3Application:
         return SignedRequest(request.method, path, query, request.headers, bucket_of_host=bucket, of_control=of_control)
 
     def _translate_store_error(self, state: _RequestState, error: StoreError) -> S3Error:
-        reason = f"{type(error).__name__}: {error}"
-        if isinstance(error, RemoteUnavailable):
-            return S3Error("ServiceUnavailable", str(error))
-        if isinstance(error, OutcomeUnknown):
-            return S3Error("ServiceUnavailable", _OUTCOME_UNKNOWN, reason=reason)
-        if isinstance(error, Unavailable):
-            return S3Error("SlowDown", reason=reason)
-        if isinstance(error, Conflict):
-            return S3Error("OperationAborted", reason=reason)
-        if isinstance(error, Full):
-            return S3Error("InsufficientStorage", reason=reason)
-        self._report(state.request_id, error)
-        # Corrupt data may be readable later, from another copy or after repair, so clients should retry.
-        return S3Error("ServiceUnavailable" if isinstance(error, Corrupt) else "InternalError", reason=reason)
+        if not isinstance(error, Unavailable | Conflict | Full):
+            self._report(state.request_id, error)
+        return s3_error_of(error)
 
     def _error_response(self, state: _RequestState, error: S3Error) -> Response:
         state.error = error

@@ -1,20 +1,20 @@
 """The consistency check: reads all data, and reports what is missing, corrupt, orphaned or inconsistent. Changes
 nothing.
 
-Every chunk must be readable, and its id must be the hash of its bytes. Every version must have its size; the inline
-bytes of a single PUT must have its MD5. Encrypted objects are checked without their keys: length and hash of the
+Every chunk must be readable, and its id must be the hash of its bytes. Every version must have its size; inline
+bytes must match their checksum or ETag. Encrypted objects are checked without their keys: length and hash of the
 encrypted bytes. See docs/internals/storage.md.
 """
 
-import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from app.core import limits
 from app.core.checksums import hasher
+from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
 from app.core.errors import Corrupt, Missing, Unavailable
-from app.core.model import BlobId, BucketId, ChunkId, ContentPage, ReferencedBlob, RefId, Version, id_time_ms
+from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
 from app.core.placement.cluster_map import chunk_id_for, profile_number_of
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import MetadataStore
@@ -181,7 +181,7 @@ class ConsistencyCheck:
             size, problem = self._parts_problem(version, encrypted)
             expected = version.size
         else:
-            size, problem = self._content_problem(version.ref_id, "" if encrypted else version.etag)
+            size, problem = self._content_problem(version, encrypted)
             expected = stored_bytes(version.size, encrypted)
         return problem or ("" if size == expected else f"corrupt: its content has {size} bytes instead of {expected}")
 
@@ -191,7 +191,7 @@ class ConsistencyCheck:
         size = count = number = 0
         while page := self._store.parts_scan(version.ref_id, number, limits.LIST_KEYS_MAX):
             for part in page[: version.part_count - count]:
-                stored, problem = self._content_problem(part.ref_id, "" if encrypted else part.etag)
+                stored, problem = self._content_problem(part, encrypted)
                 if problem or stored != stored_bytes(part.size, encrypted) or part.start != size:
                     return size, problem or f"corrupt: part {part.number} does not fit"
                 size += part.size
@@ -199,15 +199,20 @@ class ConsistencyCheck:
             number = page[-1].number
         return size, ""
 
-    def _content_problem(self, ref_id: RefId, etag: str) -> tuple[int, str]:
-        """The stored length of a content, and the first problem. `etag`: the expected MD5, "" when it is unknown."""
+    def _content_problem(self, owner: Version | Part, encrypted: bool) -> tuple[int, str]:
+        """The stored length of the content of a version or part, and the first problem."""
         size = index = 0
         while True:
-            page: ContentPage = self._store.content_page(ref_id, index)
+            page: ContentPage = self._store.content_page(owner.ref_id, index)
             if page.inline is not None:
-                known = etag and "-" not in etag
-                same = not known or hashlib.md5(page.inline, usedforsecurity=False).hexdigest() == etag
-                return len(page.inline), "" if same else "corrupt: the inline bytes do not have their ETag"
+                digests = (None, "") if encrypted else (owner.checksum, owner.etag)
+                try:
+                    verify_inline(page.inline, len(page.inline), *digests)
+                except Corrupt as error:
+                    return len(page.inline), f"corrupt: {error}"
+                return len(page.inline), ""
+            if page.start != size:
+                return size, f"corrupt: page {index} of its chunk list starts at byte {page.start} instead of {size}"
             for entry in page.chunks:
                 size += entry.length
                 if entry.chunk_id in self._bad:

@@ -17,7 +17,7 @@ from gevent.pool import Pool
 from gevent.queue import Queue
 
 from app.core import limits
-from app.core.errors import Conflict, Full, StoreError, Unavailable
+from app.core.errors import Conflict, DataUnavailable, Full, StoreError
 from app.core.model import BlobId
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, blob_id_of, fragment_id
 from app.core.placement.group_assignment import handoffs
@@ -308,7 +308,7 @@ class WriteProgress:
         needed = write_quorum(self._profile, self._devices_up)
         what = f"{devices} of {needed} devices needed stored the chunk ({why or 'too few devices'})"
         full = bool(self.failures) and all(isinstance(error, Full) for error in self.failures.values())
-        return Full(what) if full else Unavailable(what)
+        return Full(what) if full else DataUnavailable(what)
 
     def _home(self, index: int) -> int:
         return home_of(self._homes, index)

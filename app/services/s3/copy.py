@@ -38,7 +38,15 @@ from app.ports.metadata import Append, MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ObjectRef, RequestContext, UploadBody
 from app.services.events import object_created_tasks
-from app.services.s3.objects import NewObjectBuilder, ObjectRead, Objects, PutResult, ReadSelection, removal_check
+from app.services.s3.objects import (
+    NewObjectBuilder,
+    ObjectRead,
+    Objects,
+    PutResult,
+    ReadSelection,
+    exhausted_attempts_error,
+    removal_check,
+)
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ByteStream, ObjectReader
 from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, StorageOptions
@@ -143,6 +151,7 @@ class ObjectCopier:
         bucket = authorization.bucket
         if authorization.judge is not None:
             self._objects.precheck(authorization, target.key, None)
+        tried: list[Version] = []
         for _ in range(COPY_ATTEMPTS_MAX):
             read = self.read_source(call, request.source, request.selection)
             copy = self._plan_copy(call, bucket, request, read.version)
@@ -155,9 +164,10 @@ class ObjectCopier:
                 else:
                     stored = self.copy_by_reading(call, bucket, read.version, copy)
             except (Conflict, Missing):
+                tried.append(read.version)
                 continue  # the source was replaced and released meanwhile
             return CopyResult(stored.version, stored.response_version_id, read.response_version_id)
-        raise S3Error("SlowDown", reason="the source is replaced faster than it can be copied")
+        raise exhausted_attempts_error(tried, "copied")
 
     def read_source(self, call: RequestContext, source: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """The source's version and selected range, if the caller may read it. The version id "null" is in the
@@ -359,14 +369,16 @@ class ObjectRenamer:
         earlier = self._find_earlier_result(authorization, request)
         if earlier is not None:
             return earlier
+        tried: list[Version] = []
         for _ in range(RENAME_ATTEMPTS_MAX):
             source = self._source(call, request)
             source_authorization.check_object(source)
             try:
                 return self._rename_once(call, authorization, source, request)
             except (Conflict, Missing):
+                tried.append(source)
                 continue  # the source was replaced meanwhile
-        raise S3Error("SlowDown", reason="the source is replaced faster than it can be renamed")
+        raise exhausted_attempts_error(tried, "renamed")
 
     def _source(self, call: RequestContext, request: RenameRequest) -> Version:
         source = request.target._replace(key=request.source_key)

@@ -30,6 +30,7 @@ from app.services.s3.objects import (
     ObjectRead,
     PutResult,
     ReadSelection,
+    exhausted_attempts_error,
     removal_check,
     replacing_check,
     with_origin,
@@ -166,7 +167,8 @@ class MultipartUploads:
             with closing(self._copier.source_body(call, read)) as body:
                 part = self.upload_part(call, target, number, UploadBody(body, checksums.NOTHING_DECLARED))
         except Missing:
-            raise S3Error("SlowDown", reason="the source was replaced while it was copied") from None
+            now = self._copier.read_source(call, source, selection).version
+            raise exhausted_attempts_error((read.version, now), "copied") from None
         return part, read
 
     def parse_requested_parts(self, document: bytes) -> list[RequestedPart]:

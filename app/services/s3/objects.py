@@ -5,7 +5,7 @@ visible. A version replaced while it is being read is looked up again. Copies, r
 multipart uploads in multipart.py.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from time import perf_counter
 from typing import Final, NamedTuple
@@ -14,7 +14,7 @@ from gevent.pool import Pool
 
 from app.core import checksums
 from app.core.encryption import DataKey
-from app.core.errors import Missing, S3Error, StoreError
+from app.core.errors import Corrupt, Missing, S3Error, StoreError, s3_error_of
 from app.core.model import (
     NO_LOCK,
     Attributes,
@@ -324,6 +324,7 @@ class Objects:
         return."""
         action = "s3:GetObject" if target.version is None else "s3:GetObjectVersion"
         authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        tried: tuple[Version, ...] = ()
         for _ in range(READ_ATTEMPTS_MAX):
             version, page = self._found_with_content(authorization, target)
             data_key = self._new_objects.sealing.open_data_key(call, version)
@@ -332,6 +333,7 @@ class Objects:
             try:
                 pieces = self._pieces(read, page, data_key)
             except Missing:
+                tried += (version,)
                 continue  # replaced and released between the row and its content
             finally:
                 call.stages.add("read", perf_counter() - begun)
@@ -341,7 +343,7 @@ class Objects:
             except BaseException:
                 pieces.close()
                 raise
-        raise S3Error("SlowDown", reason="the object is replaced faster than it can be read")
+        raise exhausted_attempts_error(tried, "read")
 
     def _pieces(self, read: ObjectRead, page: ContentPage | None, data_key: DataKey | None) -> ByteStream:
         if data_key is None:
@@ -460,6 +462,14 @@ class Objects:
         """Parts of a multipart object with numbers above `after_number`, for GetObjectAttributes; [] for any other
         object."""
         return self._store.parts_scan(version.ref_id, after_number, limit) if version.part_count else []
+
+
+def exhausted_attempts_error(tried: Sequence[Version], doing: str) -> Exception:
+    """The error after no attempt found the content of its version. If the version never changed, the content is lost,
+    and a lower request rate does not help."""
+    if all(version == tried[0] for version in tried):
+        return Corrupt(f"the content of an object is missing, so it cannot be {doing}")
+    return S3Error("SlowDown", reason=f"the object is replaced faster than it can be {doing}")
 
 
 def with_origin(version: Version, origin: VersionOrigin) -> Version:
@@ -619,7 +629,7 @@ class ObjectDeleter:
             except S3Error as error:
                 return DeleteResult(request.target, error=error)
             except StoreError as error:
-                return DeleteResult(request.target, error=S3Error("SlowDown", reason=str(error)))
+                return DeleteResult(request.target, error=s3_error_of(error))
 
         results: list[DeleteResult] = Pool(DELETES_AT_ONCE).map(delete_one, requests)
         return results

@@ -4,6 +4,7 @@ The first piece is read before the response begins, so that an unreadable chunk 
 one piece is sent, the next chunk is opened. See docs/internals/storage.md.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from itertools import chain, islice
@@ -13,8 +14,9 @@ from typing import NamedTuple
 from gevent.event import AsyncResult
 
 from app.core import limits
+from app.core.content_checks import verify_chunk_list, verify_inline
 from app.core.encryption import STORED_FRAME_BYTES, DataKey, FrameCipher, frame_span, stored_size
-from app.core.errors import Corrupt, Missing, S3Error, StoreError, Unavailable
+from app.core.errors import Corrupt, DataUnavailable, Missing, Overloaded, S3Error, StoreError, Unavailable
 from app.core.limits import SLICE_BYTES
 from app.core.model import (
     Attributes,
@@ -28,6 +30,7 @@ from app.core.model import (
     RefId,
     Version,
 )
+from app.core.s3.versions import version_ref_of
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkReader, ChunkStore
@@ -95,17 +98,26 @@ StoredRange = ChunkRange | InlineRange | RemoteRange
 
 
 class _Content(NamedTuple):
-    """One content: its id, its size in bytes of plaintext, and its data key, None for plaintext."""
+    """One content: its id, its size in bytes of plaintext, and its data key, None for plaintext. `checksum`, `etag`:
+    of its plaintext, if that is what is stored."""
 
     ref_id: RefId
     size: int
     data_key: DataKey | None
+    checksum: Checksum | None = None
+    etag: str = ""
+
+    @classmethod
+    def of(cls, owner: Version | Part, data_key: DataKey | None) -> "_Content":
+        if data_key is not None:
+            return cls(owner.ref_id, owner.size, data_key)
+        return cls(owner.ref_id, owner.size, None, owner.checksum, owner.etag)
 
 
 class StoredContent(NamedTuple):
     """The content of a version or of one of its parts. `start`: offset of its first byte in the version.
     `stored_start`, `stored_size`: the same of its bytes as they are stored, of which encryption makes more. `checksum`:
-    of its plaintext, None if unknown."""
+    of its plaintext, None if unknown. `etag`: its own."""
 
     ref_id: RefId
     start: int
@@ -113,6 +125,7 @@ class StoredContent(NamedTuple):
     stored_start: int
     stored_size: int
     checksum: Checksum | None
+    etag: str
 
 
 class ByteStream:
@@ -199,14 +212,16 @@ class ObjectReader:
         """Bytes [start, start + length) of a plaintext `version`. `page`: the first page of its content, if already
         read. `spans`: large pieces may be file spans; without it every piece is bytes that do not change afterwards.
 
-        Raises Missing when the version was replaced and released meanwhile: look it up again. Raises TypeError for an
-        encrypted version, for which there is `read_encrypted`.
+        Raises Missing when the version was replaced and released meanwhile: look it up again. Raises Corrupt when its
+        inline bytes, chunk list or parts do not match it. Raises TypeError for an encrypted version, for which there
+        is `read_encrypted`.
         """
         if version.attributes.encryption is not None:
             raise TypeError("an encrypted version needs its data key: use read_encrypted")
         if version.attributes.tier is not None:
             _require_readable(version.attributes)
         if page is not None and page.inline is not None:
+            verify_inline(page.inline, version.size, version.checksum, version.etag)
             return HeldStream(page.inline[start : start + length])
         return self._pieces(self._ranges(version, page, start, start + length), spans)
 
@@ -253,15 +268,14 @@ class ObjectReader:
         """The contents of a version, in order."""
         size_of = stored_size if version.attributes.encryption is not None else int
         if not version.part_count:
-            yield StoredContent(version.ref_id, 0, version.size, 0, size_of(version.size), version.checksum)
+            size = size_of(version.size)
+            yield StoredContent(version.ref_id, 0, version.size, 0, size, version.checksum, version.etag)
             return
-        stored_start = number = 0
-        while page := self._store.parts_scan(version.ref_id, number, limits.LIST_KEYS_MAX):
-            for part in page:
-                size = size_of(part.size)
-                yield StoredContent(part.ref_id, part.start, part.size, stored_start, size, part.checksum)
-                stored_start += size
-            number = page[-1].number
+        stored_start = 0
+        for part in self._all_parts(version):
+            size = size_of(part.size)
+            yield StoredContent(part.ref_id, part.start, part.size, stored_start, size, part.checksum, part.etag)
+            stored_start += size
 
     def _stored_ranges(self, version: Version, start: int, end: int) -> Iterator[StoredRange]:
         tier = version.attributes.tier
@@ -272,7 +286,8 @@ class ObjectReader:
         for each in self.stored_contents(version):
             low, high = max(start, each.stored_start), min(end, each.stored_start + each.stored_size)
             if low < high:
-                content = _Content(each.ref_id, each.stored_size, None)
+                digests = (each.checksum, each.etag) if version.attributes.encryption is None else (None, "")
+                content = _Content(each.ref_id, each.stored_size, None, *digests)
                 yield from self._content_ranges(content, None, low - each.stored_start, high - each.stored_start)
 
     def _remote_ranges(self, version: Version, start: int, end: int, data_key: DataKey | None) -> Iterator[StoredRange]:
@@ -295,58 +310,102 @@ class ObjectReader:
         self, version: Version, page: ContentPage | None, start: int, end: int, data_key: DataKey | None = None
     ) -> Iterator[StoredRange]:
         if start >= end:
+            if not version.size and version.attributes.is_here:
+                self._verify_empty(version, page)
             return
         if not version.attributes.is_here:
             yield from self._remote_ranges(version, start, end, data_key)
             return
         if not version.part_count:
-            content = _Content(version.ref_id, version.size, data_key)
-            yield from self._content_ranges(content, page, start, end)
+            yield from self._content_ranges(_Content.of(version, data_key), page, start, end)
             return
-        for part in self._parts(version.ref_id, start, end):
+        for part in self._parts(version, start, end):
             low, high = max(start, part.start), min(end, part.start + part.size)
             if low < high:
-                content = _Content(part.ref_id, part.size, data_key)
+                content = _Content.of(part, data_key)
                 yield from self._content_ranges(content, None, low - part.start, high - part.start)
 
-    def _parts(self, upload_id: RefId, start: int, end: int) -> Iterator[Part]:
-        part = self._store.part_at(upload_id, start)
-        yield part
-        while part.start + part.size < end:
-            page = self._store.parts_scan(upload_id, part.number, limits.LIST_KEYS_MAX)
+    def _verify_empty(self, version: Version, page: ContentPage | None) -> None:
+        """Raises Corrupt when a version of size 0 has stored bytes: then its size is damaged."""
+        if version.part_count:
+            deque(self._all_parts(version), 0)
+            return
+        page = page or self._store.content_page(version.ref_id, 0)
+        size = 0 if version.attributes.encryption is None else stored_size(0)
+        if page.inline is None:
+            verify_chunk_list(page, size, None)
+        else:
+            verify_inline(page.inline, size, None, "")
+
+    def _all_parts(self, version: Version) -> Iterator[Part]:
+        """The parts of a version, without those appended since it was read. Raises Corrupt unless they are contiguous
+        and add up to its size."""
+        offset = number = 0
+        left = version.part_count
+        while left > 0:
+            page = self._store.parts_scan(version.ref_id, number, min(left, limits.LIST_KEYS_MAX))
             if not page:
                 raise Missing("the parts were deleted while they were read")
+            left -= len(page)
             for part in page:
-                if part.start >= end:
-                    return
+                if part.start != offset:
+                    raise self._parts_error(version, f"part {part.number} does not start at byte {offset}")
+                offset += part.size
+            if offset > version.size or (not left and offset != version.size):
+                raise self._parts_error(version, f"the parts of a version of {version.size} bytes have {offset} bytes")
+            yield from page
+            number = page[-1].number
+
+    def _parts(self, version: Version, start: int, end: int) -> Iterator[Part]:
+        """The parts that overlap bytes [start, end). The position of each is verified against the next one, or against
+        the version's size."""
+        if start == 0 and end == version.size:
+            yield from self._all_parts(version)
+            return
+        part = self._store.part_at(version.ref_id, start)
+        while True:
+            stop = part.start + part.size
+            page = self._store.parts_scan(version.ref_id, part.number, limits.LIST_KEYS_MAX if stop < end else 1)
+            if not page and stop < version.size:
+                raise Missing("the parts were deleted while they were read")
+            for following in page or [None]:
+                stop = part.start + part.size
+                if following is not None and following.start != stop:
+                    raise self._parts_error(version, f"part {following.number} does not start at byte {stop}")
+                if stop > version.size or (stop == version.size and following is not None):
+                    deque(self._all_parts(version), 0)  # tells a concurrent append from a damaged size
                 yield part
+                if following is None or stop >= end:
+                    return
+                part = following
+
+    def _parts_error(self, version: Version, text: str) -> StoreError:
+        """Corrupt, or Missing if the version was replaced: garbage collection deletes its parts in several steps."""
+        now = self._store.version(version.bucket_id, version.key, version_ref_of(version))
+        return Corrupt(text) if now.ref_id == version.ref_id else Missing("the parts were deleted while they were read")
 
     def _content_ranges(
         self, content: "_Content", page: ContentPage | None, start: int, end: int
     ) -> Iterator[StoredRange]:
-        decryptor = None
+        decryptor, size = None, content.size
         if content.data_key is not None:
             decryptor = FrameDecryptor(content.data_key, content.ref_id, content.size, start, end)
-            start, end = decryptor.stored
+            (start, end), size = decryptor.stored, stored_size(size)
         page = page or self._store.content_page(content.ref_id, 0)
-        while True:
-            if page.inline is not None:
-                data = page.inline[start:end]
-                if len(data) != end - start:
-                    raise Corrupt("an inline content is shorter than its size")
-                yield InlineRange(data, decryptor)
-                return
+        if page.inline is not None:
+            verify_inline(page.inline, size, content.checksum, content.etag)
+            yield InlineRange(page.inline[start:end], decryptor)
+            return
+        while page is not None:
+            following = self._store.content_page(content.ref_id, page.page + 1) if page.more else None
+            verify_chunk_list(page, size, following)
             offset = page.start
             for entry in page.chunks:
                 low, high = max(start, offset), min(end, offset + entry.length)
                 if low < high:
                     yield ChunkRange(entry, low - offset, high - low, decryptor)
                 offset += entry.length
-            if offset >= end:
-                return
-            if not page.more:
-                raise Corrupt("a manifest lists fewer bytes than its content has")
-            page = self._store.content_page(content.ref_id, page.page + 1)
+            page = following if offset < end else None
 
     def _read_ahead(self, ranges: Iterator[StoredRange], spans: bool) -> Iterator[BodyPiece]:
         """Open and verify the next chunk while the last pieces of the present one are being sent."""
@@ -384,7 +443,7 @@ class ObjectReader:
                 opened.prepare(spans)
                 opened.held = held.pop_all()
         except Missing:
-            raise Unavailable(f"chunk {chunk_range.entry.chunk_id.hex()} cannot be found on any device") from None
+            raise DataUnavailable(f"chunk {chunk_range.entry.chunk_id.hex()} cannot be found on any device") from None
         return opened
 
 
@@ -457,9 +516,12 @@ class ChunkOpener:
             return self.open_replacement(entry, error)
 
     def open_replacement(self, entry: ChunkEntry, error: StoreError) -> ChunkReader:
-        """Open the blob that replaced the manifest's. Raises `error` when there is none."""
+        """Open the blob that replaced the manifest's. Raises `error` when there is none, Unavailable as
+        DataUnavailable."""
         blob_id = self._store.chunks_live([entry.chunk_id]).get(entry.chunk_id)
         if blob_id is None or blob_id == entry.blob_id:
+            if isinstance(error, Unavailable) and not isinstance(error, Overloaded):
+                raise DataUnavailable(str(error)) from error
             raise error
         return self._chunks.open(blob_id, entry.length)
 
