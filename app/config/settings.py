@@ -9,13 +9,22 @@ import base64
 import difflib
 import ipaddress
 import tomllib
-from collections.abc import Callable, Mapping
-from dataclasses import Field, dataclass, field, fields
+from collections.abc import Mapping
+from dataclasses import Field, dataclass, fields
 from pathlib import Path
-from typing import Any, Final, TypedDict, Unpack
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from app.config import values as form
+from app.config.backup_settings import BackupSettings
+from app.config.declaration import ADDRESSES, BUCKETS, CLUSTER, KEYS, LDAP, LOGS, OIDC, RESOURCES, TASKS, TLS
+from app.config.declaration import FILE_HOST as FILE_HOST
+from app.config.declaration import GATEWAY as GATEWAY
+from app.config.declaration import MANAGER as MANAGER
+from app.config.declaration import ROLES as ROLES
+from app.config.declaration import SERVER as SERVER
+from app.config.declaration import SUBJECTS as SUBJECTS
+from app.config.declaration import setting as _setting
 from app.config.secret_files import FILE_SUFFIX, SettingsLayer, read_secret_files, read_systemd_credentials
 from app.config.values import Bind
 from app.core import limits
@@ -31,31 +40,11 @@ CLIENT_VARIABLES: Final = frozenset(
 DEV_ACCESS_KEY: Final = "AKIAIOSFODNN7EXAMPLE"
 DEV_SECRET_KEY: Final = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"  # noqa: S105 -- the example key of AWS's own documentation
 
-SERVER: Final = "server"
-MANAGER: Final = "manager"
-GATEWAY: Final = "metadata"
-FILE_HOST: Final = "file"
-ROLES: Final = (SERVER, MANAGER, GATEWAY, FILE_HOST)
-"""The commands that read settings. Below, each setting names those that do."""
 _S3: Final = (SERVER, GATEWAY)
 _ADMIN: Final = (SERVER, MANAGER)
 _KEYS: Final = (SERVER, MANAGER, GATEWAY)
 _CLUSTER: Final = (MANAGER, GATEWAY, FILE_HOST)
 _WORKERS: Final = (SERVER, GATEWAY, FILE_HOST)
-
-ADDRESSES: Final = "Data and addresses"
-TLS: Final = "Encrypted connections (TLS)"
-CLUSTER: Final = "Cluster"
-KEYS: Final = "Root account and master keys"
-BUCKETS: Final = "Buckets and objects"
-LOGS: Final = "Logs, metrics and notifications"
-BACKUPS: Final = "Backups of the control state (accounts, policies, cluster layout)"
-RESOURCES: Final = "Resources and shutdown"
-TASKS: Final = "Background tasks"
-LDAP: Final = "Login with an LDAP directory"
-OIDC: Final = "Sign-in to the web console with an OIDC provider"
-SUBJECTS: Final = (ADDRESSES, TLS, CLUSTER, KEYS, BUCKETS, LOGS, BACKUPS, RESOURCES, TASKS, LDAP, OIDC)
-"""In the order of the help. Within a subject, settings stand in the order of their fields: the most used first."""
 
 _BOOLEAN: Final = "true|false"
 _LEVELS: Final = ("debug", "info", "warning", "error")
@@ -73,34 +62,8 @@ class SettingsError(Exception):
         super().__init__("; ".join(mistakes))
 
 
-class _Traits(TypedDict, total=False):
-    """`rare`: shown by --help-all only. `secret`: never taken from the command line, which every process of the machine
-    can read, and left out of reprs. `old`: the name it had before, still accepted. `shown_default`: where the default
-    depends on the machine."""
-
-    rare: bool
-    secret: bool
-    old: str
-    shown_default: str
-
-
-def _setting(
-    about: tuple[str, tuple[str, ...]],
-    parse: Callable[[object], Any],
-    default: object,
-    unit: str,
-    reason: str,
-    **traits: Unpack[_Traits],
-) -> Any:
-    """A field of Settings. `about`: its subject, and the roles that read it. `reason`: a sentence or two."""
-    subject, roles = about
-    known = {"rare": False, "secret": False, "old": "", "shown_default": "", **traits}
-    metadata = {"parse": parse, "unit": unit, "reason": reason, "subject": subject, "roles": roles, **known}
-    return field(default=default, repr=not known["secret"], metadata=metadata)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
+class Settings(BackupSettings):
     """The settings of one start. Made by `resolve_settings`; every value is checked."""
 
     # --- data and addresses
@@ -498,54 +461,6 @@ class Settings:
         rare=True,
     )
 
-    # --- backups of the control state
-    backup_dir: Path | None = _setting(
-        (BACKUPS, _ADMIN), form.path, None, "PATH", "Directory in which scheduled backups are kept."
-    )
-    backup_bucket: str = _setting(
-        (BACKUPS, _ADMIN),
-        form.bucket_url,
-        "",
-        "http(s)://HOST[:PORT]/BUCKET[/PREFIX]",
-        "Bucket of another S3 server in which scheduled backups are kept.",
-    )
-    backup_access_key: str = _setting((BACKUPS, _ADMIN), form.access_key, "", "text", "Access key for backup_bucket.")
-    backup_secret_key: str = _setting(
-        (BACKUPS, _ADMIN), form.secret, "", "text", "Secret key that belongs to backup_access_key.", secret=True
-    )
-    backup_interval_s: int = _setting(
-        (BACKUPS, _ADMIN),
-        form.whole_number(1, 2_678_400),
-        3_600,
-        "seconds",
-        "Time between two scheduled backups.",
-        rare=True,
-    )
-    backup_keep: int = _setting(
-        (BACKUPS, _ADMIN),
-        form.whole_number(1, 400),
-        48,
-        "backups",
-        "Number of newest backups that are kept.",
-        rare=True,
-    )
-    backup_keep_days: int = _setting(
-        (BACKUPS, _ADMIN),
-        form.whole_number(0, 400),
-        30,
-        "days",
-        "Days for which the newest backup of each day is kept.",
-        rare=True,
-    )
-    restore_from: Path | None = _setting(
-        (BACKUPS, (SERVER,)),
-        form.path,
-        None,
-        "PATH",
-        "Backup to restore when the server starts without a control state.",
-        rare=True,
-    )
-
     # --- resources and shutdown
     disk_reserve_bytes: int = _setting(
         (RESOURCES, (SERVER, FILE_HOST)),
@@ -894,6 +809,8 @@ def _contradictions(settings: Settings) -> list[str]:
         mistakes.append("iam_master_key and iam_master_key_file: give one of them")
     if settings.backup_bucket and not (settings.backup_access_key and settings.backup_secret_key):
         mistakes.append("backup_bucket: backup_access_key and backup_secret_key are needed too")
+    if settings.server_backup_to.startswith("http") and not (settings.backup_access_key and settings.backup_secret_key):
+        mistakes.append("server_backup_to: a URL needs backup_access_key and backup_secret_key")
     if bool(settings.root_access_key) != bool(settings.root_secret_key):
         mistakes.append("root_access_key and root_secret_key: give both or neither")
     if not settings.dev and settings.root_access_key == DEV_ACCESS_KEY:

@@ -15,6 +15,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from app.core import limits
+from app.core.backup.destination import parse_destination
 from app.core.key_services import parse_service_url
 from app.core.s3.event_targets import AMQP, KAFKA, parse_broker_url
 
@@ -256,6 +257,11 @@ def bucket_url(value: object) -> str:
     if not re.fullmatch(r"https?://[^/?#@\s]+/[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[A-Za-z0-9_./-]{0,200})?", text(value)):
         raise ValueError("must be http(s)://HOST[:PORT]/BUCKET[/PREFIX]")
     return text(value)
+
+
+def backup_destination(value: object) -> str:
+    """A directory or a bucket for server backups, normalized."""
+    return str(parse_destination(text(value), str(Path.cwd())))
 
 
 def node_id(value: object) -> str:

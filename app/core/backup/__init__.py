@@ -1,0 +1,1 @@
+"""Values and rules of metadata checkpoints and server backups."""

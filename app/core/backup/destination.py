@@ -1,0 +1,39 @@
+"""Where server backups are stored, as an operator writes it."""
+
+import posixpath
+import re
+from typing import Final, NamedTuple
+
+_BUCKET: Final = r"/(?P<bucket>[a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?P<prefix>/[A-Za-z0-9_./=+-]{0,200})?"
+_URL: Final = re.compile(r"(?P<url>https?://[^/?#@\s]+)" + _BUCKET)
+_REMOTE: Final = re.compile(r"remote:(?P<remote>[^/\s]+)" + _BUCKET)
+_SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:")
+FORMS: Final = "a directory, remote:NAME/BUCKET[/PREFIX] or http(s)://HOST[:PORT]/BUCKET[/PREFIX]"
+
+
+class Destination(NamedTuple):
+    """Exactly one of `directory`, `remote` (its name) and `url` (scheme, host and port) is set. `prefix` is empty or
+    ends with a slash."""
+
+    directory: str = ""
+    remote: str = ""
+    url: str = ""
+    bucket: str = ""
+    prefix: str = ""
+
+    def __str__(self) -> str:
+        return self.directory or f"{self.url or 'remote:' + self.remote}/{self.bucket}/{self.prefix}".rstrip("/")
+
+
+def parse_destination(text: str, working_directory: str = "") -> Destination:
+    """Parse and normalize a destination. A relative path needs a `working_directory`. Raises ValueError."""
+    if match := _URL.fullmatch(text) or _REMOTE.fullmatch(text):
+        folders = [folder for folder in (match["prefix"] or "").split("/") if folder]
+        if {".", ".."} & set(folders):
+            raise ValueError("the prefix must not contain . or ..")
+        return Destination(**{**match.groupdict(), "prefix": "".join(f"{folder}/" for folder in folders)})
+    if not text or not text.isprintable() or _SCHEME.match(text):
+        raise ValueError(f"must be {FORMS}")
+    if not text.startswith("/") and not working_directory:
+        raise ValueError("a directory must be an absolute path")
+    return Destination(directory="/" + posixpath.normpath(posixpath.join(working_directory, text)).lstrip("/"))
