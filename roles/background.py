@@ -1,5 +1,6 @@
 """Starts background work: lifecycle rules, notifications and inventories; access logs in each S3 worker."""
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -7,22 +8,26 @@ from typing import TYPE_CHECKING, Any, Final
 import gevent
 
 from app.adapters.events.brokers import EventSender
+from app.adapters.server_copy.link import boot_id
 from app.api.s3.buckets import RuleConfigDeps
 from app.api.s3.request import RequestRecord
 from app.config.settings import Settings
 from app.core import limits
+from app.core.garbage_collection import ClockReading
 from app.core.model import Bucket
 from app.core.s3.access_log import AccessLogEntry
 from app.core.s3.headers import STANDARD
-from app.core.s3.lifecycle import LifecycleClock
+from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.ports.metadata import MetadataStore
+from app.ports.storage import ChunkStore, ReadTracker
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.metrics import Readings
 from app.services import events
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.background.access_logs import AccessLogWriter
-from app.services.background.garbage_collection import GarbageCollector
+from app.services.background.clock_guard import ClockGuard
+from app.services.background.garbage_collection import GarbageCollector, GcSettings
 from app.services.background.inventory import InventoryWriter
 from app.services.background.lifecycle import (
     LifecycleActions,
@@ -126,10 +131,44 @@ def start(running: WorkerProcess, deps: BackgroundDeps) -> BackgroundWork:
     return BackgroundWork(lifecycle, deliveries, endpoints, [part.gauges for part in parts])
 
 
+def garbage_collector(
+    running: WorkerProcess, store: MetadataStore, chunks: ChunkStore, reads: ReadTracker
+) -> GarbageCollector:
+    """The garbage collector of this node. The caller runs it."""
+    settings = running.config.settings
+
+    def warn(event: str, count: int, reason: str) -> None:
+        running.log.write("warning", event, count=count, reason=reason)
+
+    grace_ms, quarantine_ms = settings.gc_grace_s * 1000, settings.gc_quarantine_days * DAY_MS
+    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, _clock_guard(settings, store), warn)
+    return GarbageCollector(store, chunks, reads, CLOCK_AND_IDS, chosen)
+
+
+def _clock_guard(settings: Settings, store: MetadataStore) -> ClockGuard:
+    boot = boot_id().hex()
+
+    def read_clock() -> ClockReading:
+        return ClockReading(now_ms(), boot, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000)
+
+    return ClockGuard(store, lease_holder(settings), read_clock)
+
+
 def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, float]]:
     """Name -> (help, value) of garbage collection and storage."""
-    status: Any = gc.status()
+    status = gc.status()
+    safety = status.safety
     return {
+        "zapfs_gc_paused": ("1 while garbage collection deletes nothing.", int(safety.paused)),
+        "zapfs_gc_too_many_orphans": ("1 while orphaned blobs wait for confirmation.", int(safety.too_many_orphans)),
+        "zapfs_gc_quarantined_blobs": ("Blobs that no row names, in quarantine.", safety.quarantined_blobs),
+        "zapfs_gc_quarantined_bytes": ("Stored bytes of quarantined blobs.", safety.quarantined_bytes),
+        "zapfs_gc_references_without_owner": (
+            "Chunk references that belong to no object, a sign of a damaged database.",
+            safety.references_without_owner,
+        ),
+        "zapfs_clock_jump_seconds": ("Unconfirmed forward jump of the clock.", safety.clock_jump_s),
+        "zapfs_lifecycle_paused": ("1 while lifecycle rules do not act.", int(safety.lifecycle_paused)),
         "zapfs_gc_waiting_intents": ("Uploads not committed yet.", status.waiting.intents),
         "zapfs_gc_waiting_contents": ("Released contents that wait for collection.", status.waiting.outbox),
         "zapfs_gc_waiting_blobs": ("Unreferenced blobs that wait for gc_grace_s.", status.waiting.blobs_waiting),
@@ -208,7 +247,8 @@ def _lifecycle(running: WorkerProcess, deps: BackgroundDeps, transitions: Storag
     settings, store = running.config.settings, deps.store
     expiring = LifecycleActions(store, CLOCK_AND_IDS, transitions, events.system_event_tasks)
     clock = LifecycleClock(settings.lifecycle_day_s * 1000)
-    pace = LifecycleSettings(lease_holder(settings), clock, settings.lifecycle_transition_bytes_min, _pause)
+    jump_ms = _clock_guard(settings, store).jump_ms
+    pace = LifecycleSettings(lease_holder(settings), clock, settings.lifecycle_transition_bytes_min, _pause, jump_ms)
     return LifecycleSweeper(store, CLOCK_AND_IDS, expiring, pace)
 
 

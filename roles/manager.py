@@ -1,6 +1,5 @@
 """Builds the manager process of `zapfs server`: admin API, control state, garbage collection, background work."""
 
-from dataclasses import asdict
 from functools import partial
 
 from app.adapters.cluster.local import StateFileWriter
@@ -10,11 +9,12 @@ from app.adapters.shared_counters import FileReadTracker
 from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, Probes, admin_application
 from app.api.admin.endpoints import Endpoint
+from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
 from app.core import limits
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
-from app.services.background.garbage_collection import GarbageCollector, GcSettings
+from app.services.background.garbage_collection import GarbageCollector
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
@@ -71,13 +71,14 @@ def build(config: InheritedConfig) -> Application:
     unready = Readiness(config, store).reason
     collected = partial(background.garbage_collection_gauges, gc)
     parts = collected, work.gauges, backups.gauges, disks.gauges
+    warning = lambda: "; ".join(filter(None, (disks.warning(), gc.warning())))  # noqa: E731 -- asked each time
     api = AdminApi(
-        Probes(unready, node_metrics.exposition(running, unready, *parts), disks.warning),
+        Probes(unready, node_metrics.exposition(running, unready, *parts), warning),
         [
             *_identity_endpoints(
                 submitter, sealer, KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
             ),
-            *system.garbage_collection_endpoints(lambda: asdict(gc.status()), lambda: asdict(gc.run(hurry=True))),
+            *garbage_collection_endpoints(gc, gc.run),
             *work.endpoints,
             *admin_api.diagnostic_endpoints(running, cluster, store),
             *disks.endpoints,
@@ -106,13 +107,7 @@ def _identity_endpoints(submitter: CommandSubmitter, sealer: Sealer, kms_keys: K
 
 def _collect_garbage(running: WorkerProcess, store: MetadataStore, chunks: ChunkStore) -> GarbageCollector:
     settings = running.config.settings
-    gc = GarbageCollector(
-        store,
-        chunks,
-        FileReadTracker(DataDir(settings.data_dir).reads),
-        CLOCK_AND_IDS,
-        GcSettings(background.lease_holder(settings), settings.gc_grace_s * 1000),
-    )
+    gc = background.garbage_collector(running, store, chunks, FileReadTracker(DataDir(settings.data_dir).reads))
     running.run_every_until_idle("gc", settings.gc_interval_s, lambda: gc.run().more)
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     return gc

@@ -4,7 +4,7 @@ Gateways share one database. Leases in it let one gateway at a time do each kind
 """
 
 from collections.abc import Callable
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -12,8 +12,9 @@ from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import SqlStore
 from app.adapters.shared_counters import FileReadTracker
-from app.api.admin import buckets, system
+from app.api.admin import buckets
 from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.config.settings import Settings
 from app.core import limits
 from app.core.cluster import ClusterState
@@ -26,7 +27,6 @@ from app.services.background.garbage_collection import (
     DatabaseBinding,
     GarbageCollector,
     GcReport,
-    GcSettings,
 )
 from app.services.cluster.admin import ClusterStatus
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
@@ -90,9 +90,9 @@ def build(config: InheritedConfig) -> Application:
     parts = *_gauges(gc, cluster), work.gauges
     view = lambda: ClusterView(cluster.state().placement, frozenset(), cluster.health())  # noqa: E731 -- asked each time
     api = AdminApi(
-        Probes(unready, node_metrics.exposition(running, unready, *parts), _readiness_warnings(cluster)),
+        Probes(unready, node_metrics.exposition(running, unready, *parts), _readiness_warnings(cluster, gc)),
         [
-            *system.garbage_collection_endpoints(lambda: asdict(gc.status()), lambda: asdict(collect(hurry=True))),
+            *garbage_collection_endpoints(gc, collect),
             *work.endpoints,
             *admin_api.diagnostic_endpoints(running, cluster, store),
             *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),
@@ -120,15 +120,13 @@ def _garbage_collector(running: WorkerProcess, store: SqlStore, chunks: ChunkSto
         store, FileReadTracker(DataDir(settings.data_dir).reads), settings.node_id, CLOCK_AND_IDS
     )
     running.run_every("reads", limits.SHARED_READS_SECONDS, reads.publish_to_gateways)
-    return GarbageCollector(
-        store, chunks, reads, CLOCK_AND_IDS, GcSettings(settings.node_id, settings.gc_grace_s * 1000)
-    )
+    return background.garbage_collector(running, store, chunks, reads)
 
 
-def _readiness_warnings(cluster: RemoteCluster) -> Callable[[], str]:
+def _readiness_warnings(cluster: RemoteCluster, gc: GarbageCollector) -> Callable[[], str]:
     """Warnings about a gateway that is ready."""
     status = ClusterStatus(cluster, cluster, now_ms)
-    return lambda: "; ".join(filter(None, (cluster_client.cut_off_warning(cluster), *status.warnings())))
+    return lambda: "; ".join(filter(None, (cluster_client.cut_off_warning(cluster), *status.warnings(), gc.warning())))
 
 
 def _beat(cluster: RemoteCluster, settings: Settings, urls: OwnUrls) -> None:

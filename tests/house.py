@@ -12,6 +12,7 @@ from app.core.checksums import NOTHING_DECLARED, DeclaredChecksums
 from app.core.cluster import Account, ClusterState, Command, Outcome
 from app.core.cluster.state import DEFAULT_KMS_ALIAS, SSE_S3_KEY, KmsKey, build_state
 from app.core.errors import Unavailable
+from app.core.garbage_collection import ClockReading
 from app.core.model import make_id
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.ports.remotes import Remotes
@@ -20,6 +21,7 @@ from app.runtime.tasks import ThreadPool
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
+from app.services.background.clock_guard import ClockGuard
 from app.services.background.fsck import ConsistencyCheck
 from app.services.background.garbage_collection import GarbageCollector, GcSettings
 from app.services.background.tier_check import TierCheck
@@ -37,6 +39,7 @@ from tests.memory_chunk_store import MemoryStore
 
 MIB = limits.MIB
 OWNER = Caller("111111111111", "a" * 64, "owner", "AK")
+QUARANTINE_S = 7 * 86_400
 OTHER = Caller("222222222222", "b" * 64, "other", "BK")
 
 
@@ -131,7 +134,22 @@ class House:
         self.copying = ObjectCopier(self.objects, self.blobs, self.reading, self.guard, self.drafts)
         self.multipart = MultipartUploads(self.store, self.blobs, self.guard, self.drafts, self.copying, self.sources)
         self.listing = Listing(self.store, self.guard)
-        self.gc = GarbageCollector(self.store, self.chunks, self.board, self.sources, GcSettings("test", 300_000))
+        self.clock_error_ms = 0  # the part of `now_ms` that did not really pass
+        self.boot_id = "first"
+        self.warnings: list[str] = []
+        self.gc = self.new_collector(self.sources)
+
+    def new_clock_guard(self, holder: str = "test") -> ClockGuard:
+        return ClockGuard(
+            self.store, holder, lambda: ClockReading(self.now_ms, self.boot_id, self.now_ms - self.clock_error_ms)
+        )
+
+    def new_collector(self, sources: ClockAndIds) -> GarbageCollector:
+        """As after a restart."""
+        settings = GcSettings(
+            "test", 300_000, QUARANTINE_S * 1000, self.new_clock_guard(), lambda event, *_: self.warnings.append(event)
+        )
+        return GarbageCollector(self.store, self.chunks, self.board, sources, settings)
 
     def call(self, caller: Caller = OWNER) -> RequestContext:
         return RequestContext(caller, "REQUEST", self.now_ms, RequestTrace())

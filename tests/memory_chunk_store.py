@@ -3,12 +3,12 @@
 Knows the port's rules. Nothing survives the process.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from app.core.errors import Conflict, Corrupt, Full, Missing
 from app.core.limits import CHUNK_BYTES_MAX, GIB
 from app.core.model import BlobId, FileSpan
-from app.ports.storage import BlobName, ChunkStoreStats
+from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 
 
 class MemoryStore:
@@ -57,6 +57,10 @@ class MemoryStore:
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
         """`delete` for each, in order."""
         return [self.delete(blob_id) for blob_id in blob_ids]
+
+    def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
+        """See ChunkStore."""
+        return [BlobFootprint(len(self._blobs[blob_id][1]) if blob_id in self._blobs else 0) for blob_id in blob_ids]
 
     def names(self) -> Iterator[BlobName]:
         """See ChunkStore."""

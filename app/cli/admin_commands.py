@@ -149,6 +149,10 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "order": "newest first, or slowest first",
     "limit": "most lines",
     "older": "the next page: the value that the answer before ended with",
+    "reason": "text that is shown while the pause lasts",
+    "lifecycle": "pause lifecycle rules too",
+    "orphans": "confirm that the database is the right one: quarantined blobs are deleted when their time is over",
+    "clock": "confirm that the date is right: lifecycle rules and quarantine continue",
     "changes": "only actions that change something",
 }
 CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
@@ -638,7 +642,21 @@ MASTER_KEY_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     ),
 }
 GC_COMMANDS: Final[Mapping[str, AdminCommand]] = {
-    "status": AdminCommand("show what waits to be collected", "GET", "/v1/gc"),
+    "status": AdminCommand("show what waits to be collected, the quarantine, and pauses", "GET", "/v1/gc"),
+    "pause": AdminCommand(
+        "delete nothing until resume; deleted objects keep their space",
+        "POST",
+        "/v1/gc/pause",
+        options=("reason", "lifecycle!"),
+        content=given_fields("reason", "lifecycle"),
+    ),
+    "resume": AdminCommand(
+        "end a pause; automatic pauses need --orphans or --clock",
+        "POST",
+        "/v1/gc/resume",
+        options=("orphans!", "clock!"),
+        content=given_fields("orphans", "clock"),
+    ),
     "run": AdminCommand(
         "collect garbage now, without waiting for gc_grace_s; what the last seconds released stays", "POST", "/v1/gc"
     ),

@@ -533,6 +533,14 @@ class Settings(BackupSettings):
         "Time that an unreferenced chunk stays on disk, because running requests may still read it.",
         rare=True,
     )
+    gc_quarantine_days: int = _setting(
+        (TASKS, _S3),
+        form.whole_number(0, 3_650),
+        limits.QUARANTINE_DAYS,
+        "days",
+        "Time that a blob stays on disk when the database does not know it, in case the database is the wrong one.",
+        rare=True,
+    )
     lifecycle_interval_s: int = _setting(
         (TASKS, _S3),
         form.whole_number(1, 86_400),

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from app.core.errors import S3Error, StoreError
+from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
 from app.core.model import (
     Attributes,
     BlobId,
@@ -443,7 +444,31 @@ class MetadataStore(Protocol):
         """Abort expired intents. Returns how many."""
 
     def blobs_due(self, now_ms: int, limit: int) -> list[BlobId]:
-        """Queued blobs whose grace period is over."""
+        """Queued blobs whose grace period is over, and whose chunk is known and does not name them."""
+
+    def blobs_withdraw_step(self, now_ms: int, limit: int) -> int:
+        """Remove blobs from the queue that must not be deleted on its word; returns how many, 0 = done. These are due
+        blobs that their chunk's row names or that an earlier release queued, and blobs dated by a wrong clock. If they
+        are garbage, the orphan scan finds them."""
+
+    def blobs_classify(self, blobs: Sequence[FoundBlob]) -> tuple[list[FoundBlob], list[BlobId]]:
+        """The orphans among these blobs that are neither queued nor quarantined, and the quarantined blobs that are no
+        orphans. Only a hint: nothing is locked."""
+
+    def quarantine_put(self, blobs: Sequence[QuarantinedBlob], now_ms: int) -> None:
+        """Quarantine blobs. One that is there already keeps its time."""
+
+    def quarantine_remove(self, blob_ids: Sequence[BlobId]) -> None:
+        """Remove blobs from the quarantine. Others are ignored."""
+
+    def quarantine_extend(self, blob_ids: Sequence[BlobId], now_ms: int) -> None:
+        """Begin the quarantine of these blobs again."""
+
+    def quarantine_expired(self, before_ms: int, limit: int) -> list[ExpiredBlob]:
+        """Blobs that were quarantined at or before `before_ms`, oldest first."""
+
+    def quarantine_totals(self, after_ms: int) -> QuarantineTotals:
+        """The totals of the blobs that were quarantined after `after_ms`. Takes time proportional to their number."""
 
     def blobs_removed(self, blob_ids: Sequence[BlobId]) -> None:
         """Remove blobs from the queue, after the devices deleted them."""
@@ -456,8 +481,8 @@ class MetadataStore(Protocol):
     def references_scrub_step(
         self, after: tuple[ChunkId, RefId] | None, limit: int
     ) -> tuple[int, tuple[ChunkId, RefId] | None]:
-        """Drop chunk references of dead writes (no open intent, no content, no outbox row). Returns how many were
-        dropped, and the next `after` (None = the end)."""
+        """Count chunk references without an owner (no intent, no content, no outbox row), which only damage leaves.
+        Changes nothing. Returns how many, and the next `after` (None = the end)."""
 
     def gc_counts(self, most: int = EVERY_ROW) -> GcCounts:
         """Rows of each kind, counted up to `most`. Takes time proportional to their number."""

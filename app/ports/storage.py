@@ -39,6 +39,14 @@ class ChunkStoreStats:
     segments: int
 
 
+class BlobFootprint(NamedTuple):
+    """`stored_bytes`: on all devices together; 0 when none has anything of the blob. `incomplete`: it is certain that
+    too few fragments exist to read it."""
+
+    stored_bytes: int
+    incomplete: bool = False
+
+
 class ChunkReader(Protocol):
     """An open blob, for one greenlet; released by `close` or by leaving the context."""
 
@@ -80,6 +88,10 @@ class ChunkStore(Protocol):
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
         """`delete` for each blob, in order, made durable together."""
+        ...
+
+    def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
+        """What is stored of each blob, in order. No bytes are read."""
         ...
 
     def names(self) -> Iterator[BlobName]:

@@ -88,6 +88,36 @@ groups:
             Backups of accounts, policies, keys and layout fail. `zapfs admin backups` names the reason.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
+      - alert: ZapfsDatabaseSuspect
+        expr: max by (job) (zapfs_gc_too_many_orphans) > 0 or max by (job) (zapfs_gc_references_without_owner) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The database of {{ $labels.job }} does not match the stored data"
+          description: >-
+            It may be empty, old or damaged. The data that it does not know is kept. See `zapfs admin gc status`.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsClockJumped
+        expr: zapfs_clock_jump_seconds > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} jumped {{ $value | humanizeDuration }} ahead"
+          description: >-
+            Lifecycle rules are paused. Correct the clock, or confirm it with `zapfs admin gc resume --clock`.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsCollectionPaused
+        expr: max by (job) (zapfs_gc_paused) > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "Garbage collection of {{ $labels.job }} is paused"
+          description: >-
+            Deleted objects keep their space. `zapfs admin gc status` shows the reason.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
       # --- a machine needs attention
 
       - alert: ZapfsNodeDown

@@ -15,6 +15,7 @@ from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import SqlSession, Values
 from app.adapters.metadata.sqlite import SqliteDatabase
 from app.adapters.metadata.store import SqlStore
+from app.core.garbage_collection import QuarantinedBlob
 from app.core.model import NULL_VERSION_REF, FoundBlob, Task, Version, Versioning
 from app.ports.metadata import Append, Completion
 from migrations.run import load_migrations, migrate_sqlite
@@ -23,7 +24,7 @@ from tests.contract.metadata import BUCKET, bucket, chunk, chunked, entry, inlin
 BUCKETS = {"bucket", "bucket_config", "bucket_usage", "obj_head", "obj_version", "obj_stack", "upload"}  # by bucket id
 ATTEMPTS = {"content", "part", "intent", "release_outbox"}  # by the bucket's shard, carried along
 OBJECTS = BUCKETS | ATTEMPTS
-CHUNKS = {"chunk", "chunk_ref", "blob_gc"}  # by chunk id
+CHUNKS = {"chunk", "chunk_ref", "blob_gc", "blob_quarantine"}  # by chunk id
 BACKGROUND = {"task", "note", "lease"}  # unsharded, but for events: they go with their bucket
 SHARE = {
     "commit": "settling publishes and refers in the version's transaction",
@@ -31,7 +32,6 @@ SHARE = {
     "append": "the same, of what an object grows by",
     "pin": "the intent is looked at where references are gathered",
     "outbox_step": "the outbox row goes with the last reference",
-    "references_scrub_step": "owners are looked for beside the references",
 }
 _TABLE = re.compile(r"\b(?:FROM|INTO|UPDATE|JOIN) ([a-z_]+)")
 
@@ -138,10 +138,12 @@ def everything(store: SqlStore) -> Iterator[str]:
     yield "outbox_step"
     store.blobs_queue_orphans([FoundBlob(new_id(), chunk("nobody's"), new_id())], 5)
     yield "blobs_queue_orphans"
+    store.quarantine_put([QuarantinedBlob(FoundBlob(new_id(), chunk("nobody's"), new_id()), 1)], 5)
+    yield "quarantine_put"
+    store.blobs_withdraw_step(100, 10)
+    yield "blobs_withdraw_step"
     store.blobs_removed([new_id()])
     yield "blobs_removed"
-    store.references_scrub_step(None, 10)
-    yield "references_scrub_step"
     store.tasks_put("q", [Task(b"t", 1, b"")])
     yield "tasks_put"
     store.tasks_done("q", [b"t"])
@@ -173,7 +175,7 @@ def test_no_transaction_touches_both_families_but_those_the_page_names(database:
 
 def test_every_table_has_its_family_and_its_place_on_the_page() -> None:
     made = re.findall(r"CREATE TABLE (\w+)", "".join(one.sql for one in load_migrations("mysql")))
-    assert set(made) == OBJECTS | CHUNKS | BACKGROUND | {"key_lock"}
+    assert set(made) == OBJECTS | CHUNKS | BACKGROUND | {"key_lock", "write_position"}
     page = (Path(__file__).parents[2] / "docs/internals/metadata.md").read_text()
     assert [table for table in made if f"`{table}`" not in page] == []
 

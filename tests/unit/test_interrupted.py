@@ -17,13 +17,12 @@ from app.core.model import BlobId
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.core.s3.multipart import RequestedPart
 from app.ports.storage import BlobName
-from app.services.background.garbage_collection import GarbageCollector, GcSettings
 from app.services.context import ClockAndIds, ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import ReadSelection
 from app.services.storage.reader import ByteStream
-from tests.house import MIB, BytesBody, House, noise
+from tests.house import MIB, QUARANTINE_S, BytesBody, House, noise
 from tests.memory_chunk_store import MemoryStore
 
 KEY = ObjectRef("bucket", b"key")
@@ -118,6 +117,8 @@ def test_a_clock_that_jumps_ahead_costs_an_upload_under_way_nothing_but_a_retry(
             got = super().receive(view)
             if not got:
                 house.later(2 * limits.ORPHAN_SECONDS_MIN)
+                assert house.gc.run(hurry=True).orphans_quarantined == 1
+                house.later(QUARANTINE_S)
                 assert house.gc.run(hurry=True).orphans_queued == 1
                 assert house.gc.run(hurry=True).blobs_removed == 0
             return got
@@ -133,8 +134,10 @@ def test_a_clock_that_jumps_ahead_costs_an_upload_under_way_nothing_but_a_retry(
 
 
 def test_an_orphan_leaves_in_the_end(house: House, disk: Disk) -> None:
-    disk.put(BlobName(house.sources.new_id(), bytes(32), bytes(16)), memoryview(b"orphan"))
+    disk.put(BlobName(house.sources.new_id(), bytes(32), house.sources.new_id()), memoryview(b"orphan"))
     house.later(2 * limits.ORPHAN_SECONDS_MIN)
+    house.gc.run()
+    house.later(QUARANTINE_S)
     house.gc.run()
     house.later(2 * limits.ORPHAN_SECONDS_MIN)
     house.gc.run()
@@ -183,8 +186,7 @@ def test_a_read_that_began_after_the_sweep_did_keeps_what_the_same_sweep_release
             house.put(b"key", b"another")
         return now_ms
 
-    sources = ClockAndIds(clock, house.sources.new_id)
-    GarbageCollector(house.store, house.chunks, house.board, sources, GcSettings("test", 300_000)).run()
+    house.new_collector(ClockAndIds(clock, house.sources.new_id)).run()
     house.later(3_600)
     house.gc.run(hurry=True)
     assert b"".join(bytes(piece) for piece in pieces[0]) == data  # type: ignore[arg-type]

@@ -12,6 +12,7 @@ import pytest
 from app.adapters.metadata.store import SqliteStore
 from app.core import limits
 from app.core.errors import Corrupt, S3Error
+from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.model import (
     NO_LOCK,
     Attributes,
@@ -57,12 +58,13 @@ class Rig:
         self.sources = ClockAndIds(lambda: self.now_ms, lambda: make_id(self.now_ms, next(numbers).to_bytes(10, "big")))
         self.bucket_id = self.sources.new_id()
         self.store.bucket_create(Bucket(self.bucket_id, "bucket", "o" * 64, self.now_ms))
+        self.jump_ms = 0
         self.lifecycle = self.sweeper("one")
 
     def sweeper(self, holder: str, day_ms: int = DAY) -> LifecycleSweeper:
         transitions = StorageClassTransitions(self.store, {"STANDARD": "local", "GLACIER": "local"})
         expiring = LifecycleActions(self.store, self.sources, transitions, system_event_tasks)
-        settings = LifecycleSettings(holder, LifecycleClock(day_ms), 0, lambda rows: None)
+        settings = LifecycleSettings(holder, LifecycleClock(day_ms), 0, lambda rows: None, lambda: self.jump_ms)
         return LifecycleSweeper(self.store, self.sources, expiring, settings)
 
     @property
@@ -148,6 +150,35 @@ def test_objects_of_a_day_go_and_others_stay(rig: Rig) -> None:
     rig.later(0.6)
     rig.lifecycle.run()
     assert rig.left() == [(b"keep/a", False)]
+
+
+@pytest.mark.parametrize("lifecycle", [False, True])
+def test_pause_stops_rules_only_when_it_names_them(rig: Rig, lifecycle: bool) -> None:
+    rig.rules(EXPIRE)
+    rig.put(b"a")
+    rig.later(2)
+    rig.store.note_put(PAUSE_NOTE, Pause("test", 0, lifecycle).encode())
+    rig.lifecycle.run()
+    assert len(rig.left()) == lifecycle
+
+
+def test_clock_that_jumps_within_a_run_expires_nothing(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig.rules(EXPIRE)
+    rig.put(b"a")
+    lease_take = rig.store.lease_take
+
+    def jump_at_the_lease(name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:
+        rig.later(730)
+        rig.jump_ms = 730 * DAY
+        return lease_take(name, holder, now_ms, ttl_ms)
+
+    monkeypatch.setattr(rig.store, "lease_take", jump_at_the_lease)
+    rig.lifecycle.run()
+    assert len(rig.left()) == 1
+    monkeypatch.undo()
+    rig.jump_ms = 0
+    rig.lifecycle.run()
+    assert rig.left() == []
 
 
 def test_expiring_the_current_version_of_a_stack_puts_a_marker_on_top(rig: Rig) -> None:

@@ -68,6 +68,9 @@ CASES: Mapping[str, Case] = {
         {'zapfs_backup_age_seconds{instance="a"}': "7140+0x20", 'zapfs_backup_age_seconds{instance="b"}': "1e99+0x20"}
         | {"zapfs_backup_interval_seconds": "3600+0x20"},
     ),
+    "ZapfsDatabaseSuspect": Case(1, {"zapfs_gc_too_many_orphans": "1+0x9"}, {"zapfs_gc_too_many_orphans": "0+0x9"}),
+    "ZapfsClockJumped": Case(1, {"zapfs_clock_jump_seconds": "400000+0x9"}, {"zapfs_clock_jump_seconds": "0+0x9"}),
+    "ZapfsCollectionPaused": Case(360, {"zapfs_gc_paused": "1+0x400"}, {"zapfs_gc_paused": "1+0x350 0"}),
     "ZapfsNodeDown": Case(5, {'zapfs_ready{role="file"}': "0+0x9"}, {'up{job="other"}': "0+0x9"}),
     "ZapfsDiskFails": Case(
         6,

@@ -7,7 +7,7 @@ import pytest
 
 from app.core import limits
 from app.core.errors import Conflict, Full, Missing, Unavailable
-from app.core.placement.cluster_map import DRAINING
+from app.core.placement.cluster_map import DRAINING, fragment_id
 from tests.chunk_room import payload_of
 from tests.placed_fixtures import COPIES, coded, copied, room, set_state, short_waits
 from tests.placed_room import FULL, PlacedRoom, placed, until
@@ -192,3 +192,17 @@ def test_without_a_layout_everything_is_unavailable(copied: PlacedRoom) -> None:
     with pytest.raises(Unavailable, match="does not know the placement"):
         copied.read(1, 1000)
     assert not copied.store.delete(copied.name(1).blob_id)
+
+
+def test_blob_is_incomplete_only_when_every_device_has_answered(coded: PlacedRoom) -> None:
+    coded.put(1)
+    blob_id = coded.name(1).blob_id
+    whole, absent = coded.store.footprints([blob_id, coded.name(2).blob_id])
+    assert (whole.stored_bytes > 0, whole.incomplete, absent.stored_bytes) == (True, False, 0)
+    homes = coded.homes(1)
+    coded.stop(*homes[1:])
+    assert not coded.store.footprints([blob_id])[0].incomplete
+    coded.start()
+    for index, number in list(enumerate(homes))[1:]:
+        coded.devices[number].delete_many([fragment_id(blob_id, index)])
+    assert coded.store.footprints([blob_id]) == [(whole.stored_bytes // len(homes), True)]

@@ -20,7 +20,7 @@ from app.services.background.rewriting import ChunkRewriter
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.multipart import UploadTarget
 from tests.chunk_room import payload_of
-from tests.house import BytesBody
+from tests.house import QUARANTINE_S, BytesBody
 from tests.placed_room import placed
 from tests.unit.test_profiles import COLD, LENGTH, Cluster
 
@@ -156,7 +156,7 @@ class Suspended:
         house = self._rig.house
         house.chunks.put(name, data)
         for _ in range(4):
-            house.now_ms += 2 * limits.ORPHAN_SECONDS_MIN * 1000
+            house.now_ms += QUARANTINE_S * 1000
             house.gc.run()
 
 

@@ -133,6 +133,28 @@ def test_bytes_move_and_are_read_through(tiers: Tiers, size: int, encrypted: boo
     assert tiers.house.store.tasks_count(OBJECT_QUEUE + "COLD") == 0
 
 
+def test_remote_object_in_use_is_kept_when_its_task_becomes_due(tiers: Tiers) -> None:
+    tiers.put(noise(100))
+    tiers.work()
+    (task,) = tiers.house.store.tasks_scan(OBJECT_QUEUE + "COLD", b"", 10)
+    tiers.house.store.tasks_put(OBJECT_QUEUE + "COLD", [task._replace(due_ms=0)])
+    tiers.work()
+    assert tiers.house.get(b"k") == noise(100)
+    assert tiers.house.store.tasks_scan(OBJECT_QUEUE + "COLD", b"", 10) == [task]
+
+
+def test_pause_of_garbage_collection_keeps_remote_objects(tiers: Tiers) -> None:
+    tiers.put(noise(100))
+    tiers.work()
+    tiers.house.gc.pause("test")
+    tiers.house.delete(b"k")
+    tiers.work()
+    assert len(list(tiers.remote.objects())) == 1
+    tiers.house.gc.resume()
+    tiers.work()
+    assert list(tiers.remote.objects()) == []
+
+
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_parts_stay_and_come_back(tiers: Tiers, encrypted: bool) -> None:
     parts = [noise(5 * MIB, 1), noise(5 * MIB, 2), b"end"]

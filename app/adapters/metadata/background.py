@@ -14,7 +14,6 @@ from app.adapters.metadata.database import (
     FOR_UPDATE,
     INTENT_ABORTED,
     INTENT_OPEN,
-    RELEASED_CONTENT,
     RELEASED_PARTS,
     SKIP_LOCKED,
     STATE_LIVE,
@@ -25,12 +24,20 @@ from app.adapters.metadata.database import (
     unpack_entries,
 )
 from app.core.errors import Conflict, Missing
+from app.core.limits import BLOB_QUEUE_AHEAD_MS_MAX
 from app.core.model import BlobId, ChunkEntry, ChunkId, FoundBlob, GcCounts, ReferencedBlob, RefId, Task
 from app.ports.metadata import EVENT_QUEUE, ChunkMove, CountCursor
 
-_KEPT: Final = (  # finds a row if the blob is its chunk's, or if its write attempt still references the chunk
+KEPT: Final = (  # finds a row if the blob is its chunk's, or if its write attempt still references the chunk
     "SELECT 1 FROM chunk WHERE chunk_id = ? AND blob_id = ? "
     "UNION ALL SELECT 1 FROM chunk_ref WHERE chunk_id = ? AND ref_id = ? LIMIT 1"
+)
+REFERENCED: Final = (  # asks two b-trees: damage to one of them must not look like the last reference
+    "SELECT 1 FROM chunk_ref INDEXED BY sqlite_autoindex_chunk_ref_1 WHERE chunk_id = ? "
+    "UNION ALL SELECT 1 FROM chunk_ref INDEXED BY chunk_ref_copy WHERE chunk_id = ? LIMIT 1"
+)
+_UNPROVEN: Final = (  # of a row `g` of blob_gc: its chunk is unknown, or still in this blob
+    "(g.chunk_id IS NULL OR EXISTS (SELECT 1 FROM chunk c WHERE c.chunk_id = g.chunk_id AND c.blob_id = g.blob_id))"
 )
 
 
@@ -59,11 +66,27 @@ def intents_expire_step(db: SqlSession, now_ms: int, limit: int) -> int:
 
 
 def blobs_due(db: SqlSession, now_ms: int, limit: int) -> list[BlobId]:
-    """Blobs whose grace period has ended, longest waiting first."""
+    """Blobs whose grace period has ended and that their chunk's row does not name, longest waiting first."""
     rows = db.execute(
-        "SELECT blob_id FROM blob_gc WHERE not_before_ms <= ? ORDER BY not_before_ms LIMIT ?", (now_ms, limit)
+        f"SELECT g.blob_id FROM blob_gc g WHERE g.not_before_ms <= ? AND NOT {_UNPROVEN} "
+        "ORDER BY g.not_before_ms LIMIT ?",
+        (now_ms, limit),
     ).fetchall()
     return [blob_id for (blob_id,) in rows]
+
+
+def blobs_withdraw_step(db: SqlSession, now_ms: int, limit: int) -> int:
+    """See MetadataStore.blobs_withdraw_step."""
+    due = db.execute(
+        f"SELECT g.blob_id, {_UNPROVEN} FROM blob_gc g WHERE g.not_before_ms <= ? ORDER BY g.not_before_ms LIMIT ?",
+        (now_ms, limit),
+    )
+    misdated = db.execute(
+        "SELECT blob_id FROM blob_gc WHERE not_before_ms > ? LIMIT ?", (now_ms + BLOB_QUEUE_AHEAD_MS_MAX, limit)
+    )
+    withdrawn = [blob_id for blob_id, unproven in due if unproven] + [blob_id for (blob_id,) in misdated]
+    blobs_removed(db, withdrawn)
+    return len(withdrawn)
 
 
 def blobs_removed(db: SqlSession, blob_ids: Sequence[BlobId]) -> None:
@@ -73,7 +96,7 @@ def blobs_removed(db: SqlSession, blob_ids: Sequence[BlobId]) -> None:
 
 def blobs_queue_orphans(db: SqlSession, claims: Sequence[FoundBlob], not_before_ms: int) -> int:
     """Queue the orphans among blobs: no chunk row names them, and their write attempt holds no reference."""
-    results = [(claim, db.execute(_KEPT, _kept_values(claim))) for claim in claims]
+    results = [(claim, db.execute(KEPT, kept_values(claim))) for claim in claims]
     orphans = [claim for claim, kept in results if kept.fetchone() is None]
     return sum(_queue_orphan(db, claim, not_before_ms) for claim in orphans)
 
@@ -81,9 +104,10 @@ def blobs_queue_orphans(db: SqlSession, claims: Sequence[FoundBlob], not_before_
 def references_scrub_step(
     db: SqlSession, after: tuple[ChunkId, RefId] | None, limit: int
 ) -> tuple[int, tuple[ChunkId, RefId] | None]:
-    """Check `limit` references and queue those for release whose attempt has no intent, content or outbox row.
+    """Check `limit` references, and count those whose attempt has no intent, content or outbox row.
 
-    Returns how many, and the reference to continue after; None after the last.
+    No transaction leaves such a reference, so it shows damage, and it is kept. Returns how many, and the reference to
+    continue after; None after the last.
     """
     rows = db.execute(
         "SELECT r.chunk_id, r.ref_id, EXISTS (SELECT 1 FROM intent i WHERE i.ref_id = r.ref_id) "
@@ -92,10 +116,7 @@ def references_scrub_step(
         "FROM chunk_ref r WHERE (r.chunk_id, r.ref_id) > (?, ?) ORDER BY r.chunk_id, r.ref_id LIMIT ?",
         (*(after or (b"", b"")), limit),
     ).fetchall()
-    dead = [ref_id for _, ref_id, alive in rows if not alive]
-    for ref_id in dead:
-        references.queue_release(db, ref_id, RELEASED_CONTENT)
-    return len(dead), (rows[-1][0], rows[-1][1]) if len(rows) == limit else None
+    return sum(not alive for _, _, alive in rows), (rows[-1][0], rows[-1][1]) if len(rows) == limit else None
 
 
 def chunk_move(db: SqlSession, move: ChunkMove) -> None:
@@ -141,7 +162,8 @@ def chunks_walk(db: SqlSession, after: ChunkId, limit: int) -> list[ReferencedBl
     return [ReferencedBlob(*row) for row in rows]
 
 
-def _kept_values(claim: FoundBlob) -> tuple[bytes, ...]:
+def kept_values(claim: FoundBlob) -> tuple[bytes, ...]:
+    """The values of the statement KEPT."""
     return claim.chunk_id, claim.blob_id, claim.chunk_id, claim.ref_id
 
 
@@ -151,10 +173,10 @@ def _queue_orphan(db: SqlSession, claim: FoundBlob, not_before_ms: int) -> bool:
     A commit publishes a chunk first and then reads the queue. So of two concurrent transactions at least one sees the
     other, also when the chunk has no row that could be locked.
     """
-    if not references.queue_blob(db, claim.blob_id, not_before_ms):
+    if not references.queue_blob(db, claim.chunk_id, claim.blob_id, not_before_ms):
         return False
     db.execute("SELECT 1 FROM chunk WHERE chunk_id = ?" + FOR_UPDATE, (claim.chunk_id,))
-    if db.execute(_KEPT, _kept_values(claim)).fetchone() is None:
+    if db.execute(KEPT, kept_values(claim)).fetchone() is None:
         return True
     db.execute("DELETE FROM blob_gc WHERE blob_id = ?", (claim.blob_id,))
     return False
@@ -193,7 +215,7 @@ def _drop_reference(db: SqlSession, chunk_id: ChunkId, ref_id: RefId) -> tuple[R
     """Delete a reference. The queries of the chunk's row, locked, and of another reference to it."""
     db.execute("DELETE FROM chunk_ref WHERE chunk_id = ? AND ref_id = ?", (chunk_id, ref_id))
     chunk = db.execute(f"SELECT blob_id FROM chunk WHERE chunk_id = ?{FOR_UPDATE}", (chunk_id,))
-    return chunk, db.execute("SELECT 1 FROM chunk_ref WHERE chunk_id = ? LIMIT 1", (chunk_id,))
+    return chunk, db.execute(REFERENCED, (chunk_id, chunk_id))
 
 
 def _remove_unreferenced_chunk(
@@ -204,7 +226,7 @@ def _remove_unreferenced_chunk(
         return
     db.execute("DELETE FROM chunk WHERE chunk_id = ?", (chunk_id,))
     if chunk[0] is not None:
-        references.queue_blob(db, chunk[0], not_before_ms)
+        references.queue_blob(db, chunk_id, chunk[0], not_before_ms)
 
 
 # Durable queues, notes and leases.

@@ -93,7 +93,7 @@ def publish(
         db.execute(_CHUNK_HELD, (chunk_id,))  # locks the row, which every referenced chunk has
         own = db.execute("SELECT 1 FROM chunk_ref WHERE chunk_id = ? AND ref_id = ?", (chunk_id, ref_id)).fetchone()
         if own is None:
-            queue_blob(db, blob_id, AT_ONCE)
+            queue_blob(db, chunk_id, blob_id, AT_ONCE)
         else:
             results = _publish(db, chunk_id, blob_id, length)
             published[chunk_id] = _published_blob(db, chunk_id, blob_id, results)
@@ -157,10 +157,11 @@ def queue_release(db: SqlSession, ref_id: RefId, kind: str) -> None:
     )
 
 
-def queue_blob(db: SqlSession, blob_id: BlobId, not_before_ms: int) -> bool:
+def queue_blob(db: SqlSession, chunk_id: ChunkId, blob_id: BlobId, not_before_ms: int) -> bool:
     """Queue a blob for removal from its device. False when it was queued already."""
     queued = db.execute(
-        "INSERT INTO blob_gc (blob_id, not_before_ms) VALUES (?, ?) ON CONFLICT DO NOTHING", (blob_id, not_before_ms)
+        "INSERT INTO blob_gc (blob_id, chunk_id, not_before_ms) VALUES (?, ?, ?) ON CONFLICT DO NOTHING",
+        (blob_id, chunk_id, not_before_ms),
     )
     return queued.rowcount == 1
 
@@ -183,11 +184,11 @@ def replace_blob(db: SqlSession, chunk_id: ChunkId, old: BlobId, new: BlobId) ->
         if db.execute(_ORPHAN_HELD, (new,)).fetchone() is not None:
             raise Conflict("the blob is being garbage-collected")
         db.execute("UPDATE chunk SET blob_id = ? WHERE chunk_id = ?", (new, chunk_id))
-        queue_blob(db, old, AT_ONCE)
+        queue_blob(db, chunk_id, old, AT_ONCE)
         return new
     if row is None:
         return None
-    queue_blob(db, new, AT_ONCE)
+    queue_blob(db, chunk_id, new, AT_ONCE)
     return bytes(row[0])
 
 
@@ -236,7 +237,7 @@ def _published_blob(db: SqlSession, chunk_id: ChunkId, blob_id: BlobId, results:
     if row is None:
         raise Conflict("the chunk's row disappeared while it was locked")
     if row[0] != blob_id:
-        queue_blob(db, blob_id, AT_ONCE)
+        queue_blob(db, chunk_id, blob_id, AT_ONCE)
     return bytes(row[0])
 
 

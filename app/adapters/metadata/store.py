@@ -7,11 +7,12 @@ mysql.py. The port, app/ports/metadata.py, says what each operation promises. Ma
 import os
 from collections.abc import Callable, Sequence
 
-from app.adapters.metadata import background, buckets, objects, references, tier_moves, tiers
+from app.adapters.metadata import background, buckets, objects, quarantine, references, tier_moves, tiers
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import BucketResolver, Database
 from app.adapters.metadata.sqlite import SqliteDatabase
 from app.core.errors import Conflict, S3Error, StoreError
+from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
 from app.core.limits import COMMIT_PARTS_INLINE_MAX
 from app.core.model import (
     BlobId,
@@ -265,6 +266,27 @@ class SqlStore:
     def blobs_due(self, now_ms: int, limit: int) -> list[BlobId]:
         return self._database.read(background.blobs_due, now_ms, limit)
 
+    def blobs_withdraw_step(self, now_ms: int, limit: int) -> int:
+        return self._database.change(background.blobs_withdraw_step, now_ms, limit)
+
+    def blobs_classify(self, blobs: Sequence[FoundBlob]) -> tuple[list[FoundBlob], list[BlobId]]:
+        return self._database.read_aside(quarantine.classify, blobs)
+
+    def quarantine_put(self, blobs: Sequence[QuarantinedBlob], now_ms: int) -> None:
+        self._database.change(quarantine.put, blobs, now_ms)
+
+    def quarantine_remove(self, blob_ids: Sequence[BlobId]) -> None:
+        self._database.change(quarantine.remove, blob_ids)
+
+    def quarantine_extend(self, blob_ids: Sequence[BlobId], now_ms: int) -> None:
+        self._database.change(quarantine.extend, blob_ids, now_ms)
+
+    def quarantine_expired(self, before_ms: int, limit: int) -> list[ExpiredBlob]:
+        return self._database.read(quarantine.expired, before_ms, limit)
+
+    def quarantine_totals(self, after_ms: int) -> QuarantineTotals:
+        return self._database.read_aside(quarantine.totals, after_ms)
+
     def blobs_removed(self, blob_ids: Sequence[BlobId]) -> None:
         self._database.change(background.blobs_removed, blob_ids)
 
@@ -274,7 +296,7 @@ class SqlStore:
     def references_scrub_step(
         self, after: tuple[ChunkId, RefId] | None, limit: int
     ) -> tuple[int, tuple[ChunkId, RefId] | None]:
-        return self._database.change(background.references_scrub_step, after, limit)
+        return self._database.read(background.references_scrub_step, after, limit)
 
     def gc_counts(self, most: int = EVERY_ROW) -> GcCounts:
         return self._database.read(background.gc_counts, most)

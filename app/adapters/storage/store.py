@@ -40,7 +40,7 @@ from app.core.limits import (
     SLICE_BYTES,
 )
 from app.core.model import BlobId, FileSpan
-from app.ports.storage import BlobName, ChunkStoreStats
+from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.tasks import ThreadPool
 
 T = TypeVar("T")
@@ -114,6 +114,19 @@ class SegmentStore:
         if errors and len(errors) == len(outcomes):
             raise _copy_error(errors[0])
         return [outcome is True for outcome in outcomes]
+
+    def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
+        """See ChunkStore."""
+        return [BlobFootprint(self._stored_bytes(blob_id)) for blob_id in blob_ids]
+
+    def _stored_bytes(self, blob_id: BlobId) -> int:
+        try:
+            with self._readers.open(blob_id) as reader:
+                return reader.length
+        except Missing:
+            return 0
+        except Corrupt:
+            return 1  # the size is unknown, and 0 would mean absent
 
     def names(self) -> Iterator[BlobName]:
         """See ChunkStore."""

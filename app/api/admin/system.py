@@ -1,4 +1,4 @@
-"""Endpoints of the system: KMS and master keys, backups, garbage collection, configuration, traces, simulation.
+"""Endpoints of the system: KMS and master keys, backups, configuration, traces, simulation.
 
 No response contains key material or secrets. Manual: docs/internals/encryption.md, docs/administration.md
 """
@@ -17,7 +17,6 @@ from app.api.admin.endpoints import (
     RawAnswer,
     ResourceOf,
     Shape,
-    UntypedAnswer,
     build_endpoints,
 )
 from app.api.admin.iam import Document, document_text
@@ -313,36 +312,6 @@ def _target_shape(status: TargetStatus) -> TargetShape:
         reason=status.reason,
         backups=[KeptShape(name=backup.name, bytes=backup.bytes, made_ms=backup.made_ms) for backup in status.kept],
     )
-
-
-# Garbage collection.
-
-
-ReadStatus = Callable[[], Mapping[str, Any]]
-
-
-def garbage_collection_endpoints(status: ReadStatus, run: ReadStatus) -> list[Endpoint]:
-    """Nodes with the metadata database serve them. `status` and `run` return JSON values."""
-    return [
-        Endpoint(
-            "GET",
-            "/gc",
-            "GetCollection",
-            "Get what is waiting for garbage collection, and the result of the last run.",
-            lambda _: UntypedAnswer(dict(status())),
-            SYSTEM_SCOPE,
-            response=UntypedAnswer,
-        ),
-        Endpoint(
-            "POST",
-            "/gc",
-            "RunCollection",
-            "Run garbage collection now.",
-            lambda _: UntypedAnswer(dict(run())),
-            SYSTEM_SCOPE,
-            response=UntypedAnswer,
-        ),
-    ]
 
 
 # The configuration.

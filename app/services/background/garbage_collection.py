@@ -1,12 +1,13 @@
 """Garbage collection: chunks that nothing refers to are deleted after a grace period.
 
 The order of a run: expired write intents are removed; references of deleted versions are released; chunks without
-references lose their row, and their blobs are queued; blobs are deleted when their grace period is over. One process
-collects at a time. Any step may be interrupted and repeated. See docs/internals/storage.md.
+references lose their row, and their blobs are queued; blobs that no row names pass through the quarantine; queued blobs
+are deleted when their grace period is over. One process collects at a time. Any step may be interrupted and repeated.
+See docs/internals/storage.md.
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from itertools import islice
 from time import monotonic
 from typing import Final
@@ -14,12 +15,17 @@ from typing import Final
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import BindDatabase
-from app.core.errors import Conflict, Missing, StoreError, Unavailable
+from app.core.errors import CommandRefused, Conflict, Missing, StoreError, Unavailable
+from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.model import BlobId, ChunkId, FoundBlob, GcCounts, RefId, id_time_ms
+from app.core.s3.lifecycle import DAY_MS
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore, ChunkStoreStats, ReadTracker
+from app.services.background.clock_guard import ClockGuard
 from app.services.background.counting import RowCounter
+from app.services.background.pauses import add_pause, read_pause
+from app.services.background.quarantine import Quarantine, Warn
 from app.services.context import ClockAndIds
 
 LEASE = "gc"
@@ -27,10 +33,14 @@ LEASE = "gc"
 
 @dataclass(frozen=True, slots=True)
 class GcSettings:
-    """`holder`: the name of this process in the lease. `grace_ms`: how long unreferenced blobs are kept."""
+    """`holder`: the name of this process in the lease. `grace_ms`: how long unreferenced blobs are kept.
+    `quarantine_ms`: the same for blobs that only look orphaned."""
 
     holder: str
     grace_ms: int
+    quarantine_ms: int
+    clock: ClockGuard
+    warn: Warn
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +48,8 @@ class GcReport:
     """The result of one run: rows and blobs handled, bytes returned to the file system, and seconds taken.
 
     `ran`: False when another process has the lease. `blobs_in_use`: blobs that could not be deleted yet. `more`: the
-    run ended at its limit, and the next one has work."""
+    run ended at its limit, and the next one has work. `paused`: nothing was deleted. `references_dropped`: always 0,
+    kept for programs that read it."""
 
     ran: bool = False
     intents_expired: int = 0
@@ -50,15 +61,53 @@ class GcReport:
     bytes_reclaimed: int = 0
     seconds: float = 0.0
     more: bool = False
+    paused: bool = False
+    orphans_quarantined: int = 0
+    blobs_withdrawn: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class GcSafety:
+    """What holds deletions back. `paused`: nothing is deleted. `too_many_orphans`: no quarantined blob is deleted.
+    `clock_jump_s`: the same, and lifecycle rules do not act. `references_without_owner`: found by this process."""
+
+    paused: bool
+    pause_reason: str
+    paused_since_ms: int
+    lifecycle_paused: bool
+    too_many_orphans: bool
+    clock_jump_s: int
+    quarantined_blobs: int
+    quarantined_bytes: int
+    references_without_owner: int
+
+    def warnings(self) -> list[str]:
+        """A line for each pause, with the command that ends it."""
+        lines = []
+        if self.paused:
+            lines.append(f"garbage collection is paused ({self.pause_reason}): to end that, run zapfs admin gc resume")
+        if self.too_many_orphans:
+            lines.append(
+                f"the database does not know {self.quarantined_blobs} stored blobs, so they are not deleted: restore "
+                "the right database, or if this is the right one, run zapfs admin gc resume --orphans"
+            )
+        if self.clock_jump_s:
+            lines.append(
+                f"the clock jumped {self.clock_jump_s * 1000 // DAY_MS} days ahead, so lifecycle rules and quarantine are "
+                "paused: correct the clock, or if it is right, run zapfs admin gc resume --clock"
+            )
+        return lines
 
 
 @dataclass(frozen=True, slots=True)
 class GcStatus:
-    """Rows that wait for collection, the last run of this process, and the contents of the chunk store."""
+    """Rows that wait for collection, the last run of this process, the contents of the chunk store, and pauses."""
 
     waiting: GcCounts
     last: GcReport
     chunks: ChunkStoreStats
+    safety: GcSafety
+    warnings: list[str]
 
 
 @dataclass(slots=True)
@@ -67,7 +116,9 @@ class _Scrub:
 
     names: Iterator[BlobName] | None = None
     after: tuple[ChunkId, RefId] | None = None
-    next_ms: int = field(default=0)
+    ended_ms: int | None = None  # of the last walk over the blobs
+    ownerless: int = 0  # references, in this walk
+    ownerless_before: int = 0  # in the last complete one
 
 
 class GarbageCollector:
@@ -83,7 +134,10 @@ class GarbageCollector:
         self._sources = sources
         self._holder = settings.holder
         self._grace_ms = settings.grace_ms
+        self._settings = settings
         self.counting = RowCounter(store)
+        self._quarantine = Quarantine(store, chunks, lambda: self.counting.rows().chunks, settings.warn)
+        self._warned: list[str] = []
         self._scrub = _Scrub()
         self._last = GcReport()
         self._has_more = False
@@ -92,22 +146,22 @@ class GarbageCollector:
         """Run every stage with at most `steps_max` steps.
 
         `hurry`: delete queued blobs before their grace period is over, except those that reads in progress may need.
-        Raises the StoreError of a failed deletion after all other work is done.
+        It shortens no quarantine and ends no pause. Raises the StoreError of a failed deletion after all other work is
+        done.
         """
         begun, self._has_more = monotonic(), False
         now_ms = self._sources.now_ms()
+        safety = self.safety()
+        self._log_pauses(safety)
         if not self._store.lease_take(LEASE, self._holder, now_ms, ttl_ms=60_000):
-            return GcReport()
-        rows = limits.SWEEP_ROWS
-        report = GcReport(
-            ran=True,
-            intents_expired=self._run_until_done(steps_max, lambda: self._store.intents_expire_step(now_ms, rows)),
-            references_released=self._run_until_done(
-                steps_max, lambda: self._store.outbox_step(self._sources.now_ms(), self._grace_ms, rows)
-            ),
-        )
-        report = self._scrub_step(report, now_ms)
-        report, failure = self._remove_blobs(report, steps_max, hurry)
+            return GcReport(paused=safety.paused)
+        report, failure = GcReport(ran=True, paused=safety.paused), None
+        if not safety.paused:
+            report = self._release(report, steps_max, now_ms)
+        if not safety.clock_jump_s:
+            report = self._collect_orphans(report, steps_max, now_ms)
+        if not safety.paused:
+            report, failure = self._remove_blobs(report, steps_max, hurry)
         report = replace(
             report,
             bytes_reclaimed=self._run_until_done(steps_max, self._chunks.maintain)
@@ -122,7 +176,76 @@ class GarbageCollector:
 
     def status(self) -> GcStatus:
         """The status; takes the same time however much is stored."""
-        return GcStatus(self.counting.rows(), self._last, self._chunks.stats())
+        safety = self.safety()
+        return GcStatus(self.counting.rows(), self._last, self._chunks.stats(), safety, safety.warnings())
+
+    def safety(self) -> GcSafety:
+        """The pauses in force, and the size of the quarantine. Raises StoreError."""
+        pause, jump_ms, held = read_pause(self._store), self._settings.clock.jump_ms(), self._quarantine.summary()
+        reason, since_ms, lifecycle = pause or Pause("", 0)
+        return GcSafety(
+            paused=pause is not None,
+            pause_reason=reason,
+            paused_since_ms=since_ms,
+            lifecycle_paused=lifecycle or bool(jump_ms),
+            too_many_orphans=held.too_many,
+            clock_jump_s=jump_ms // 1000,
+            quarantined_blobs=held.blobs,
+            quarantined_bytes=held.stored_bytes,
+            references_without_owner=max(self._scrub.ownerless, self._scrub.ownerless_before),
+        )
+
+    def warning(self) -> str:
+        """A line for /ready; "" without a pause. A database that fails is left to the readiness check."""
+        try:
+            return "; ".join(self.safety().warnings())
+        except StoreError:
+            return ""
+
+    def pause(self, reason: str, *, lifecycle: bool = False) -> None:
+        """Pause on all nodes. A step that has begun, of at most SWEEP_ROWS blobs, is finished. Raises StoreError."""
+        add_pause(self._store, Pause(reason, self._sources.now_ms(), lifecycle))
+
+    def resume(self, *, orphans: bool = False, clock: bool = False) -> None:
+        """End the pause. `orphans`, `clock`: also confirm the quarantined blobs, or the date.
+
+        Raises CommandRefused when an automatic pause remains, and StoreError.
+        """
+        if clock:
+            if self._settings.clock.jump_ms():
+                self._quarantine.restart(self._sources.now_ms())
+            self._settings.clock.confirm()
+        if orphans and not self._settings.clock.jump_ms():  # a wrong date would confirm future orphans too
+            self._quarantine.confirm(self._sources.now_ms())
+        self._store.note_put(PAUSE_NOTE, None)
+        remaining = self.safety().warnings()
+        if remaining:
+            raise CommandRefused("StillPaused", "; ".join(remaining))
+
+    def _log_pauses(self, safety: GcSafety) -> None:
+        """Log when a pause begins, and after a restart."""
+        kinds = {"pause": safety.paused, "orphans": safety.too_many_orphans, "clock": safety.clock_jump_s}
+        active = [kind for kind, is_active in kinds.items() if is_active]
+        for kind, line in zip(active, safety.warnings(), strict=True):
+            if kind not in self._warned:
+                self._settings.warn("garbage collection paused", 1, line)
+        self._warned = active
+
+    def _release(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
+        """Release the references of expired intents and deleted versions."""
+        store, rows = self._store, limits.SWEEP_ROWS
+        report = replace(
+            report,
+            intents_expired=self._run_until_done(steps_max, lambda: store.intents_expire_step(now_ms, rows)),
+            references_released=self._run_until_done(
+                steps_max, lambda: store.outbox_step(self._sources.now_ms(), self._grace_ms, rows)
+            ),
+            blobs_withdrawn=self._run_until_done(steps_max, lambda: store.blobs_withdraw_step(now_ms, rows)),
+        )
+        if report.blobs_withdrawn:
+            reason = "the database does not prove that they are garbage; the orphan scan checks them"
+            self._settings.warn("queued blobs not deleted", report.blobs_withdrawn, reason)
+        return report
 
     def _remove_blobs(self, report: GcReport, steps_max: int, hurry: bool) -> tuple[GcReport, StoreError | None]:
         """Delete the blobs that are due. Those that cannot be deleted stay queued, and the run goes on without them;
@@ -132,6 +255,8 @@ class GarbageCollector:
         removed = in_use = 0
         seen: set[BlobId] = set()
         for _ in range(steps_max):
+            if read_pause(self._store) is not None:
+                break
             due = [blob for blob in self._store.blobs_due(due_ms, limits.SWEEP_ROWS + len(seen)) if blob not in seen]
             if not due:
                 break
@@ -161,25 +286,54 @@ class GarbageCollector:
         released_before = min(self._reads.oldest_ms(), now_ms) - limits.READ_TRACKER_LAG_MS
         return min(now_ms + (self._grace_ms if hurry else 0), released_before + self._grace_ms)
 
-    def _scrub_step(self, report: GcReport, now_ms: int) -> GcReport:
-        """Continue the slow walks: queue blobs without a row, and drop references of failed writes."""
-        scrub = self._scrub
-        if scrub.names is None:
-            if now_ms < scrub.next_ms:
-                return report
-            scrub.names = self._chunks.names()
-        page = list(islice(scrub.names, limits.SWEEP_ROWS * 8))
-        if not page:
-            scrub.names = None
-            scrub.next_ms = now_ms + limits.ORPHAN_SECONDS_MIN * 1000
-        oldest_ms = now_ms - limits.ORPHAN_SECONDS_MIN * 1000
-        claims = [FoundBlob(n.blob_id, n.chunk_id, n.ref_id) for n in page if id_time_ms(n.ref_id) < oldest_ms]
+    def _collect_orphans(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
+        """Continue the slow walks, and queue the blobs whose quarantine is over."""
+        blobs = self._next_blobs(now_ms)
+        quarantined, incomplete = self._quarantine.admit(blobs, now_ms) if blobs else (0, [])
+        report = replace(report, orphans_quarantined=quarantined)
+        if self._quarantine.assess().too_many or report.paused:
+            return report
+        queued = self._queue_orphans(incomplete, now_ms) + self._run_until_done(
+            steps_max,
+            lambda: self._queue_orphans(self._quarantine.expired(now_ms, self._settings.quarantine_ms), now_ms),
+        )
+        if queued:
+            self._settings.warn("orphaned blobs queued for deletion", queued, "")
+            self._quarantine.assess()
+        return replace(report, orphans_queued=queued)
+
+    def _queue_orphans(self, blobs: list[FoundBlob], now_ms: int) -> int:
+        """Move blobs from the quarantine to the queue, unless they are in use again. Returns how many were queued."""
+        if not blobs:
+            return 0
         # After a jump of the clock these may be blobs of writes in progress. While blobs are queued, writes that use
         # them cannot commit. So they stay queued for longer than any write may take, also with `hurry`.
-        not_before_ms = now_ms + self._grace_ms + limits.ATTEMPT_SECONDS_MAX * 1000
-        queued = self._store.blobs_queue_orphans(claims, not_before_ms) if claims else 0
-        dropped, scrub.after = self._store.references_scrub_step(scrub.after, limits.SWEEP_ROWS)
-        return replace(report, orphans_queued=queued, references_dropped=dropped)
+        queued = self._store.blobs_queue_orphans(blobs, now_ms + self._grace_ms + limits.ATTEMPT_SECONDS_MAX * 1000)
+        self._store.quarantine_remove([blob.blob_id for blob in blobs])
+        return queued
+
+    def _next_blobs(self, now_ms: int) -> list[FoundBlob]:
+        """The next stored blobs that are too old for a write in progress. The walk over references keeps pace."""
+        scrub, age_ms = self._scrub, limits.ORPHAN_SECONDS_MIN * 1000
+        if scrub.names is None:
+            if scrub.ended_ms is not None and 0 <= now_ms - scrub.ended_ms < age_ms:
+                return []
+            scrub.names = self._chunks.names()
+        page = list(islice(scrub.names, limits.SWEEP_ROWS * 8))
+        if len(page) < limits.SWEEP_ROWS * 8:
+            scrub.names, scrub.ended_ms = None, now_ms
+        self._check_references()
+        return [FoundBlob(n.blob_id, n.chunk_id, n.ref_id) for n in page if id_time_ms(n.ref_id) < now_ms - age_ms]
+
+    def _check_references(self) -> None:
+        scrub = self._scrub
+        found, scrub.after = self._store.references_scrub_step(scrub.after, limits.SWEEP_ROWS * 8)
+        scrub.ownerless += found
+        if found:
+            reason = "the database is damaged; their chunks are kept. Run zapfs fsck"
+            self._settings.warn("chunk references without an owner", found, reason)
+        if scrub.after is None:
+            scrub.ownerless_before, scrub.ownerless = scrub.ownerless, 0
 
     def _run_until_done(self, steps_max: int, step: Callable[[], int]) -> int:
         total = 0

@@ -40,6 +40,7 @@ from app.ports.metadata import (
     MetadataStore,
     VersionCheck,
 )
+from app.services.background.pauses import read_pause
 from app.services.context import ClockAndIds
 from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
 
@@ -378,12 +379,14 @@ def _keeps_locked(version: Version, action: DueAction, now_ms: int) -> bool:
 @dataclass(frozen=True, slots=True)
 class LifecycleSettings:
     """`holder`: the name of this process in the lease. `pause(rows)`: called after that many rows were checked or
-    deleted, limits the rate of the sweep. `move_bytes_min`: see app.core.s3.lifecycle.LifecycleEvaluator."""
+    deleted, limits the rate of the sweep. `move_bytes_min`: see app.core.s3.lifecycle.LifecycleEvaluator.
+    `clock_jump_ms()`: see ClockGuard.jump_ms."""
 
     holder: str
     clock: LifecycleClock
     move_bytes_min: int
     pause: Callable[[int], object]
+    clock_jump_ms: Callable[[], int] = int
 
 
 class LifecycleSweeper:
@@ -411,9 +414,11 @@ class LifecycleSweeper:
 
     def run(self, steps_max: int = limits.SWEEP_STEPS_MAX) -> int:
         """Take at most `steps_max` steps, from the bucket where the last turn ended; returns their number. 0 also when
-        another process has the lease."""
+        another process has the lease, or rules are paused."""
         steps, seen, started_at = 0, set[str](), self._after
         self._has_more = False
+        if self._is_paused():
+            return 0
         for ruled in self._buckets_with_rules(self._after):
             seen.add(note_name(ruled))
             bucket: Bucket | None = ruled
@@ -498,6 +503,10 @@ class LifecycleSweeper:
             return None
         return bucket if bucket.bucket_id == ruled.bucket_id and _is_ruled(bucket) else None
 
+    def _is_paused(self) -> bool:
+        pause = read_pause(self._store)
+        return bool(self._settings.clock_jump_ms()) or (pause is not None and pause.lifecycle)
+
     def _hold_lease(self) -> bool:
         """Whether this process has the lease. Each renewal is a commit, so the lease is renewed only when half of its
         time is over."""
@@ -523,7 +532,10 @@ class LifecycleSweeper:
             return None  # nothing is deleted by rules that cannot be read
         if not state.under_way and not state.begin(bucket.configs[CONFIG_KIND], begun_ms):
             return None
-        rows, ended = (self._versions if state.phase == PHASE_VERSIONS else self._uploads)(bucket, evaluator, state)
+        if self._is_paused():  # after the clock was read: `begun_ms` alone decides what is due
+            return None
+        act = self._versions if state.phase == PHASE_VERSIONS else self._uploads
+        rows, ended = act(bucket, evaluator, state, begun_ms)
         if ended:
             state.next_phase(begun_ms, self._next_ms(begun_ms))
         state.write(self._store, bucket)
@@ -542,9 +554,10 @@ class LifecycleSweeper:
         ended = len(rows) < limits.SWEEP_STEP_ROWS
         return describe_versions(rows, place, ended, bucket.versioning is not Versioning.OFF), ended
 
-    def _versions(self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass) -> tuple[int, bool]:
+    def _versions(
+        self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, now_ms: int
+    ) -> tuple[int, bool]:
         found, ended = self._page(bucket, state.place)
-        now_ms = self._sources.now_ms()
         deletes: list[tuple[Version, DueAction]] = []
         for each in found:
             for action in evaluator.due_actions(each.facts, now_ms):
@@ -563,10 +576,11 @@ class LifecycleSweeper:
         """When the next action for this version becomes due; None when there is none."""
         return min((due_ms for due_ms in evaluator.due_times(facts) if due_ms > now_ms), default=None)
 
-    def _uploads(self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass) -> tuple[int, bool]:
+    def _uploads(
+        self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, now_ms: int
+    ) -> tuple[int, bool]:
         key, after = state.upload_place
         page = self._store.uploads_scan(bucket.bucket_id, key, after, None, limits.SWEEP_STEP_ROWS)
-        now_ms = self._sources.now_ms()
         due = []
         for upload in page:
             action = evaluator.next_abort(upload.key, upload.initiated_ms)

@@ -20,10 +20,11 @@ from app.core.errors import Conflict, Corrupt, Missing, RemoteUnavailable, S3Err
 from app.core.model import FOR_GOOD, Bucket, BucketId, Checksum, Task, TierState, Version
 from app.core.s3.headers import STANDARD
 from app.core.s3.lifecycle import LifecycleClock
-from app.core.s3.tiers import EMPTYING_NOTE, MOVE_QUEUE, OBJECT_QUEUE, RESTORE_QUEUE, SentObject, TierTask
+from app.core.s3.tiers import EMPTYING_NOTE, MOVE_QUEUE, NEEDED, OBJECT_QUEUE, RESTORE_QUEUE, SentObject, TierTask
 from app.ports.metadata import Announce, MetadataStore, ReturnedContent, TierChange
 from app.ports.remotes import RemoteRefusal
 from app.services.background.lifecycle import AnnouncementMaker, StorageClassTransitions
+from app.services.background.pauses import read_pause
 from app.services.context import SYSTEM, ClockAndIds, RequestContext, RequestTrace
 from app.services.s3.copy import SpanBody
 from app.services.storage.reader import ObjectReader, StoredContent
@@ -148,7 +149,7 @@ class TierWorker:
         works: tuple[tuple[str, _Work], ...] = (
             (RESTORE_QUEUE, self._restore),
             (MOVE_QUEUE, self._move),
-            (OBJECT_QUEUE, self._delete),
+            *(() if read_pause(self._store) else ((OBJECT_QUEUE, self._delete),)),
         )
         return [
             (kind + storage_class, task, work)
@@ -336,9 +337,23 @@ class TierWorker:
 
     def _delete(self, task: Task) -> Task | None:
         sent = SentObject.read(task)
+        if self._is_needed(sent):
+            self._settings.failed(f"the remote object of {sent.source} was due for deletion but is in use: run fsck")
+            return task._replace(due_ms=NEEDED)
         with self._talking_to(sent.place.remote):
             self._stores.objects.delete(sent)
         return None
+
+    def _is_needed(self, sent: SentObject) -> bool:
+        """Whether one of the newest versions of its key refers to the object. One damaged bit turns NEEDED into 0."""
+        name, _, key = sent.source.partition("/")
+        try:
+            bucket_id = self._store.bucket_get(name).bucket_id
+        except Missing:
+            return False
+        versions = self._store.versions_scan(bucket_id, key.encode(), None, key.encode() + b"\0", limits.LIST_KEYS_MAX)
+        places = (version.attributes.tier.place for version in versions if version.attributes.tier is not None)
+        return any(place is not None and place.object_id == sent.place.object_id for place in places)
 
     # --- versions
 

@@ -9,7 +9,7 @@ from itertools import chain
 from typing import Protocol
 
 from app.core.model import BlobId
-from app.ports.storage import BlobName, ChunkReader, ChunkStore, ChunkStoreStats
+from app.ports.storage import BlobFootprint, BlobName, ChunkReader, ChunkStore, ChunkStoreStats
 
 
 class FormerChunks(ChunkStore, Protocol):
@@ -50,6 +50,11 @@ class GrownChunkStore:
             if chosen:
                 deleted.update(zip(chosen, store.delete_many(chosen), strict=True))
         return [deleted[blob_id] for blob_id in blob_ids]
+
+    def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
+        """See ChunkStore."""
+        both = zip(self.former.footprints(blob_ids), self._placed.footprints(blob_ids), strict=True)
+        return [former if former.stored_bytes else placed for former, placed in both]
 
     def names(self) -> Iterator[BlobName]:
         """See ChunkStore."""

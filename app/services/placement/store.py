@@ -21,10 +21,11 @@ from app.core.errors import Conflict, DataUnavailable, Full, StoreError
 from app.core.model import BlobId
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, blob_id_of, fragment_id
 from app.core.placement.group_assignment import handoffs
-from app.ports.storage import BlobName, ChunkStoreStats
+from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
+from app.services.placement.footprints import footprints_on_devices
 from app.services.placement.fragments import (
     HedgeBudget,
     PlacementDeps,
@@ -78,6 +79,10 @@ class ClusterChunkStore:
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
         """See ChunkStore."""
         return delete_from_devices(self._deps, blob_ids)
+
+    def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
+        """See ChunkStore."""
+        return footprints_on_devices(self._deps, blob_ids)
 
     def names(self) -> Iterator[BlobName]:
         """See ChunkStore."""

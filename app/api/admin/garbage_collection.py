@@ -1,0 +1,54 @@
+"""Endpoints of garbage collection. Manual: docs/garbage-collection.md"""
+
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Annotated
+
+from pydantic import Field
+
+from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, UntypedAnswer, build_endpoints
+from app.core.limits import GC_PAUSE_REASON_CHARS_MAX
+from app.services.background.garbage_collection import GarbageCollector, GcReport
+
+
+class CollectionPauseShape(Shape):
+    """`reason`: shown while the pause lasts. `lifecycle`: pause lifecycle rules too."""
+
+    reason: Annotated[str, Field(max_length=GC_PAUSE_REASON_CHARS_MAX)] = ""
+    lifecycle: bool = False
+
+
+class CollectionResumeShape(Shape):
+    """`orphans`: confirm that the quarantined blobs are garbage. `clock`: confirm that the date is right."""
+
+    orphans: bool = False
+    clock: bool = False
+
+
+def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., GcReport]) -> list[Endpoint]:
+    """Nodes with the metadata database serve them. `collect`: calls `gc.run` if this node may."""
+
+    def status(_: AdminRequest) -> UntypedAnswer:
+        return UntypedAnswer(asdict(gc.status()))
+
+    def run(_: AdminRequest) -> UntypedAnswer:
+        return UntypedAnswer(asdict(collect(hurry=True)))
+
+    def pause(request: AdminRequest) -> UntypedAnswer:
+        gc.pause(request.body.reason or "paused by an operator", lifecycle=request.body.lifecycle)
+        return status(request)
+
+    def resume(request: AdminRequest) -> UntypedAnswer:
+        gc.resume(orphans=request.body.orphans, clock=request.body.clock)
+        return status(request)
+
+    shown = "Get what is waiting for garbage collection, why it is paused, and the result of the last run."
+    paused = "Pause garbage collection: nothing is deleted until it is resumed."
+    resumed = "Resume garbage collection. 409 when it remains paused for a reason that was not confirmed."
+    return build_endpoints(
+        SYSTEM_FIELDS,
+        ("GET", "/gc", "GetCollection", shown, status, None, UntypedAnswer),
+        ("POST", "/gc", "RunCollection", "Run garbage collection now.", run, None, UntypedAnswer),
+        ("POST", "/gc/pause", "PauseCollection", paused, pause, CollectionPauseShape, UntypedAnswer),
+        ("POST", "/gc/resume", "ResumeCollection", resumed, resume, CollectionResumeShape, UntypedAnswer),
+    )

@@ -1,0 +1,94 @@
+"""Values and rules of garbage collection: the pause, the quarantine's limit, and jumps of the clock.
+
+Manual: docs/garbage-collection.md.
+"""
+
+import json
+from typing import Final, NamedTuple
+
+from app.core import limits
+from app.core.model import BlobId, FoundBlob
+
+PAUSE_NOTE: Final = "gc/pause"
+
+
+class Pause(NamedTuple):
+    """The note PAUSE_NOTE. While it exists nothing is deleted. `lifecycle`: lifecycle rules do not act either."""
+
+    reason: str
+    since_ms: int
+    lifecycle: bool = False
+
+    def encode(self) -> bytes:
+        """The document of the note."""
+        return json.dumps(self._asdict()).encode()
+
+    @classmethod
+    def decode(cls, document: bytes) -> "Pause":
+        """A document that cannot be read pauses everything."""
+        try:
+            fields = json.loads(document)
+            return cls(str(fields["reason"]), int(fields["since_ms"]), bool(fields.get("lifecycle")))
+        except (ValueError, TypeError, LookupError):
+            return cls("the record of the pause is damaged", 0, lifecycle=True)
+
+
+class QuarantinedBlob(NamedTuple):
+    """A blob that no row names. `stored_bytes`: on all devices together."""
+
+    found: FoundBlob
+    stored_bytes: int
+
+
+class ExpiredBlob(NamedTuple):
+    """A blob whose quarantine is over, with what the database has of its chunk now: the blob that the row names, if
+    any, and whether anything references the chunk."""
+
+    found: FoundBlob
+    current: BlobId | None
+    referenced: bool
+
+
+class QuarantineTotals(NamedTuple):
+    """`oldest_write_ms`: when the oldest of the blobs was written, 0 without blobs."""
+
+    blobs: int = 0
+    stored_bytes: int = 0
+    oldest_write_ms: int = 0
+
+
+def are_too_many_orphans(orphans: QuarantineTotals, chunks: int, stored_bytes: int, first_bucket_ms: int) -> bool:
+    """Whether interrupted writes are an unlikely explanation for these orphans.
+
+    `chunks`: rows in the database. `stored_bytes`: of all blobs. `first_bucket_ms`: when the oldest bucket was created.
+    """
+    blobs, total = orphans.blobs, orphans.blobs + chunks
+    return (
+        blobs >= limits.QUARANTINE_BLOBS_MAX
+        or (blobs >= limits.ORPHAN_ALARM_BLOBS_MIN and blobs > total * limits.ORPHAN_ALARM_SHARE)
+        or orphans.stored_bytes > max(limits.ORPHAN_ALARM_BYTES_MIN, stored_bytes * limits.ORPHAN_ALARM_SHARE)
+        or (blobs >= limits.ORPHAN_ALARM_SMALL_BLOBS_MIN and blobs > total * limits.ORPHAN_ALARM_SMALL_SHARE)
+        or (blobs > chunks and orphans.oldest_write_ms < first_bucket_ms)
+    )
+
+
+class ClockReading(NamedTuple):
+    """`uptime_ms`: since the boot `boot_id`, time in suspend included. Setting the date does not change it."""
+
+    date_ms: int
+    boot_id: str
+    uptime_ms: int
+
+    def is_same_boot(self, earlier: "ClockReading") -> bool:
+        """Whether the time that really passed since `earlier` is known."""
+        return self.boot_id == earlier.boot_id and self.uptime_ms >= earlier.uptime_ms
+
+    def earliest_date_ms(self, earlier: "ClockReading") -> int:
+        """The earliest date that is possible now if `earlier` was right."""
+        return earlier.date_ms + (self.uptime_ms - earlier.uptime_ms if self.is_same_boot(earlier) else 0)
+
+    def jump_ms(self, earlier: "ClockReading") -> int:
+        """By how much the date has jumped forward since `earlier`; 0 when suspend or downtime explains it."""
+        ahead_ms = self.date_ms - self.earliest_date_ms(earlier)
+        allowed_ms = limits.CLOCK_JUMP_MS_MAX if self.is_same_boot(earlier) else limits.CLOCK_DOWNTIME_MS_MAX
+        return ahead_ms if ahead_ms > allowed_ms else 0
