@@ -216,14 +216,19 @@ def migrate_mysql(cursor: Cursor) -> int:
     return len(migrations)
 
 
-def require_current(cursor: Cursor) -> None:
-    """Raises MigrationError, MigrationPending for an older database, unless every migration is applied."""
-    migrations = load_migrations("mysql", DIRECTORY)
+def is_initialized_mysql(cursor: Cursor) -> bool:
+    """Whether a migration has ever begun in this database."""
     cursor.execute(
         "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s",
         ("schema_migration",),
     )
-    done = _applied_mysql(cursor, migrations)[0] if cursor.fetchall() else 0
+    return bool(cursor.fetchall())
+
+
+def require_current(cursor: Cursor) -> None:
+    """Raises MigrationError, MigrationPending for an older database, unless every migration is applied."""
+    migrations = load_migrations("mysql", DIRECTORY)
+    done = _applied_mysql(cursor, migrations)[0] if is_initialized_mysql(cursor) else 0
     if done < len(migrations):
         raise MigrationPending(f"the database is at migration {done} of {len(migrations)}: run zapfs migrate")
 

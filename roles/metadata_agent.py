@@ -14,6 +14,7 @@ from app.adapters.metadata.store import SqlStore
 from app.adapters.shared_counters import FileReadTracker
 from app.api.admin import buckets
 from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.config.settings import Settings
 from app.core import limits
@@ -24,7 +25,6 @@ from app.ports.storage import ChunkStore
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.garbage_collection import (
     ClusterReadTracker,
-    DatabaseBinding,
     GarbageCollector,
     GcReport,
 )
@@ -38,10 +38,10 @@ from roles import (
     cluster_stores,
     control_plane,
     credentials,
+    gateway_database,
     live,
     node_metrics,
     rate_limits,
-    stores,
 )
 from roles.admin_api import Readiness
 from roles.cluster_client import follow_managers
@@ -63,12 +63,11 @@ def build(config: InheritedConfig) -> Application:
     cluster = follow_managers(running)
     control_plane.serve_commands(running, cluster)
     running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, partial(_beat, cluster, config.settings, OwnUrls(config)))
-    store = stores.open_metadata(settings)
+    store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)
     opened = cluster_stores.open_cluster_stores(running, lambda: cluster.state().placement, cluster.health)
     gc = _garbage_collector(running, store, opened.chunks)
-    database = DatabaseBinding(store, cluster, settings.node_id, CLOCK_AND_IDS)
-    running.run_every("database", limits.HEARTBEAT_SECONDS, database.bind).run_now()
+    database = gateway_database.start_binding(running, verified, cluster)
 
     def collect(hurry: bool = False) -> GcReport:
         database.require_bound()
@@ -93,6 +92,7 @@ def build(config: InheritedConfig) -> Application:
         Probes(unready, node_metrics.exposition(running, unready, *parts), _readiness_warnings(cluster, gc)),
         [
             *garbage_collection_endpoints(gc, collect),
+            *cluster_database_endpoints(database),
             *work.endpoints,
             *admin_api.diagnostic_endpoints(running, cluster, store),
             *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),

@@ -84,6 +84,11 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "layout": AdminCommand(
         "show which devices store which groups of data", "GET", f"{_CLUSTER}/layout", shown=output.format_layout
     ),
+    "accept-database": AdminCommand(
+        "use the empty, older or foreign database that gateways refuse; ask a gateway (--endpoint)",
+        "POST",
+        f"{_CLUSTER}/accept-database",
+    ),
     "add-devices": _device_command(
         "add",
         "start storing data on new devices",

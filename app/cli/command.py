@@ -84,8 +84,9 @@ def _run_command(given: argparse.Namespace) -> int:
     if given.command in ("fsck", "migrate"):
         from app.cli import maintenance
 
-        chosen: Callable[[Settings], int] = maintenance.fsck if given.command == "fsck" else maintenance.migrate
-        return chosen(settings)
+        if given.command == "migrate":
+            return maintenance.migrate(settings, new_database=given.new_database)
+        return maintenance.fsck(settings)
     if given.command == "health":
         from app.cli import health
 
@@ -175,6 +176,9 @@ def build_parser() -> argparse.ArgumentParser:
         _add_role(commands, role)
     add_cluster_arguments(commands.add_parser("cluster", help="run a whole cluster on this machine, to try it"))
     migrate = commands.add_parser("migrate", help="update the metadata database before newer gateways start")
+    migrate.add_argument(
+        "--new-database", action="store_true", help="create an empty database although the store has had one"
+    )
     _add_settings(migrate, ["data_dir"])
     fsck = commands.add_parser("fsck", help="read all objects back and report what is missing, damaged or orphaned")
     _add_settings(fsck, ["data_dir"])

@@ -26,7 +26,7 @@ from app.services.background.fsck import CheckReport, ConsistencyCheck
 from app.services.background.tier_check import TierCheck
 from app.services.placement.store import ClusterChunkStore
 from migrations.run import MigrationError
-from roles import cluster_stores, credentials, server_disks, server_places, stores
+from roles import cluster_stores, credentials, gateway_database, server_disks, server_places, stores
 from roles.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir
 from roles.disk_preparation import recover_storage
 from roles.process import CLOCK_AND_IDS
@@ -44,6 +44,9 @@ def fsck(settings: Settings) -> int:
         with inspect_data_dir(settings.data_dir) as alone:
             if alone and not settings.cluster_secret:
                 recover_storage(settings)  # after a crash the index may be older than the segments
+            refusal = gateway_database.refusal_reason(settings) if settings.cluster_secret else ""
+            if refusal:
+                print_error(refusal)
             report = _run_check(settings)
             differs = _compare_copy(DataDir(settings.data_dir).database)
     except (CannotStart, StoreError) as error:
@@ -52,7 +55,7 @@ def fsck(settings: Settings) -> int:
     except (OSError, sqlite3.Error) as error:
         print_error(f"{settings.data_dir}: {error}")
         return 1
-    return _print_report(report) or int(differs)
+    return _print_report(report) or int(differs or bool(refusal))
 
 
 def _compare_copy(database: Path) -> bool:
@@ -134,11 +137,14 @@ def _print_report(report: CheckReport) -> int:
 # --- zapfs migrate: before the first gateway starts, and before gateways of a newer release do
 
 
-def migrate(settings: Settings) -> int:
-    """Returns 0 if the database is up to date now, 1 with a line on stderr if not."""
+def migrate(settings: Settings, *, new_database: bool = False) -> int:
+    """Returns 0 if the database is up to date now, 1 with a line on stderr if not. `new_database`: create the tables
+    although the store has had a database."""
     try:
         settings = server_places.with_database(settings)
         act_as_owner(settings.data_dir / MARKER)
+        if not new_database:
+            gateway_database.refuse_empty_database(settings, "--new-database")
         number = stores.migrate_database(settings)
     except (CannotStart, MigrationError, StoreError) as error:
         print_error(str(error))

@@ -267,6 +267,10 @@ class Overloaded(Unavailable):
     """A bounded queue of a working store is full. The only store error for which clients should slow down."""
 
 
+class WrongDatabase(Unavailable):
+    """The metadata database is empty, older than it was, or another store's. The text names the next step."""
+
+
 class DataUnavailable(Unavailable):
     """Object data cannot be read or stored because too few devices work, or because it is lost."""
 

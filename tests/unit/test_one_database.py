@@ -1,17 +1,25 @@
 """The gateways of a cluster share one database, and no gateway serves from another."""
 
+import itertools
 import os
+import shutil
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 from app.adapters.cluster.state_file import StateCodec
 from app.adapters.metadata.store import SqliteStore
+from app.core import limits
 from app.core.cluster import ClusterState, Command, Outcome, apply
-from app.core.cluster.commands import BindDatabase, FoundCluster
-from app.core.errors import Conflict, Unavailable
-from app.services.background.garbage_collection import DatabaseBinding, wrong_database_reason
+from app.core.cluster.commands import FoundCluster, RaiseFormats, RecordDatabase
+from app.core.cluster.database import DatabaseMark
+from app.core.cluster.state import DATABASE_POSITIONS
+from app.core.errors import CommandRefused, Unavailable, WrongDatabase
+from app.core.model import Bucket
+from app.services.background.pauses import read_pause
+from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from app.services.context import ClockAndIds
 from migrations.run import migrate_sqlite
 
@@ -21,9 +29,11 @@ SOURCES = ClockAndIds(lambda: 1_800_000_000_000, lambda: os.urandom(16))
 class Managers:
     """Commands applied at once, in memory."""
 
-    def __init__(self) -> None:
+    def __init__(self, formats: int = DATABASE_POSITIONS) -> None:
         self._state = ClusterState()
+        self.now_s = 0.0
         self.submit(FoundCluster("1", "c" * 32, 16))
+        self.submit(RaiseFormats("2", formats))
 
     def state(self) -> ClusterState:
         return self._state
@@ -35,54 +45,153 @@ class Managers:
     def close(self) -> None: ...
 
 
+class Gateway:
+    """The agent process of a gateway on SQLite. `remembered`: from an earlier run."""
+
+    def __init__(self, path: Path, managers: Managers, remembered: int = 0) -> None:
+        migrate_sqlite(path)
+        self.store, self.remembered = SqliteStore(path), remembered
+        self.database = self.store.verify_against(
+            lambda: DatabaseMark(
+                managers.state().database_id, max(managers.state().database_position, self.remembered)
+            ),
+            itertools.count().__next__,
+            0,
+        )
+        hooks = BindingHooks(self._remember, lambda *_: None, lambda: managers.now_s)
+        self.binding = DatabaseBinding(self.database, managers, SOURCES, hooks)
+
+    def _remember(self, mark: DatabaseMark) -> None:
+        self.remembered = mark.position
+
+    def step(self) -> None:
+        self.binding.check()
+        self.binding.record()
+
+    def write(self) -> None:
+        self.store.bucket_create(Bucket(os.urandom(16), os.urandom(8).hex(), "o" * 64, 1))
+
+    def close(self) -> None:
+        self.store.close()
+
+
+class Copies:
+    """A cluster whose database `new.db` has one change more than its copy `old.db`."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.managers, self._directory, self._stack = Managers(), directory, stack
+        with closing(Gateway(directory / "old.db", self.managers)) as first:
+            first.step()
+            first.write()
+        shutil.copy(directory / "old.db", directory / "new.db")
+        self.current = self.start("new.db")
+        self.current.write()
+
+    def start(self, name: str, managers: Managers | None = None, remembered: int = 0) -> Gateway:
+        gateway = Gateway(self._directory / name, managers or self.managers, remembered)
+        return self._stack.enter_context(closing(gateway))
+
+
 @pytest.fixture
-def stores(tmp_path: Path) -> Iterator[list[SqliteStore]]:
-    made = []
-    for name in ("one.db", "other.db"):
-        migrate_sqlite(tmp_path / name)
-        made.append(SqliteStore(tmp_path / name))
-    yield made
-    for store in made:
-        store.close()
+def copies(tmp_path: Path) -> Iterator[Copies]:
+    with ExitStack() as stack:
+        yield Copies(tmp_path, stack)
 
 
-def test_the_first_gateway_names_the_database_and_the_next_finds_it(stores: list[SqliteStore]) -> None:
+def test_first_gateway_binds_its_database_and_the_next_uses_it(copies: Copies) -> None:
     managers = Managers()
-    first, second = (DatabaseBinding(stores[0], managers, name, SOURCES) for name in ("gateway-1", "gateway-2"))
+    first, second = copies.start("one.db", managers), copies.start("one.db", managers)
     with pytest.raises(Unavailable):
-        first.require_bound()
-    first.bind()
-    second.bind()
-    first.require_bound()
-    second.require_bound()
-    assert first.unbound_reason() == second.unbound_reason() == ""
+        first.binding.require_bound()
+    first.step()
+    second.step()
+    second.binding.require_bound()
+    assert first.binding.unbound_reason() == second.binding.unbound_reason() == ""
     assert len(managers.state().database_id) == 32
 
 
-def test_a_gateway_on_another_database_neither_collects_nor_serves(stores: list[SqliteStore]) -> None:
-    managers = Managers()
-    DatabaseBinding(stores[0], managers, "gateway-1", SOURCES).bind()
-    stray = DatabaseBinding(stores[1], managers, "gateway-2", SOURCES)
-    with pytest.raises(Conflict, match="lie in database"):
-        stray.bind()
-    with pytest.raises(Unavailable):
-        stray.require_bound()
-    assert "a database without an id" in wrong_database_reason(stores[1], managers.state())
-    assert wrong_database_reason(stores[0], managers.state()) == ""
+@pytest.mark.parametrize(
+    ("name", "reason"), [("empty.db", "is empty"), ("old.db", "older"), ("other.db", "is database")]
+)
+def test_wrong_database_is_refused_until_it_is_accepted(copies: Copies, name: str, reason: str) -> None:
+    copies.current.step()
+    copies.start("other.db", Managers()).step()
+    wrong = copies.start(name)
+    for _ in range(5):
+        wrong.step()
+    assert reason in wrong.binding.unbound_reason()
+    for use in (lambda: wrong.store.bucket_get("any"), wrong.write, lambda: wrong.store.blobs_due(1, 1)):
+        with pytest.raises(WrongDatabase, match="accept-database"):
+            use()
+    assert wrong.binding.accept().accepted
+    wrong.write()
+    wrong.step()
+    pause = read_pause(wrong.store)
+    assert pause is not None
+    assert pause.lifecycle
+    assert copies.current.binding.unbound_reason()
 
 
-def test_two_that_began_on_two_databases_end_with_one(stores: list[SqliteStore]) -> None:
-    managers = Managers()
-    names = [
-        DatabaseBinding(store, managers, name, SOURCES)._create_id() for store, name in zip(stores, "ab", strict=True)
-    ]
-    assert managers.submit(BindDatabase("2", names[0])) == Outcome()
-    refused = managers.submit(BindDatabase("3", names[1]))
-    assert (refused.error, names[0] in refused.message) == ("InvalidInput", True)
-    assert names[1] in wrong_database_reason(stores[1], managers.state())
+def test_accepting_the_right_database_changes_nothing(copies: Copies) -> None:
+    accepted, mark = copies.current.binding.accept()
+    assert (accepted, mark.position, read_pause(copies.current.store)) == (False, 2, None)
 
 
-def test_the_name_of_the_database_survives_a_snapshot(stores: list[SqliteStore]) -> None:
-    managers = Managers()
-    DatabaseBinding(stores[0], managers, "gateway-1", SOURCES).bind()
-    assert StateCodec().decode(StateCodec().encode(managers.state())).database_id == managers.state().database_id
+def test_older_database_does_not_catch_up_through_a_gateway_that_knows_less(copies: Copies) -> None:
+    unaware = copies.start("old.db")
+    unaware.step()
+    aware = copies.start("old.db", remembered=2)
+    aware.step()
+    assert "lacks changes up to position 2" in unaware.binding.unbound_reason()
+
+
+def test_only_changes_of_buckets_and_objects_advance_the_position(copies: Copies) -> None:
+    store = copies.current.store
+    store.note_put("any", b"")
+    store.lease_take("any", "me", 1, 1)
+    store.outbox_step(1, 1, 1)
+    assert copies.current.database.verify().position == 2
+
+
+def test_position_is_recorded_at_a_limited_rate_and_survives_a_snapshot(copies: Copies) -> None:
+    managers, gateway = copies.managers, copies.current
+    gateway.step()
+    version = managers.state().version
+    for _ in range(10):
+        gateway.write()
+        gateway.step()
+    assert managers.state().version == version
+    for _ in range(3):
+        managers.now_s += limits.POSITION_RECORD_SECONDS
+        gateway.step()
+    assert managers.state().version == version + 1
+    managers.submit(RecordDatabase("late", managers.state().database_id, 3))
+    assert managers.submit(RecordDatabase("foreign", "f" * 32, 99)).error == "InvalidInput"
+    decoded = StateCodec().decode(StateCodec().encode(managers.state()))
+    assert (decoded.database_id, decoded.database_position) == (managers.state().database_id, 12)
+
+
+def test_nothing_new_is_sent_to_managers_of_an_earlier_release(copies: Copies) -> None:
+    managers = Managers(formats=DATABASE_POSITIONS - 1)
+    gateway = copies.start("one.db", managers)
+    gateway.step()
+    version = managers.state().version
+    gateway.write()
+    gateway.step()
+    with pytest.raises(CommandRefused, match="Upgrade every node"):
+        copies.start("old.db", managers).binding.accept()
+    empty = copies.start("empty.db", managers, gateway.remembered)
+    assert empty.binding.accept().accepted
+    empty.step()
+    assert (managers.state().version, empty.binding.unbound_reason()) == (version, "")
+
+
+def test_restore_procedure_can_request_the_acceptance(copies: Copies, tmp_path: Path) -> None:
+    copies.current.step()
+    with closing(SqliteStore(tmp_path / "old.db")) as restored:
+        restored.note_put("cluster/accept-database", b"")
+    gateway = copies.start("old.db")
+    gateway.step()
+    assert gateway.binding.unbound_reason() == ""
+    assert read_pause(gateway.store) is not None
+    assert not gateway.database.is_acceptance_requested()

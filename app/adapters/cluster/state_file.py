@@ -142,6 +142,8 @@ class StateCodec:
             "remotes": {name: to_json(remote) for name, remote in state.remotes.items()},
             "tiers": {name: to_json(tier) for name, tier in state.tiers.items()},
         }
+        if state.database_position:
+            head["database_position"] = state.database_position
         if state.staged is not None:
             staged = StateCodec().encode(state.staged.contents).decode("ascii")
             head["staged"] = [state.staged.restore_id, state.staged.pieces, staged]
@@ -197,6 +199,7 @@ class StateCodec:
             state,
             cluster_id=cluster_id,
             database_id=database_id,
+            database_position=int(head.get("database_position", 0)),
             managers=managers,
             placement=placement,
             limits=limits,

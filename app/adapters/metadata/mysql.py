@@ -35,7 +35,7 @@ from pymysql.cursors import Cursor
 from app.adapters.metadata.database import SqlSession, Values
 from app.adapters.metadata.mysql_results import run_statements
 from app.adapters.metadata.store import SqlStore
-from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, Overloaded, StoreError, Unavailable, WrongDatabase
 from app.core.limits import (
     BUCKET_TURN_SECONDS_MAX,
     BUCKETS_REMEMBERED_MAX,
@@ -90,6 +90,7 @@ _READ_ONLY_ERRORS: Final = frozenset(
         3783,  # or failed over it
     }
 )
+_NO_TABLES: Final = frozenset({1049, 1146})  # no such database, no such table
 _FULL: Final = frozenset({28, 1021, 1114})
 _CORRUPT: Final = frozenset({126, 127, 1034, 1194, 1195, 1712, 1877})
 
@@ -120,6 +121,8 @@ def is_retryable(error: Exception) -> bool:
 def store_error(error: Exception) -> StoreError:
     """The store error for an error of the driver. Programming errors are raised again as they are."""
     number = error_code(error)
+    if number in _NO_TABLES:
+        return _no_tables(error)
     if number in _FULL:
         return Full(error_text(error))
     if number in _CORRUPT:
@@ -131,6 +134,13 @@ def store_error(error: Exception) -> StoreError:
     ):
         raise error
     return Unavailable(error_text(error))
+
+
+def _no_tables(error: Exception) -> WrongDatabase:
+    return WrongDatabase(
+        f"the metadata database lacks its tables ({error_text(error)}). Restore the right database, and run "
+        "`zapfs migrate` if it is from an earlier release"
+    )
 
 
 def error_code(error: Exception) -> int:
@@ -197,7 +207,8 @@ _SESSION: Final = (
     "SHOW SESSION VARIABLES WHERE Variable_name IN ('version', 'version_comment', 'innodb_flush_log_at_trx_commit', "
     "'log_bin', 'sync_binlog', 'binlog_format', 'wsrep_on', 'group_replication_single_primary_mode', 'sql_mode', "
     "'read_only', 'innodb_read_only', 'tx_read_only', 'transaction_read_only', 'offline_mode', 'time_zone', "
-    "'max_allowed_packet', 'character_set_client', 'collation_connection', 'tx_isolation', 'transaction_isolation')"
+    "'max_allowed_packet', 'character_set_client', 'collation_connection', 'tx_isolation', 'transaction_isolation', "
+    "'group_replication_consistency')"
 )
 _IDENTITY: Final = "SELECT @@hostname, @@port, @@server_id, @@datadir, @@read_only"
 _OFF: Final = ("OFF", "0")
@@ -209,6 +220,12 @@ _SESSION_VARIABLES: Final = {
     "collation_connection": "utf8mb4_bin",
     "tx_isolation": "READ-COMMITTED",
     "transaction_isolation": "READ-COMMITTED",
+}
+# A primary that is cut off from its group would answer reads with old data. BEFORE makes it ask the group first.
+_GROUP_CONSISTENCY: Final = {
+    "EVENTUAL": "BEFORE",
+    "BEFORE_ON_PRIMARY_FAILOVER": "BEFORE",
+    "AFTER": "BEFORE_AND_AFTER",
 }
 _MARIADB_MIN: Final = (10, 6)  # the first with SKIP LOCKED
 _MYSQL_MIN: Final = (8, 0)
@@ -243,7 +260,10 @@ def connect(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX) -> Co
     except (pymysql.MySQLError, OSError) as error:
         raise _connect_error(address, error) from error
     try:
-        _check_server(_set_session(connection))
+        server = _set_session(connection)
+        _check_server(server)
+        if consistency := group_consistency(server):
+            connection.cursor().execute(f"SET SESSION group_replication_consistency = '{consistency}'")
     except (pymysql.MySQLError, OSError) as error:
         drop_connection(connection)
         raise _connect_error(address, error) from error
@@ -285,6 +305,8 @@ def cursor(address: MysqlAddress) -> Iterator[Cursor]:
 
 def _connect_error(address: MysqlAddress, error: Exception) -> Unavailable:
     """The store error for a failed connection attempt."""
+    if error_code(error) in _NO_TABLES:
+        return WrongDatabase(f"{address}: {error_text(error)}. Create the database, or restore it if it was lost")
     return (ReadOnlyServer if is_read_only(error) else Unavailable)(f"{address}: {error_text(error)}")
 
 
@@ -336,6 +358,13 @@ def _set_session(connection: Connection) -> dict[str, str]:
             return {str(name): str(value) for name, value in rows}
 
 
+def group_consistency(server: Mapping[str, str]) -> str:
+    """The value that group_replication_consistency must get; "" when it suffices, or the plugin is not loaded."""
+    if "group_replication_single_primary_mode" not in server:
+        return ""
+    return _GROUP_CONSISTENCY.get(server.get("group_replication_consistency", ""), "")
+
+
 def _check_server(server: dict[str, str]) -> None:
     """Raise UnsupportedServer for the first setting that could lose or corrupt acknowledged changes."""
     mariadb = "mariadb" in (server["version"] + server.get("version_comment", "")).lower()
@@ -385,6 +414,7 @@ class ConnectionPool:
         self._to_primary: set[Connection] = set()  # free and in use
         self._checked_at = 0.0  # when a connection was last opened to find the primary
         self._reachable = True  # whether that succeeded
+        self._answered_at = 0.0  # when a working connection was last returned
         self._read_only: ReadOnlyServer | None = None  # the last refusal, until a primary is found
         self._read_only_at = self._read_only_since = 0.0
 
@@ -399,7 +429,10 @@ class ConnectionPool:
         Raises ReadOnlyServer without a primary, Unavailable when no connection becomes free in time or can be opened.
         """
         if not self._slots.acquire(timeout=SQL_POOL_SECONDS_MAX):
-            raise Unavailable(f"no connection to the database was free within {SQL_POOL_SECONDS_MAX:g} s")
+            answers = self._reachable and monotonic() - self._answered_at < SQL_POOL_SECONDS_MAX
+            raise (Overloaded if answers else Unavailable)(
+                f"no connection to the database was free within {SQL_POOL_SECONDS_MAX:g} s"
+            )
         try:
             if self._free and monotonic() - self._checked_at > SQL_PRIMARY_SECONDS:
                 self._check_primary()
@@ -416,6 +449,7 @@ class ConnectionPool:
     def give(self, connection: Connection, *, sound: bool) -> None:
         """Return a connection. It is dropped unless it is `sound` (no open transaction) and leads to the primary."""
         if sound and connection in self._to_primary:
+            self._answered_at = monotonic()
             self._free.append((connection, monotonic()))
         else:
             self._drop(connection)
@@ -636,7 +670,7 @@ class Pipeline:
     """database.SqlSession on a connection: one transaction, or reads in autocommit mode."""
 
     def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+        self.connection = connection
         self.usage_slot = connection.thread_id() % SQL_USAGE_SLOTS  # type: ignore[no-untyped-call]
         self._texts: list[str] = []
         self._statements: list[str] = []  # as in the source, without values
@@ -692,7 +726,7 @@ class Pipeline:
         text, statements, results = ";".join(self._texts), self._statements, self._results
         self._forget()
         self._begun = self._in_transaction
-        for result, outcome in zip(results, run_statements(self._connection, text, statements), strict=True):
+        for result, outcome in zip(results, run_statements(self.connection, text, statements), strict=True):
             result.set_result(*outcome)
 
     def _forget(self) -> None:

@@ -11,6 +11,8 @@ from app.adapters.metadata import background, buckets, objects, quarantine, refe
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import BucketResolver, Database
 from app.adapters.metadata.sqlite import SqliteDatabase
+from app.adapters.metadata.verified import VerifiedDatabase
+from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, S3Error, StoreError
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
 from app.core.limits import COMMIT_PARTS_INLINE_MAX
@@ -58,6 +60,13 @@ class SqlStore:
     def __init__(self, database: Database, namespace: BucketResolver) -> None:
         self._database = database
         self._namespace = namespace
+
+    def verify_against(
+        self, expected: Callable[[], DatabaseMark], monotonic: Callable[[], float], first_slot: int
+    ) -> VerifiedDatabase:
+        """From now on use the database only while it is the cluster's current one. See VerifiedDatabase."""
+        self._database = verified = VerifiedDatabase(self._database, expected, monotonic, first_slot)
+        return verified
 
     # --- buckets
     def bucket_create(self, bucket: Bucket) -> None:

@@ -26,13 +26,24 @@ class FoundCluster:
 
 @dataclass(frozen=True, slots=True)
 class BindDatabase:
-    """Sets the database (id of 32 hex digits) with the cluster's metadata. Sent by the first gateway; permanent.
+    """Sets the database (id of 32 hex digits) with the cluster's metadata. Sent by the first gateway.
 
     Another database raises InvalidInput: garbage collection with the wrong database would delete all data as orphans.
     """
 
     command_id: str
     database_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class RecordDatabase:
+    """Records a position that the cluster's database has reached; never lowers it. Another database raises
+    InvalidInput, unless an operator has accepted it (`replace`). Needs the formats DATABASE_POSITIONS."""
+
+    command_id: str
+    database_id: str
+    position: int
+    replace: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +113,7 @@ class PutHealSettings:
 LayoutCommand = (
     FoundCluster
     | BindDatabase
+    | RecordDatabase
     | RegisterNode
     | SetDeviceState
     | RemoveDevices

@@ -15,6 +15,7 @@ from app.core.cluster.commands import (
     GroupsMoved,
     PutHealSettings,
     PutProfile,
+    RecordDatabase,
     RegisterNode,
     RemoveDevices,
     SetDeviceState,
@@ -67,6 +68,13 @@ def _bind_database(state: ClusterState, command: BindDatabase) -> ClusterState:
     if state.database_id not in ("", command.database_id):
         raise _invalid(f"the metadata of this cluster is in database {state.database_id}")
     return replace(state, database_id=command.database_id)
+
+
+def _record_database(state: ClusterState, command: RecordDatabase) -> ClusterState:
+    if command.replace and command.database_id != state.database_id:
+        state = replace(state, database_id="", database_position=0)
+    bound = _bind_database(state, BindDatabase(command.command_id, command.database_id))
+    return replace(bound, database_position=max(bound.database_position, command.position))
 
 
 def _found_cluster(state: ClusterState, command: FoundCluster) -> ClusterState:
@@ -265,6 +273,7 @@ def _invalid(message: str) -> Refused:
 LAYOUT_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] = {
     FoundCluster: _found_cluster,
     BindDatabase: _bind_database,
+    RecordDatabase: _record_database,
     RegisterNode: _register_node,
     SetDeviceState: _set_device_state,
     RemoveDevices: _remove,

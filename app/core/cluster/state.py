@@ -364,7 +364,9 @@ REMOTES: Final = 1
 """Level of formats: there are remotes and tiers, and buckets that share their versions with them."""
 KEY_SERVICES: Final = 1
 """Level of formats: services outside the cluster hold material of KMS keys."""
-FORMATS: Final = KEY_SERVICES
+DATABASE_POSITIONS: Final = 2
+"""Level of formats: the control state records the position of the gateways' database."""
+FORMATS: Final = DATABASE_POSITIONS
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
 
@@ -385,7 +387,8 @@ class ClusterState:
 
     `formats`: the newest level that every node of a cluster reads; see `written_formats`.
 
-    `remotes`: other S3 servers by name. `tiers`: by storage class.
+    `remotes`: other S3 servers by name. `tiers`: by storage class. `database_position`: one that the database has
+    reached; see database.py.
     """
 
     version: int = 0
@@ -407,6 +410,7 @@ class ClusterState:
     formats: int = 0
     remotes: Mapping[str, Remote] = field(default_factory=dict)
     tiers: Mapping[str, Tier] = field(default_factory=dict)
+    database_position: int = 0
 
     @property
     def written_formats(self) -> int:

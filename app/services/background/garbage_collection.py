@@ -13,13 +13,9 @@ from time import monotonic
 from typing import Final
 
 from app.core import limits
-from app.core.cluster import ClusterState
-from app.core.cluster.commands import BindDatabase
-from app.core.errors import CommandRefused, Conflict, Missing, StoreError, Unavailable
+from app.core.errors import CommandRefused, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.model import BlobId, ChunkId, FoundBlob, GcCounts, RefId, id_time_ms
-from app.core.s3.lifecycle import DAY_MS
-from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore, ChunkStoreStats, ReadTracker
 from app.services.background.clock_guard import ClockGuard
@@ -93,7 +89,7 @@ class GcSafety:
             )
         if self.clock_jump_s:
             lines.append(
-                f"the clock jumped {self.clock_jump_s * 1000 // DAY_MS} days ahead, so lifecycle rules and quarantine are "
+                f"the clock jumped {self.clock_jump_s // 86_400} days ahead, so lifecycle rules and quarantine are "
                 "paused: correct the clock, or if it is right, run zapfs admin gc resume --clock"
             )
         return lines
@@ -393,82 +389,3 @@ class ClusterReadTracker:
                 elif silent_ms > _GONE_MS:
                     self._store.note_put(name, None)
         return oldest
-
-
-_DATABASE_NOTE: Final = "database"
-_LEASE_MS: Final = 60_000
-
-
-def wrong_database_reason(store: MetadataStore, state: ClusterState) -> str:
-    """Why this is not the cluster's database; "" when it is, or when the cluster has none yet. Raises StoreError."""
-    if not state.database_id:
-        return ""
-    found = _database_id(store)
-    if found == state.database_id:
-        return ""
-    what = f"database {found}" if found else "a database without an id"
-    return f"metadata_url leads to {what}; the objects of this cluster lie in database {state.database_id}"
-
-
-class DatabaseBinding:
-    """Binds a cluster to one metadata database: the database has an id, and the control state names it.
-
-    The first gateway binds its database; a gateway with another one does not serve."""
-
-    def __init__(self, store: MetadataStore, cluster: Cluster, holder: str, sources: ClockAndIds) -> None:
-        self._store = store
-        self._cluster = cluster
-        self._holder = holder
-        self._sources = sources
-        self._bound = False
-
-    def bind(self) -> None:
-        """Bind or check the database; called about every second until it succeeds. Raises Conflict for the wrong
-        database, and another StoreError when it must be tried again."""
-        state = self._cluster.state()
-        if self._bound or not state.cluster_id:
-            return
-        if not state.database_id:
-            command = BindDatabase(self._sources.new_id().hex(), self._create_id())
-            outcome = self._cluster.submit(command)
-            if outcome.error:
-                raise Conflict(outcome.message)
-            state = self._cluster.state()
-        problem = wrong_database_reason(self._store, state)
-        if problem:
-            raise Conflict(problem)
-        self._bound = bool(state.database_id)
-
-    def require_bound(self) -> None:
-        """Raises Unavailable until `bind` has succeeded."""
-        if not self._bound:
-            raise Unavailable(self.unbound_reason())
-
-    def unbound_reason(self) -> str:
-        """Why `bind` has not succeeded yet; "" when it has."""
-        if self._bound:
-            return ""
-        try:
-            return (
-                wrong_database_reason(self._store, self._cluster.state())
-                or "the cluster is not bound to this database yet"
-            )
-        except StoreError as error:
-            return f"the metadata database does not answer: {type(error).__name__}"
-
-    def _create_id(self) -> str:
-        """The id of the database, created if it has none. A lease keeps two gateways from creating different ones."""
-        if not self._store.lease_take(_DATABASE_NOTE, self._holder, self._sources.now_ms(), _LEASE_MS):
-            raise Unavailable("another gateway is creating the id of the database")
-        found = _database_id(self._store)
-        if not found:
-            found = self._sources.new_id().hex()
-            self._store.note_put(_DATABASE_NOTE, found.encode())
-        return found
-
-
-def _database_id(store: MetadataStore) -> str:
-    try:
-        return store.note_get(_DATABASE_NOTE).decode()
-    except Missing:
-        return ""

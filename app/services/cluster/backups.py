@@ -15,12 +15,13 @@ from app.core.cluster import Account, ClusterState, KmsKey, Limits
 from app.core.cluster.commands import (
     BeginRestore,
     EndRestore,
+    RecordDatabase,
     RestoredLayout,
     RestoredMap,
     RestorePiece,
     RestoreRemotes,
 )
-from app.core.cluster.state import ENTITY_FIELDS
+from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS
 from app.core.cluster.transitions import why_not_empty
 from app.core.errors import CommandRefused, Corrupt, StoreError
 from app.core.limits import BACKUP_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX, RESTORE_PIECE_BYTES
@@ -106,6 +107,9 @@ class Backups:
         for piece in pieces:
             self._submit_piece(piece, restore_id)
         self._commands.submit(lambda command_id: EndRestore(command_id, restore_id, len(pieces)))
+        if contents.database_position and state.written_formats >= DATABASE_POSITIONS:
+            mark = contents.database_id, contents.database_position
+            self._commands.submit(lambda command_id: RecordDatabase(command_id, *mark))
         return self._restore_result(contents)
 
     def _submit_piece(self, piece: RestorePiece | RestoreRemotes, restore_id: str) -> None:

@@ -1,0 +1,207 @@
+"""A gateway's access to the shared database: nothing is read or written unless it is the cluster's current one.
+
+- Id and position are checked on every new MySQL connection, and otherwise every POSITION_CHECK_SECONDS of use.
+- Every change of buckets and objects advances the position in its own transaction, in one of POSITION_SLOTS rows.
+
+The rules are in app/core/cluster/database.py. Manual: docs/database.md.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from weakref import WeakSet
+
+from app.adapters.metadata import background, quarantine, references
+from app.adapters.metadata.database import FOR_UPDATE, Database, SqlSession
+from app.core import limits
+from app.core.cluster.database import DatabaseMark, FoundDatabase, next_era, wrong_database_reason
+from app.core.errors import Missing, StoreError, WrongDatabase
+from app.core.garbage_collection import PAUSE_NOTE, Pause
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_ID_NOTE: Final = "database"
+_ACCEPT_NOTE: Final = "cluster/accept-database"  # written by ansible/restore.yml
+_MISSED_SLOT: Final = -1  # in the table of the position, so that loading a dump replaces both together
+_FIND: Final = (
+    "SELECT (SELECT document FROM note WHERE name = ?), (SELECT sum(changes) FROM write_position WHERE slot >= 0), "
+    "(SELECT changes FROM write_position WHERE slot = ?)"
+)
+_ADVANCE: Final = (
+    "INSERT INTO write_position (slot, changes) VALUES (?, ?) "
+    "ON CONFLICT (slot) DO UPDATE SET changes = changes + excluded.changes"
+)
+# An idle cluster keeps its position, so that a dump taken then stays current: bookkeeping does not count.
+_BOOKKEEPING: Final = frozenset(module.__name__ for module in (background, quarantine, references))
+_CHUNK_CHANGES: Final = (background.chunk_move, references.replace_blob)
+
+
+class VerifiedDatabase:
+    """database.Database and app.ports.cluster_database.ClusterDatabase over `database`. Raises WrongDatabase.
+
+    `expected()`: the cluster's database and the highest position known outside this process. `first_slot`: random.
+    """
+
+    def __init__(
+        self, database: Database, expected: Callable[[], DatabaseMark], monotonic: Callable[[], float], first_slot: int
+    ) -> None:
+        self._database = database
+        self._expected = expected
+        self._monotonic = monotonic
+        self._slots = count(first_slot)
+        self._seen = DatabaseMark()  # a lower bound of the right database's position
+        self._checks = 0
+        self._valid_until = 0.0
+        self._connections: WeakSet[Any] = WeakSet()
+
+    # --- Database
+
+    def change(self, operation: Callable[Concatenate[SqlSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Database.change."""
+        return self._change(self._database.change, operation, lambda db: operation(db, *args, **kwargs))
+
+    def change_aside(self, operation: Callable[Concatenate[SqlSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Database.change_aside."""
+        return self._change(self._database.change_aside, operation, lambda db: operation(db, *args, **kwargs))
+
+    def read(self, query: Callable[Concatenate[SqlSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Database.read."""
+        return self._run(self._database.read, lambda db: query(db, *args, **kwargs))
+
+    def read_aside(self, query: Callable[Concatenate[SqlSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Database.read_aside."""
+        return self._run(self._database.read_aside, lambda db: query(db, *args, **kwargs))
+
+    def shrink_step(self) -> int:
+        """See Database.shrink_step."""
+        return self._database.shrink_step()
+
+    def close(self) -> None:
+        """See Database.close."""
+        self._database.close()
+
+    # --- ClusterDatabase
+
+    def verify(self) -> DatabaseMark:
+        """See ClusterDatabase."""
+        try:
+            return self._database.read(self._check)
+        except _OlderDatabase as older:
+            with suppress(StoreError):  # the next check tries again
+                self._database.change(_record_missed, older.expected)
+            raise
+
+    def find(self) -> FoundDatabase:
+        """See ClusterDatabase."""
+        return self._database.read(_find)
+
+    def ensure_id(self, database_id: str) -> str:
+        """See ClusterDatabase."""
+        return self._database.change(_ensure_id, database_id)
+
+    def is_acceptance_requested(self) -> bool:
+        """See ClusterDatabase."""
+        try:
+            self._database.read(background.note_get, _ACCEPT_NOTE)
+        except (Missing, WrongDatabase):
+            return False
+        return True
+
+    def accept(self, pause: Pause) -> DatabaseMark:
+        """See ClusterDatabase."""
+        known = self._known()
+        return self._database.change(_accept, known, pause)
+
+    def _known(self) -> DatabaseMark:
+        expected = self._expected()
+        return max(expected, self._seen) if expected.database_id == self._seen.database_id else expected
+
+    def _check(self, db: SqlSession) -> DatabaseMark:
+        """The expectation is taken first: a position that is learned later may be newer than the query's result."""
+        begun, expected = self._monotonic(), self._known()
+        found = _find(db)
+        reason = wrong_database_reason(found, expected)
+        if reason:
+            self._valid_until = 0.0
+            # A dump that is being loaded has position 0 for a moment.
+            if found.database_id == expected.database_id and found.position and not found.missed:
+                raise _OlderDatabase(reason, expected)
+            raise WrongDatabase(reason)
+        mark = DatabaseMark(found.database_id, found.position)
+        if expected.database_id:
+            self._seen = max(mark, self._seen) if mark.database_id == self._seen.database_id else mark
+        self._checks += 1
+        self._valid_until = begun + limits.POSITION_CHECK_SECONDS
+        if (connection := getattr(db, "connection", None)) is not None:
+            self._connections.add(connection)
+        return mark
+
+    def _run(self, run: Callable[[Callable[[SqlSession], T]], T], work: Callable[[SqlSession], T]) -> T:
+        def on_checked_connection(db: SqlSession) -> T:
+            connection = getattr(db, "connection", None)  # SQLite never opens another one
+            if connection is not None and connection not in self._connections:
+                self._check(db)
+            return work(db)
+
+        if self._monotonic() >= self._valid_until:
+            self.verify()
+        return run(on_checked_connection)
+
+    def _change(
+        self, run: Callable[[Callable[[SqlSession], T]], T], operation: object, work: Callable[[SqlSession], T]
+    ) -> T:
+        if operation.__module__ in _BOOKKEEPING and operation not in _CHUNK_CHANGES:
+            return self._run(run, work)
+        checks = -1
+
+        def counted(db: SqlSession) -> T:
+            nonlocal checks
+            checks = self._checks
+            result = work(db)
+            db.execute(_ADVANCE, (next(self._slots) % limits.POSITION_SLOTS, 1))  # the last lock, so no deadlock
+            return result
+
+        result = self._run(run, counted)
+        if checks == self._checks:  # otherwise a check may have seen this commit already
+            self._seen = self._seen._replace(position=self._seen.position + 1)
+        return result
+
+
+class _OlderDatabase(WrongDatabase):
+    """The database lacks `expected`, and does not say so yet."""
+
+    def __init__(self, reason: str, expected: DatabaseMark) -> None:
+        super().__init__(reason)
+        self.expected = expected
+
+
+def _find(db: SqlSession) -> FoundDatabase:
+    ((database_id, position, missed),) = db.execute(_FIND, (_ID_NOTE, _MISSED_SLOT)).fetchall()
+    return FoundDatabase(bytes(database_id or b"").decode(errors="replace"), int(position or 0), int(missed or 0))
+
+
+def _record_missed(db: SqlSession, expected: DatabaseMark) -> None:
+    found = _find(db)
+    if found.database_id == expected.database_id and 0 < found.position < expected.position:
+        db.execute("REPLACE INTO write_position (slot, changes) VALUES (?, ?)", (_MISSED_SLOT, expected.position))
+
+
+def _ensure_id(db: SqlSession, database_id: str) -> str:
+    db.execute(
+        "INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING", (_ID_NOTE, database_id.encode())
+    )
+    ((found,),) = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_UPDATE}", (_ID_NOTE,)).fetchall()
+    return bytes(found).decode(errors="replace")
+
+
+def _accept(db: SqlSession, known: DatabaseMark, pause: Pause) -> DatabaseMark:
+    database_id = _ensure_id(db, known.database_id)  # its lock makes concurrent calls take turns
+    found = _find(db)
+    position = next_era(max(known.position, found.position, found.missed))
+    db.execute(_ADVANCE, (0, position - found.position))
+    db.execute("DELETE FROM write_position WHERE slot = ?", (_MISSED_SLOT,))
+    background.note_put(db, _ACCEPT_NOTE, None)
+    background.note_put(db, PAUSE_NOTE, pause.encode())
+    return DatabaseMark(database_id, position)

@@ -1,0 +1,32 @@
+"""The endpoint by which an operator accepts a database that the gateways refuse. Manual: docs/database.md"""
+
+from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, build_endpoints
+from app.services.cluster.database_binding import DatabaseBinding
+
+
+class DatabaseAcceptanceShape(Shape):
+    """`accepted`: false when the database was the right one already. `message`: what to do next."""
+
+    accepted: bool
+    database_id: str
+    position: int
+    message: str
+
+
+_ACCEPTED = (
+    "Garbage collection and lifecycle rules are paused. Run `zapfs fsck`, and `zapfs admin gc resume` when no newer "
+    "database will come back."
+)
+
+
+def cluster_database_endpoints(binding: DatabaseBinding) -> list[Endpoint]:
+    """Gateways serve them."""
+
+    def accept(_: AdminRequest) -> DatabaseAcceptanceShape:
+        accepted, mark = binding.accept()
+        message = _ACCEPTED if accepted else "This is the cluster's current database; nothing was changed."
+        return DatabaseAcceptanceShape(accepted=accepted, message=message, **mark._asdict())
+
+    summary = "Accept an empty, older or foreign metadata database as the cluster's, and pause garbage collection."
+    row = "POST", "/cluster/accept-database", "AcceptDatabase", summary, accept, None, DatabaseAcceptanceShape
+    return build_endpoints(SYSTEM_FIELDS, row)

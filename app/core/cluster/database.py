@@ -1,0 +1,52 @@
+"""Whether a metadata database is the cluster's, and as new as the cluster has seen it.
+
+A database has an id, and a position that grows with every change of buckets and objects. Nothing else advances it, so a
+restored dump cannot catch up while it is refused. Accepting a database moves it to the next era of positions, which
+makes every earlier copy an older one. Manual: docs/database.md.
+"""
+
+from typing import Final, NamedTuple
+
+ACCEPT_COMMAND: Final = "zapfs admin cluster accept-database"
+ERA_POSITIONS: Final = 10**13  # 30 years of 10,000 changes per second
+
+
+class DatabaseMark(NamedTuple):
+    """The id of a database, "" for none, and a position that it has reached."""
+
+    database_id: str = ""
+    position: int = 0
+
+
+class FoundDatabase(NamedTuple):
+    """What a database says of itself. `missed`: a position that a gateway found it to lack, 0 for none. It keeps the
+    database refused even if gateways that know less have written to it since."""
+
+    database_id: str
+    position: int
+    missed: int = 0
+
+
+def next_era(position: int) -> int:
+    """The first position of the era after that of `position`."""
+    return (position // ERA_POSITIONS + 1) * ERA_POSITIONS
+
+
+def wrong_database_reason(found: FoundDatabase, expected: DatabaseMark) -> str:
+    """Why this is not the cluster's current database; "" when it is, or when the cluster has none yet."""
+    if not expected.database_id:
+        return ""
+    if not found.database_id:
+        what = f"is empty, but this cluster has database {expected.database_id}"
+    elif found.database_id != expected.database_id:
+        what = f"is database {found.database_id}, but this cluster has database {expected.database_id}"
+    elif found.position < expected.position:
+        what = f"is an older copy: it is at position {found.position}, and the cluster has seen {expected.position}"
+    elif found.missed and found.position < next_era(found.missed):
+        what = f"is an older copy: a gateway found that it lacks changes up to position {found.missed}"
+    else:
+        return ""
+    return (
+        f"the metadata database {what}. Restore the right database, or give up what this one lacks with "
+        f"`{ACCEPT_COMMAND}` on a gateway"
+    )

@@ -1,0 +1,34 @@
+"""The identity of the database that the gateways of a cluster share. See app/core/cluster/database.py.
+
+These methods work also while the metadata store refuses the database. They raise StoreError.
+"""
+
+from typing import Protocol
+
+from app.core.cluster.database import DatabaseMark, FoundDatabase
+from app.core.garbage_collection import Pause
+
+
+class ClusterDatabase(Protocol):
+    """The database as one process of a gateway sees it."""
+
+    def verify(self) -> DatabaseMark:
+        """Check the database now; its id and position. Raises WrongDatabase."""
+        ...
+
+    def find(self) -> FoundDatabase:
+        """The id and position of the database, right or wrong."""
+        ...
+
+    def ensure_id(self, database_id: str) -> str:
+        """Give the database this id unless it has one; its id. Concurrent callers get the same."""
+        ...
+
+    def is_acceptance_requested(self) -> bool:
+        """Whether a restore procedure has asked, in the database itself, to accept it."""
+        ...
+
+    def accept(self, pause: Pause) -> DatabaseMark:
+        """In one transaction: pause garbage collection, give a database without an id the cluster's, and move it to an
+        era above every position known here. Returns its new mark."""
+        ...

@@ -1,0 +1,132 @@
+"""Binds a cluster to one metadata database, and records outside the database how far it has advanced.
+
+Runs in the agent process of every gateway. The rules are in app/core/cluster/database.py. Manual: docs/database.md.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from app.core import limits
+from app.core.cluster.commands import BindDatabase, RecordDatabase
+from app.core.cluster.database import DatabaseMark
+from app.core.cluster.state import DATABASE_POSITIONS
+from app.core.errors import CommandRefused, StoreError, Unavailable, WrongDatabase
+from app.core.garbage_collection import Pause
+from app.ports.cluster import Cluster
+from app.ports.cluster_database import ClusterDatabase
+from app.services.context import ClockAndIds
+
+
+class BindingHooks(NamedTuple):
+    """`remember(mark)`: stores it durably on this gateway. `log(level, event, reason)`. `monotonic()`: seconds."""
+
+    remember: Callable[[DatabaseMark], object]
+    log: Callable[[str, str, str], object]
+    monotonic: Callable[[], float]
+
+
+class Acceptance(NamedTuple):
+    """`accepted`: False when the database was the right one already, and nothing changed."""
+
+    accepted: bool
+    mark: DatabaseMark
+
+
+class DatabaseBinding:
+    """The first gateway binds its database to the cluster. After that only `accept` changes the binding."""
+
+    def __init__(self, database: ClusterDatabase, cluster: Cluster, sources: ClockAndIds, hooks: BindingHooks) -> None:
+        self._database = database
+        self._cluster = cluster
+        self._sources = sources
+        self._hooks = hooks
+        self._refusal = ""
+        self._current = DatabaseMark()
+        self._recorded = DatabaseMark()
+        self._recorded_s = float("-inf")
+
+    def check(self) -> None:
+        """Bind or check the database, and remember its position. Called every POSITION_REMEMBER_SECONDS. Needs the
+        managers only for the first binding and an acceptance. Raises StoreError."""
+        state = self._cluster.state()
+        if not state.cluster_id:
+            return
+        if not state.database_id:  # refused when another gateway was first; the check below reports that
+            new_id = self._sources.new_id
+            self._cluster.submit(BindDatabase(new_id().hex(), self._database.ensure_id(new_id().hex())))
+        if not self._cluster.state().database_id:
+            return
+        if self._database.is_acceptance_requested():
+            self._accept("the database was restored")
+        try:
+            self._current = self._database.verify()
+        except WrongDatabase as error:
+            self._report(str(error))
+            return
+        self._report("")
+        self._hooks.remember(self._current)
+
+    def record(self) -> None:
+        """Record a position that has advanced in the control state, unless any gateway did so within
+        POSITION_RECORD_SECONDS. Raises Unavailable."""
+        state, now_s = self._cluster.state(), self._hooks.monotonic()
+        recorded = DatabaseMark(state.database_id, state.database_position)
+        if recorded != self._recorded and recorded.position:
+            self._recorded, self._recorded_s = recorded, now_s
+        if (
+            state.written_formats >= DATABASE_POSITIONS
+            and self._current.database_id == recorded.database_id
+            and self._current.position > recorded.position
+            and now_s - self._recorded_s >= limits.POSITION_RECORD_SECONDS
+        ):
+            self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *self._current))
+
+    def accept(self) -> Acceptance:
+        """Make a refused database the cluster's, and pause garbage collection. Raises CommandRefused, StoreError."""
+        if not self._cluster.state().database_id:
+            raise CommandRefused("InvalidInput", "The cluster has no database yet; the first gateway binds its own.")
+        with suppress(WrongDatabase):
+            return Acceptance(False, self._database.verify())
+        return Acceptance(True, self._accept("an empty, older or foreign database was accepted"))
+
+    def require_bound(self) -> None:
+        """Raises Unavailable while the cluster has no database. Afterwards the store itself refuses a wrong one."""
+        if not self._cluster.state().database_id:
+            raise Unavailable("the cluster is not bound to this database yet")
+
+    def unbound_reason(self) -> str:
+        """Why the database is not used; "" when it is."""
+        try:
+            self._database.verify()
+        except WrongDatabase as error:
+            return str(error)
+        except StoreError as error:
+            return f"the metadata database does not answer: {type(error).__name__}"
+        return "" if self._cluster.state().database_id else "the cluster is not bound to this database yet"
+
+    def _accept(self, reason: str) -> DatabaseMark:
+        state = self._cluster.state()
+        foreign = self._database.find().database_id not in ("", state.database_id)
+        if foreign and state.written_formats < DATABASE_POSITIONS:
+            raise CommandRefused("InvalidInput", "Upgrade every node before accepting a database with another id.")
+        mark = self._database.accept(Pause(reason, self._sources.now_ms(), lifecycle=True))
+        self._hooks.log("warning", "database accepted", f"{reason}; garbage collection and lifecycle rules are paused")
+        if foreign:
+            outcome = self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark, replace=True))
+            if outcome.error:
+                raise CommandRefused(outcome.error, outcome.message)
+        self._current, self._recorded_s = mark, float("-inf")
+        self._hooks.remember(mark)
+        return mark
+
+    def _report(self, refusal: str) -> None:
+        """Log when the database is refused, and when it is used again."""
+        if refusal and refusal != self._refusal:
+            self._hooks.log("error", "database refused", refusal)
+            with suppress(StoreError):
+                if self._database.find().database_id != self._cluster.state().database_id:
+                    self._hooks.log("error", "database belongs to another cluster", refusal)  # as earlier releases
+        elif self._refusal and not refusal:
+            self._hooks.log("info", "database in use again", "")
+        self._refusal = refusal

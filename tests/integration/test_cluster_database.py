@@ -1,0 +1,112 @@
+"""A running cluster on MariaDB whose database is emptied, replaced by an older dump, and restored."""
+
+import json
+import os
+import subprocess
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from app.adapters.metadata import mysql
+from tests.integration.processes import eventually
+from tests.integration.server import ROOT, ZAPFS, clean_environment
+from tests.integration.test_cluster_command import client, running
+
+SHAPE = ("--managers", "1", "--gateways", "1", "--hosts", "1", "--devices", "1", "--any-ports")
+
+
+class Operator:
+    """The commands of an operator of the cluster in `root`."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._kept = json.loads((root / "cluster.json").read_text())
+        self.config = root / "gateway-1.toml"
+        self._database = mysql.parse_mysql_url(tomllib.loads(self.config.read_text())["metadata_url"])
+        self._gateway = f"http://127.0.0.1:{self._kept['ports']['gateway-1.ops_bind']}"
+
+    def zapfs(self, *words: str) -> "subprocess.CompletedProcess[str]":
+        keys = clean_environment(ZAPFS_ACCESS_KEY=self._kept["access_key"], ZAPFS_SECRET_KEY=self._kept["secret_key"])
+        where = ["--json", "--endpoint", self._gateway] if words[0] == "admin" else ["--config", str(self.config)]
+        return subprocess.run([*ZAPFS, *words, *where], cwd=ROOT, env=keys, capture_output=True, text=True, check=False)
+
+    def ready(self) -> str:
+        """The body of /ready, and its status."""
+        command = ["curl", "-sS", "--write-out", "%{http_code}", f"{self._gateway}/ready"]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    def get(self, key: str) -> tuple[int, bytes]:
+        answer = client(self._root).call("GET", f"/kept/{key}")
+        return answer.status, answer.body
+
+    def dump(self) -> list[str]:
+        """Statements in the order of mariadb-dump, which the server's package does not include."""
+        statements = []
+        with mysql.cursor(self._database) as cursor:
+            cursor.execute("SHOW TABLES")
+            for (table,) in sorted(cursor.fetchall()):
+                cursor.execute(f"SHOW CREATE TABLE {table}")
+                statements.append(cursor.fetchall()[0][1])
+                cursor.execute(f"SELECT * FROM {table}")
+                if rows := [f"({', '.join(map(mysql.literal, row))})" for row in cursor.fetchall()]:
+                    statements.append(f"INSERT INTO {table} VALUES {', '.join(rows)}")
+        return statements
+
+    def replace_database(self, dump: list[str]) -> None:
+        """The connections of the gateway stay open."""
+        with mysql.cursor(self._database) as cursor:
+            for statement in ("DROP DATABASE zapfs", "CREATE DATABASE zapfs", "USE zapfs", *dump):
+                cursor.execute(statement)
+
+
+def assert_refused(operator: Operator, root: Path, reason: str) -> None:
+    for key in ("first", "second") * 4:
+        status, body = operator.get(key)
+        assert (status, b"<Code>ServiceUnavailable</Code>" in body) == (503, True), body
+    assert client(root).call("PUT", "/other").status == 503
+    assert eventually(lambda: reason in operator.ready() and operator.ready().endswith("503")), operator.ready()
+    assert operator.zapfs("admin", "gc", "run").returncode != 0
+
+
+@pytest.mark.slow
+def test_gateway_refuses_a_wrong_database_until_the_right_one_returns_or_it_is_accepted(tmp_path: Path) -> None:
+    root, first, second = tmp_path / "cluster", os.urandom(100_000), os.urandom(100_000)
+    with running(root, shape=SHAPE):
+        operator = Operator(root)
+        assert client(root).call("PUT", "/kept").status == 200
+        assert client(root).call("PUT", "/kept/first", first).status == 200
+        older = operator.dump()
+        assert client(root).call("PUT", "/kept/second", second).status == 200
+        complete = operator.dump()
+        assert eventually(lambda: [json.loads(path.read_text())[1] for path in root.rglob("database.json")] == [3])
+
+        operator.replace_database([])
+        assert_refused(operator, root, "lacks its tables")
+        refused = operator.zapfs("migrate")
+        assert (refused.returncode, "--new-database" in refused.stderr) == (1, True), refused.stderr
+        assert operator.zapfs("migrate", "--new-database").returncode == 0
+        assert_refused(operator, root, "is empty")
+        assert operator.zapfs("fsck").returncode == 1
+
+        operator.replace_database(older)
+        assert_refused(operator, root, "zapfs admin cluster accept-database")
+
+        operator.replace_database(complete)
+        assert (operator.get("first"), operator.get("second")) == ((200, first), (200, second))
+        assert eventually(lambda: operator.ready().endswith("200"))
+
+        operator.replace_database(older)
+        assert json.loads(operator.zapfs("admin", "cluster", "accept-database").stdout)["accepted"]
+        assert (operator.get("first"), operator.get("second")[0]) == ((200, first), 404)
+        assert eventually(lambda: operator.ready().endswith("200"))
+        assert "gc resume" in operator.ready()
+        assert json.loads(operator.zapfs("admin", "gc", "run").stdout)["paused"]
+
+        operator.replace_database(complete)
+        assert_refused(operator, root, "older copy")
+        assert operator.zapfs("admin", "cluster", "accept-database").returncode == 0
+        assert operator.get("second") == (200, second)
+        assert operator.zapfs("admin", "gc", "resume").returncode == 0
+        assert operator.zapfs("fsck").returncode == 0
+    assert [path.name for path in root.rglob("*.log") if "Traceback" in path.read_text(errors="replace")] == []
