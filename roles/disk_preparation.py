@@ -25,7 +25,7 @@ def prepare_storage(settings: Settings, sources: ClockAndIds, warn: PrintLine) -
     """Make the disks ready, or the one device in the data directory. `warn` gets a line for each disk that is missing.
     Raises StoreError, OSError."""
     if not uses_disks(settings):
-        recover(stores.server_device(settings))
+        recover(stores.server_device(settings), warn)
         return
     directory = DataDir(settings.data_dir)
     if directory.device.exists():
@@ -57,6 +57,9 @@ def recover_storage(settings: Settings) -> None:
 
 
 def _enter_disks(settings: Settings, disks: ServerDisks, changes: DiskChanges, warn: PrintLine) -> None:
+    disks.warn = warn
+    if moved := disks.find_moved():
+        warn(f"the disks at {', '.join(moved)} have changed places; each is identified by its id")
     known, cluster_id = disks.known(), changes.found()
     removed = [path for path in settings.devices if disks.is_removed(path)]
     for path in removed:
@@ -64,12 +67,14 @@ def _enter_disks(settings: Settings, disks: ServerDisks, changes: DiskChanges, w
     new = [path for path in settings.devices if path not in known and path not in removed]
     disks.check_new(new)
     prepared: dict[str, PreparedDisk] = {}
+    failures = []
     for path in known:
         try:
             prepared[path] = disks.prepare_known(path, cluster_id)
         except Conflict:
             raise
         except (OSError, StoreError) as error:
+            failures.append(str(error))
             warn(f"starting without a disk: {error}")
     for path in new:
         disk = disks.prepare(path, cluster_id)
@@ -78,7 +83,7 @@ def _enter_disks(settings: Settings, disks: ServerDisks, changes: DiskChanges, w
             raise Conflict(f"{path} and {twin} are the same disk, or one is a copy of the other: name one of them")
         prepared[path] = disk
     if not prepared:
-        raise Unavailable(f"none of the disks is there: {', '.join(known)}")
+        raise Unavailable(f"none of the disks is there: {', '.join(known)} ({'; '.join(failures[:1])})")
     disks.use({path: prepared[path].device_id for path in new})
     changes.register(prepared.values())
     changes.use_waiting()

@@ -4,16 +4,47 @@ By it an empty directory is known to be a disk that is not mounted, and is never
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
 from app.adapters.storage import segments
+from app.adapters.storage.device import IsolatedDevice
 from app.core.errors import Unavailable
 
 FILE: Final = "devices.json"
 REMOVED: Final = ""
 """In place of a device id: an operator removed the device, and the path may still be in the settings."""
+
+
+def relocated(known: Mapping[str, str], found: Mapping[str, str]) -> dict[str, str]:
+    """`known`, corrected for devices that are mounted at each other's paths. Both map paths to device ids; `found` is
+    what the markers say.
+
+    A device that is at its known path stays there, even if another path has a copy of it. A device that is found
+    nowhere and has lost its path takes one that became free, so that it is still reported as missing.
+    """
+    ids = set(known.values()) - {REMOVED}
+    placed = {device_id: path for path, device_id in known.items() if found.get(path) == device_id}
+    for path, device_id in found.items():
+        if device_id in ids and known.get(path, REMOVED) != REMOVED:
+            placed.setdefault(device_id, path)
+    result = {path: device_id for device_id, path in placed.items()}
+    result |= {path: device_id for path, device_id in known.items() if path not in result and device_id not in placed}
+    homeless = sorted(ids - set(result.values()))
+    result |= dict(zip((path for path in known if path not in result), homeless, strict=False))
+    return {path: result[path] for path in known if path in result}
+
+
+def follow_moved(devices: Collection[IsolatedDevice]) -> None:
+    """Let devices that were mounted at each other's paths while this process runs be opened where they are now."""
+    found = {str(device.root): device.found_id for device in devices}
+    known = {str(device.root): device.device_id for device in devices}
+    paths = {device_id: path for path, device_id in relocated(known, found).items()}
+    for device in devices:
+        path = paths.get(device.device_id, str(device.root))
+        if path != str(device.root):
+            device.move_to(Path(path), found[path])
 
 
 class KnownDevices:

@@ -35,6 +35,7 @@ from app.services.placement.former_disk import GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles import redundancy_file, server_places, stores
 from roles.data_dir import DataDir
+from roles.database_status import metadata_copies
 from roles.node_devices import NodeDevices
 from roles.process import CLOCK_AND_IDS, WorkerProcess, now_ms
 from roles.server_disks import ServerDisks, ServerStorage
@@ -78,7 +79,8 @@ def start(
         disks.device,
     )
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
-    changes = DiskChanges(commands, disks, _wait_for_workers)
+    copies = partial(metadata_copies, running.config.settings)
+    changes = DiskChanges(commands, disks, _wait_for_workers, copies)
     _watch(running, commands, disks, changes.finish_removals, own)
     if isinstance(storage.chunks, GrownChunkStore):
         _empty_former_disk(running, placement, store, storage.chunks)
@@ -88,7 +90,9 @@ def start(
 
     rehearsal = Rehearsal(commands, own, wide=False)
     endpoints = [
-        *disk_endpoints(shown.summary, ChangedDisks(changes, partial(rehearsal.disks, disks), disks.candidates)),
+        *disk_endpoints(
+            shown.summary, ChangedDisks(changes, partial(rehearsal.disks, disks, copies=copies), disks.candidates)
+        ),
         *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
         *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
@@ -153,6 +157,7 @@ def _watch(
         for line in lines:
             running.log.write("warning", "disks changed", reason=line)
 
+    running.run_every("disk moves", _WATCH_SECONDS, disks.record_moves)
     running.run_every("disk watch", _WATCH_SECONDS, lambda: log(watch.step()))
     running.run_every("disk removals", _REMOVAL_SECONDS, lambda: log(finish_removals(own.devices.report(""))))
 

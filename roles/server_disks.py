@@ -11,10 +11,11 @@ import gevent
 from app.adapters.storage import codecs, recovery
 from app.adapters.storage.codecs import Zstd
 from app.adapters.storage.device import IsolatedDevice
+from app.adapters.storage.only_device import OnlyDevice
 from app.adapters.storage.segments import DeviceFiles
 from app.config.settings import Settings
 from app.core import limits
-from app.core.errors import Conflict, Unavailable
+from app.core.errors import Conflict, StoreError, Unavailable
 from app.core.placement.cluster_map import IN, OUT, Placement
 from app.core.placement.local_disks import NODE_ID
 from app.ports.cluster import Cluster
@@ -26,7 +27,7 @@ from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 from roles import disk_paths, stores
 from roles.data_dir import DataDir
-from roles.known_devices import REMOVED, KnownDevices
+from roles.known_devices import REMOVED, KnownDevices, follow_moved, relocated
 from roles.process import WorkerProcess
 
 _GONE: Final = DeviceHealth(DEVICE_DOWN, 0, "its path is not in use")
@@ -38,7 +39,8 @@ def uses_disks(settings: Settings) -> bool:
 
 
 class ServerDisks:
-    """app.ports.storage.DiskDirectories. `after_change` is called when the list of disks was changed here."""
+    """app.ports.storage.DiskDirectories. `after_change` is called when the list of disks was changed here.
+    `warn` gets a line for each damaged index that was rebuilt."""
 
     def __init__(self, settings: Settings, placement: Callable[[], Placement]) -> None:
         self._settings = settings
@@ -46,6 +48,7 @@ class ServerDisks:
         self._file = KnownDevices(settings.data_dir)
         self._cluster_id = ""
         self.after_change: Callable[[], object] = bool
+        self.warn: Callable[[str], object] = bool
         self.opened: dict[str, IsolatedDevice] = {}
 
     # --- directories
@@ -62,6 +65,29 @@ class ServerDisks:
         """See DiskDirectories."""
         known = [Path(path) for path in self.known() if path not in paths]
         disk_paths.check_new_disks([Path(path) for path in paths], known)
+
+    def identify(self, path: str) -> str:
+        """See DiskDirectories."""
+        try:
+            marker = call_within(limits.PLACE_SECONDS_MAX, recovery.read_marker, self._files(path))
+        except (OSError, StoreError):
+            return ""
+        return "" if marker is None else marker.device_id
+
+    def find_moved(self) -> list[str]:
+        """Before a start: record where each disk is mounted now. Returns the paths that have another disk than
+        before."""
+        before = self._file.read()
+        after = relocated(before, {path: self.identify(path) for path in self.known()})
+        self._write(after)
+        return [path for path in after if after[path] != before[path]]
+
+    def record_moves(self) -> None:
+        """Record where this process found the disks, so that commands and new processes use the same paths."""
+        before = self._file.read()
+        after = relocated(before, {str(device.root): device.found_id for device in self.opened.values()})
+        if after != before:
+            self._write(after)
 
     def size(self, path: str) -> int:
         """See DiskDirectories."""
@@ -83,7 +109,7 @@ class ServerDisks:
 
     def prepare(self, path: str, cluster_id: str) -> PreparedDisk:
         """See DiskDirectories."""
-        marker = recovery.prepare_device(self._files(path), cluster_id, NODE_ID)
+        marker = recovery.prepare_device(self._files(path), cluster_id, NODE_ID, self.warn)
         return PreparedDisk(marker.device_id, self.size(path))
 
     def prepare_known(self, path: str, cluster_id: str) -> PreparedDisk:
@@ -152,6 +178,7 @@ class ServerDisks:
         To be called every DEVICE_LOOK_SECONDS."""
         if self._file.has_changed():
             self._follow()
+        follow_moved(self.opened.values())
         for device in self.opened.values():
             gevent.spawn(device.check_health)
 
@@ -160,6 +187,9 @@ class ServerDisks:
         known = {device_id: path for path, device_id in self.known().items()}
         for device_id in self.opened.keys() - known.keys():
             gevent.spawn(self.opened.pop(device_id).close)
+        for device_id, device in self.opened.items():
+            if str(device.root) != known[device_id]:
+                device.move_to(Path(known[device_id]), "")
         for device_id in known.keys() - self.opened.keys():
             owner = self._cluster_id, NODE_ID
             self.opened[device_id] = IsolatedDevice(device_id, self._files(known[device_id]), owner, time.monotonic)
@@ -176,8 +206,9 @@ def open_storage(running: WorkerProcess, cluster: Cluster) -> ServerStorage:
     """The chunk store of a worker process of `zapfs server`. Raises StoreError."""
     settings = running.config.settings
     if not uses_disks(settings):
-        own = stores.open_chunks(settings, running.offload)
+        own = OnlyDevice(stores.server_device(settings), running.offload)
         running.at_end(own.close)
+        running.run_every("index", limits.DEVICE_LOOK_SECONDS, own.look)
         return ServerStorage(own)
     disks = ServerDisks(settings, lambda: cluster.state().placement)
     disks.open_all(cluster.state().cluster_id)

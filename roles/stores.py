@@ -24,7 +24,7 @@ from app.runtime.tasks import ThreadPool
 from migrations import run
 from migrations.run import migrate_sqlite
 from roles.data_dir import DataDir
-from roles.known_devices import KnownDevices
+from roles.known_devices import KnownDevices, follow_moved, relocated
 from roles.process import WorkerProcess, now_ms
 
 
@@ -110,6 +110,7 @@ def prepare_devices(settings: Settings, cluster_id: str = "") -> PreparedDevices
     """
     stored = KnownDevices(DataDir(settings.data_dir).root)
     known = stored.read()
+    known = relocated(known, {str(device.root): _device_id(device) for device in host_devices(settings)})
     down = []
     prepared: dict[str, Path] = {}
     for device in host_devices(settings):
@@ -131,6 +132,15 @@ def prepare_devices(settings: Settings, cluster_id: str = "") -> PreparedDevices
     return PreparedDevices({path: known[path] for path in paths}, tuple(down))
 
 
+def _device_id(device: DeviceFiles) -> str:
+    """The id in a device's marker; "" when there is none or it cannot be read."""
+    try:
+        marker = recovery.read_marker(device)
+    except (OSError, StoreError):
+        return ""
+    return "" if marker is None else marker.device_id
+
+
 def open_devices(running: WorkerProcess, cluster_id: str) -> dict[str, IsolatedDevice]:
     """The prepared devices by id. Each is opened in the background as soon as possible, and checked regularly."""
     settings = running.config.settings
@@ -146,6 +156,7 @@ def open_devices(running: WorkerProcess, cluster_id: str) -> dict[str, IsolatedD
         running.run_every(f"device {device_id}", limits.DEVICE_LOOK_SECONDS, guarded.check_health).run_now()
         running.at_end(guarded.close)
         opened[device_id] = guarded
+    running.run_every("moved devices", limits.DEVICE_LOOK_SECONDS, lambda: follow_moved(opened.values()))
     return opened
 
 

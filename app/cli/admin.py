@@ -12,6 +12,7 @@ import tomllib
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from http import HTTPStatus
@@ -38,7 +39,8 @@ from app.config.settings import SETTINGS, Settings
 from app.config.values import Bind
 from app.core import model
 from app.core.auth import sigv4
-from roles import server_address, tls
+from app.core.errors import StoreError
+from roles import server_address, server_places, tls
 from roles.data_dir import CannotStart, DataDir
 from roles.server_address import ServerAddress
 
@@ -322,6 +324,8 @@ class _Profile(NamedTuple):
 def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     """A client with the endpoint and credentials that apply. Raises CannotStart without credentials or for a wrong
     profile, OSError for files that cannot be read."""
+    with suppress(CannotStart, StoreError, OSError):  # the command may be meant for another server
+        settings = server_places.with_database(settings)  # after a failover, the address and keys are on a disk
     name = given.profile or os.environ.get(PROFILE_VARIABLE, "")
     profile = _load_profile(name) if name else _Profile("", AdminCredentials())
     identity = _unless_empty(profile.identity) or _from_environment() or _given_root(settings)

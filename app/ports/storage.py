@@ -291,6 +291,10 @@ class DiskDirectories(Protocol):
     def check_new(self, paths: Sequence[str]) -> None:
         """Raises Conflict for a path that cannot become a disk beside the known ones. Changes nothing."""
 
+    def identify(self, path: str) -> str:
+        """The id of the device that is at a path now; "" when there is none or it cannot be read."""
+        ...
+
     def size(self, path: str) -> int:
         """Bytes of the file system that a directory is on, or would be on."""
         ...

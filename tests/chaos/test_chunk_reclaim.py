@@ -220,7 +220,7 @@ def cut_off(device: DeviceFiles, store: SegmentStore, moment: str) -> None:
             sources.append(head)
     fds = {head.segment_id: os.open(device.path(head.segment_id), os.O_RDWR) for head in sources}
     copy = OpenSegment(device, tuple(fds), MERGING_SUFFIX)
-    moves = compaction._copy(store._index, sources, fds, copy)
+    moves = compaction._copy(device, store._index, sources, fds, copy)
     if moment != "before the switch":
         store._index.move(moves)
     if moment == "after the commit":

@@ -79,6 +79,29 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
         assert read(server, "second", second) == second
 
 
+def test_disks_mounted_at_each_others_paths_are_identified_by_id(tmp_path):
+    def rotate(*names: str) -> None:
+        for old, new in zip(names, ("moving", *names), strict=False):
+            (tmp_path / old).rename(tmp_path / new)
+        (tmp_path / "moving").rename(tmp_path / names[-1])
+
+    def working() -> dict[str, str]:
+        return {Path(row["path"]).name: row["device_id"] for row in status(server)["disks"] if row["status"] == "up"}
+
+    with server_with(tmp_path, "a", "b", "c", "d") as server:
+        bodies = fill(server, "bucket")
+        assert eventually(lambda: len(working()) == 4, 20)
+        a, b, c, d = map(working().get, "abcd")
+        server.stop()
+        rotate("a", "b", "c", "d")
+        server.start()
+        assert read(server, "bucket", bodies) == bodies
+        assert eventually(lambda: working() == {"a": b, "b": c, "c": d, "d": a}, 20)
+        rotate("b", "c")
+        assert eventually(lambda: working() == {"a": b, "b": d, "c": c, "d": a}, 30), server.log_tail()
+        assert read(server, "bucket", bodies) == bodies
+
+
 def test_with_two_disks_writes_go_on_after_the_loss_of_one(tmp_path):
     with server_with(tmp_path, "a", "b") as server:
         (tmp_path / "a").rename(tmp_path / "away")

@@ -10,6 +10,7 @@ import pytest
 from app.adapters.cluster.local import StateFileWriter
 from app.core.cluster.commands import GroupsMoved
 from app.core.errors import CommandRefused, Conflict
+from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
 from app.core.placement.cluster_map import DRAINING, IN, OUT, DeviceReport, NodeHealth, NodeReport
 from app.core.placement.local_disks import profile_for_disks
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, PreparedDisk
@@ -18,6 +19,7 @@ from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
 from roles import credentials
+from roles.known_devices import REMOVED, relocated
 
 SIZE = 1 << 40
 
@@ -40,6 +42,9 @@ class Bay:
     def check_new(self, paths: Sequence[str]) -> None:
         if self.unmounted.intersection(paths):
             raise Conflict("mount it first")
+
+    def identify(self, path: str) -> str:
+        return self.mounted.get(path, "")
 
     def size(self, path: str) -> int:
         return SIZE
@@ -239,3 +244,38 @@ def test_a_dry_run_tells_what_a_change_of_disks_means_and_changes_nothing(tmp_pa
     with pytest.raises(CommandRefused, match="is a disk of this server already"):
         rehearse(lambda disks: disks.add(["/disks/a"]))
     assert (machine.writer.state(), machine.bay.at) == (state, known)
+
+
+def test_replace_and_add_refuse_a_disk_of_the_server_itself(tmp_path):
+    machine = Machine(tmp_path, 4)
+    bay, before = machine.bay, machine.states()
+    bay.broken |= {bay.at["/disks/a"], bay.at["/disks/b"]}
+    bay.mounted |= {"/disks/a": bay.at["/disks/b"], "/disks/e": bay.at["/disks/c"]}
+    with pytest.raises(CommandRefused, match="this server's disk from /disks/b"):
+        machine.changes.replace("/disks/a")
+    with pytest.raises(CommandRefused, match="this server's disk from /disks/c"):
+        machine.changes.add(["/disks/e"])
+    assert machine.states() == before
+
+
+def test_remove_refuses_the_disk_of_the_database_and_waits_for_a_standby(tmp_path):
+    machine = Machine(tmp_path, 4)
+    copies = [MetadataCopies("/disks/a/server", (Standby("/disks/b/server", CURRENT),))]
+    changes = DiskChanges(machine.commands, machine.bay, copies=lambda: copies[-1])
+    with pytest.raises(CommandRefused, match="has the database"):
+        changes.remove("/disks/a")
+    changes.remove("/disks/b")
+    machine.settle()
+    assert changes.finish_removals(machine.report()) == []
+    copies.append(MetadataCopies("/disks/a/server", (Standby("/disks/c/server", CURRENT),)))
+    assert changes.finish_removals(machine.report()) == ["disk /disks/b is no longer used"]
+
+
+@pytest.mark.parametrize(
+    ("found", "expected"),
+    [("123", "123"), ("231", "231"), ("2--", "213"), ("-12", "312"), ("113", "123"), ("9-3", "123"), ("33-", "321")],
+)
+def test_disks_are_identified_by_id_and_none_is_forgotten(found, expected):
+    known = {"a": "1", "b": "2", "c": "3", "d": REMOVED}
+    markers = {path: device_id.strip("-") for path, device_id in zip("abc", found, strict=True)}
+    assert relocated(known, markers) == dict(zip("abc", expected, strict=True)) | {"d": REMOVED}

@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from app.adapters.storage import segments
+from app.adapters.storage import index_check, segments
 from app.adapters.storage.index import Index, IndexEntry, RecordLocation, SegmentCounts
 from app.adapters.storage.segments import (
     PAGE,
@@ -32,7 +32,7 @@ from app.adapters.storage.segments import (
     read_head,
     seal_file,
 )
-from app.core.errors import Corrupt, StoreError
+from app.core.errors import Corrupt, Full, StoreError
 from app.core.limits import (
     CHUNK_BYTES_MAX,
     COMPACT_BYTES_MAX,
@@ -138,7 +138,7 @@ class SegmentMaintenance:
             end = None if head is None else read_end(fd, head)
         finally:
             os.close(fd)
-        return None if head is None or end is None else _Sealed(head, end)
+        return None if head is None or end is None or head.segment_id != segment_id else _Sealed(head, end)
 
     def _unlink_empty(self) -> int:
         """Delete sealed segments without live records. Open readers keep their descriptors."""
@@ -164,9 +164,10 @@ class SegmentMaintenance:
         return freed
 
     def _has_live_records(self, fd: int, sealed: _Sealed) -> bool:
-        """Whether the index refers to any record. Checked again here, because deleting a segment cannot be undone."""
+        """Whether any record is not marked dead. The segment decides, not the index: deleting cannot be undone."""
         contents = segments.sealed_contents(fd, sealed.head, sealed.end)
-        return any(is_indexed(self._index, sealed.head, found) for found in contents.live)
+        _require_indexed(self._device, self._index, sealed.head, contents)
+        return bool(contents.live)
 
     def _group_sparse(self, counts: dict[int, SegmentCounts]) -> list[list[int]]:
         """Sparse segments in groups that one step may merge. The last group has the least live bytes."""
@@ -236,7 +237,7 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
                 return False
         copy = OpenSegment(device, tuple(source.segment_id for source in sources), segments.MERGING_SUFFIX)
         try:
-            moves = _copy(index, sources, fds, copy)
+            moves = _copy(device, index, sources, fds, copy)
             segments.try_lock_byte(copy.fd, MERGE_LOCK_BYTE)
             index.move(moves)
         except BaseException:
@@ -255,7 +256,9 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
             os.close(fd)
 
 
-def _copy(index: Index, sources: list[SegmentHead], fds: dict[int, int], copy: OpenSegment) -> list[RecordMove]:
+def _copy(
+    device: DeviceFiles, index: Index, sources: list[SegmentHead], fds: dict[int, int], copy: OpenSegment
+) -> list[RecordMove]:
     """Copy every live record of the sources. The copy is then sealed durably, and still locked."""
     moves: list[RecordMove] = []
     copy.batch = 1
@@ -264,16 +267,23 @@ def _copy(index: Index, sources: list[SegmentHead], fds: dict[int, int], copy: O
         before = len(moves)
         contents = segments.sealed_contents(fd, source, os.fstat(fd).st_size)
         index.remove(id_and_location(source, found) for found in contents.dead)  # their deletion was interrupted
-        for found in contents.live:
-            blob_id, place = id_and_location(source, found)
-            if index.get(blob_id) == place:
-                moves.append(_copy_record(copy, fd, *found, source))
+        _require_indexed(device, index, source, contents)
+        moves += [_copy_record(copy, fd, *found, source) for found in contents.live]
         if len(moves) - before != index.count(source.segment_id).blobs:
             raise DamagedSource(source.segment_id, "records that are in the index cannot be found")
     os.ftruncate(copy.fd, copy.end)
     segments.write_all(copy.fd, [segments.encode_end(copy.head, copy.end)], segments.END_OFFSET)
     os.fsync(copy.fd)
     return moves
+
+
+def _require_indexed(device: DeviceFiles, index: Index, head: SegmentHead, contents: SegmentContents) -> None:
+    """Raises Corrupt, and requests a rebuild, when the index lacks a live record of a locked segment. A deletion marks
+    the record dead first, so only a damaged or outdated index can."""
+    if not all(is_indexed(index, head, found) for found in contents.live):
+        reason = f"it lacks records of segment {head.segment_id:016x}"
+        index_check.mark_damaged(device, reason)
+        raise Corrupt(f"the index of {device.root} is damaged and is being rebuilt ({reason})")
 
 
 def _copy_record(copy: OpenSegment, fd: int, offset: int, head: RecordHead, source: SegmentHead) -> RecordMove:
@@ -367,19 +377,39 @@ def _delete_in_segment(
         locked = [(blob_id, place) for blob_id, place in group if segments.try_lock_byte(fd, place.offset)]
         current = index.locations(blob_id for blob_id, _ in locked)
         deleted = [(blob_id, place) for blob_id, place in locked if current.get(blob_id) == place]
-        mark_dead(fd, head, deleted)
-        device.sync(fd)
-        index.remove(deleted)
-        joined = join_adjacent_records(deleted)
-        if len(joined) < len(deleted):
-            mark_dead(fd, head, joined)
-            device.sync(fd)
-        punch_records(fd, [place for _, place in joined])
+        _delete_records(device, index, fd, head, deleted)
     finally:
         os.close(fd)
     gone = {blob_id for blob_id, _ in deleted}
     gone.update(blob_id for blob_id, _ in locked if blob_id not in current)
     return [(blob_id, blob_id in gone) for blob_id, _ in group]
+
+
+def _delete_records(
+    device: DeviceFiles, index: Index, fd: int, head: SegmentHead, entries: list[tuple[BlobId, RecordLocation]]
+) -> None:
+    """Only a record whose head confirms its entry is overwritten: a damaged entry may point into another record. The
+    space of a record with a damaged head is freed with its segment."""
+    records = []
+    for blob_id, place in entries:
+        found = segments.read_record_head(fd, head, place.offset)
+        if found is not None and (found.name.blob_id, found.length) == (blob_id, place.length):
+            records.append((blob_id, place))
+        else:
+            index.is_suspect = True
+    mark_dead(fd, head, records)
+    device.sync(fd)
+    try:
+        index.remove(entries)
+    except Full:  # the index needs pages even to remove entries; the payloads provide them
+        for _, place in records:
+            disk_space.punch(fd, place.offset + PAGE, segments.record_size(place.length) - PAGE)
+        index.remove(entries)
+    joined = join_adjacent_records(records)
+    if len(joined) < len(records):
+        mark_dead(fd, head, joined)
+        device.sync(fd)
+    punch_records(fd, [place for _, place in joined])
 
 
 def _has_sources_left(device: DeviceFiles, head: SegmentHead) -> bool:
@@ -405,7 +435,7 @@ def seal_abandoned(device: DeviceFiles, index: Index, segment_id: int) -> Segmen
         if not segments.try_lock_file(fd):
             return None
         head = read_head(fd)
-        if head is None:
+        if head is None or head.segment_id != segment_id:
             size = os.fstat(fd).st_size
             return SegmentContents(damage=[Damage(segment_id, 0, size)], end=size)
         if read_end(fd, head) is not None or not segments.try_lock_byte(fd, MERGE_LOCK_BYTE):

@@ -10,6 +10,8 @@ Manual: docs/internals/storage.md.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
 from typing import Any, TypeVar
 
 import gevent
@@ -17,6 +19,7 @@ from gevent.event import AsyncResult
 from gevent.lock import BoundedSemaphore
 
 from app.adapters.storage import recovery, segments
+from app.adapters.storage.index_watch import IndexDamaged
 from app.adapters.storage.recovery import DeviceMarker
 from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentReader, SegmentStore
@@ -85,6 +88,14 @@ class SegmentDevice:
         """See DeviceStore."""
         return self._store.stats()
 
+    def watch_index(self) -> None:
+        """Raises IndexDamaged, and releases the directory then; see IndexWatch.look."""
+        try:
+            self._store.watch.look()
+        except IndexDamaged:
+            self._store.abandon()
+            raise
+
     def close(self) -> None:
         """Seal the open segment and release the directory."""
         self._store.close()
@@ -93,12 +104,14 @@ class SegmentDevice:
 class IsolatedDevice:
     """app.ports.storage.LocalDevice on a directory. Down until the first `check_health` has opened it.
 
-    `owner`: the cluster id and node id the device is claimed for. `clock`: monotonic seconds.
+    `owner`: the cluster id and node id the device is claimed for. `clock`: monotonic seconds. `found_id`: the
+    device that the last check found at `root`, "" for none.
     """
 
     def __init__(self, device_id: str, device: DeviceFiles, owner: tuple[str, str], clock: Callable[[], float]) -> None:
         self.device_id = device_id
         self.root = device.root
+        self.found_id = ""
         self._device = device
         self._owner = owner
         self.clock = clock
@@ -187,6 +200,11 @@ class IsolatedDevice:
         finally:
             self._checking.release()
 
+    def move_to(self, root: Path, found_id: str) -> None:
+        """Look for the device at another path from now on. `found_id`: what is known to be there."""
+        self.root, self.found_id, self._retry_at = root, found_id, 0.0
+        self._device = replace(self._device, root=root)
+
     def close(self) -> None:
         """Close the device cleanly. One that hangs, or was replaced since it was opened, is left untouched."""
         opened, self._opened = self._opened, None
@@ -244,22 +262,32 @@ class IsolatedDevice:
     def _check_and_open(self) -> None:
         """Raises OSError, StoreError."""
         marker, identity = self._offload.call(_look, self._device, self._owner[0], self._opened is not None)
+        self.found_id = "" if marker is None else marker.device_id
         if marker is None or marker.device_id != self.device_id:
             present = f"device {marker.device_id}" if marker else "no device"
             raise Unavailable(f"{self._device.root} has {present}, expected device {self.device_id}; check the mount")
         if self._opened is not None:
             if identity == self._identity:
+                self._watch_index(self._opened)
                 return
             self._opened = None  # mounted again since: the old store is dropped without a clean close
         self._offload.call(recovery.claim_device, self._device, *self._owner)
         self._opened = SegmentDevice(self.device_id, self._open_store())
         self._identity = self._offload.call(_directory_identity, self._device)
 
+    def _watch_index(self, opened: SegmentDevice) -> None:
+        try:
+            opened.watch_index()
+        except IndexDamaged:
+            self._opened = None
+            self._health = DeviceHealth(DEVICE_DOWN, self._health.errors + 1)
+            raise
+
     def _open_store(self) -> SegmentStore:
         try:
             return SegmentStore(self._device, self._offload)
         except Unavailable:
-            # The device was missing when the host started. Recovery refuses to run while another process uses it.
+            # The device was missing at the start, or its index is damaged. Recovery waits until no process uses it.
             self._offload.call(recovery.recover, self._device)
             return SegmentStore(self._device, self._offload)
 

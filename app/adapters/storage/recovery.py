@@ -4,8 +4,8 @@ A device directory has these entries:
 
 - `device.json`: the marker, with format, uuid, and the cluster and node the device belongs to.
 - `segments/` and `index/`.
-- `state`: the boot id under which the index was last written, or "clean". The index is not synced while in use, so it
-  is valid only within that boot or after a clean end.
+- `state`: the boot id under which the index was last written, or "clean" (index_check.py). The index is not synced
+  while in use, so it is valid only within that boot or after a clean end.
 - `lock`: locked shared by every open store, exclusively by a recovery.
 
 Manual: docs/internals/storage.md.
@@ -16,32 +16,34 @@ import json
 import os
 import shutil
 import uuid
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-from app.adapters.storage import compaction, segments
+from app.adapters.storage import compaction, index_check, segments
 from app.adapters.storage.index import Index
+from app.adapters.storage.index_check import CLEAN, read_state, write_state
 from app.adapters.storage.segments import FORMAT, Damage, DeviceFiles, SegmentContents, SegmentHead, read_end, read_head
-from app.core.errors import Conflict, Corrupt, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
 from app.core.limits import RESCAN_FINDINGS_MAX
 from app.runtime.durable_files import sync_directory
 
 MARKER = "device.json"
 
-_CLEAN = "clean"
-
 
 @dataclass(slots=True)
 class RecoveryReport:
-    """What a recovery did. `rebuilt`: the index was. `sealed`: segments whose writer had died.
+    """What a recovery did. `rebuilt`: the index was. `index_damage`: why, if it was damaged.
 
-    `torn`: incomplete records of their last batches, which were never acknowledged. `damage`: unreadable ranges, at
-    most RESCAN_FINDINGS_MAX.
+    `sealed`: segments whose writer had died. `torn`: incomplete records of their last batches, which were never
+    acknowledged. `damage`: unreadable ranges, at most RESCAN_FINDINGS_MAX.
     """
 
     rebuilt: bool = False
+    index_damage: str = ""
     sealed: int = 0
     torn: int = 0
     damage: list[Damage] = field(default_factory=list)
@@ -61,23 +63,25 @@ class DeviceMarker:
     node_id: str
 
 
-def prepare_device(device: DeviceFiles, cluster_id: str, node_id: str) -> DeviceMarker:
+def prepare_device(
+    device: DeviceFiles, cluster_id: str, node_id: str, warn: Callable[[str], object] = bool
+) -> DeviceMarker:
     """Recover a device and claim it for the cluster, before the processes that use it start.
 
     `cluster_id`: "" while the cluster is not known; then the device is not claimed. Raises Conflict (nothing has
     changed then), Corrupt, Unavailable.
     """
     check_marker(device, cluster_id)
-    recover(device)
+    recover(device, warn)
     return claim_device(device, cluster_id, node_id)
 
 
-def recover(device: DeviceFiles | Path) -> RecoveryReport:
+def recover(device: DeviceFiles | Path, warn: Callable[[str], object] = bool) -> RecoveryReport:
     """Recover a device, before any store is opened on it. Creates the directory when it is missing.
 
-    Afterwards every blob whose put returned is in the index, no deleted one is, and every segment is sealed. After a
-    clean end this reads next to nothing; rebuilding the index reads one head per record. Raises Unavailable when
-    another process uses the device, Corrupt when the directory is not a ZapFS device.
+    Afterwards every blob whose put returned is in the index, no deleted one is, and every segment is sealed. The
+    index is verified first; rebuilding it reads one head per record. Raises Unavailable when another process uses the
+    device, Corrupt when the directory is not a ZapFS device. `warn` gets a line if the index was damaged.
     """
     device = device if isinstance(device, DeviceFiles) else DeviceFiles(device)
     try:
@@ -90,7 +94,10 @@ def recover(device: DeviceFiles | Path) -> RecoveryReport:
         try:
             if not segments.try_lock_file(lock):
                 raise Unavailable(f"another process uses {device.root}; stop it first")
-            return _recover(device)
+            report = _recover(device)
+            if report.index_damage:
+                warn(f"the index of {device.root} could not be used and was rebuilt: {report.index_damage}")
+            return report
         finally:
             os.close(lock)
     except OSError as error:
@@ -115,11 +122,12 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
         raise _never_opened_error(device) from error
     try:
         fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        state = _state(device)
-        if state not in (_CLEAN, device.boot()) or not (device.index / "data.mdb").exists():
-            raise Unavailable(f"{device.root} needs a recovery: its index was written before the last boot")
-        if state == _CLEAN:
-            segments.write_file(device.files / "state", device.boot().encode())
+        state = read_state(device)
+        if not _is_usable(device, state):
+            why = "is damaged" if index_check.damage_of(state) else "was written before the last boot"
+            raise Unavailable(f"{device.root} needs a recovery: its index {why}")
+        if state != device.boot():
+            write_state(device, device.boot())
     except (OSError, StoreError) as error:
         close_device(device, lock)
         if isinstance(error, OSError):
@@ -134,10 +142,11 @@ def leave_device(device: DeviceFiles, index: Index, lock: int) -> None:
     Raises Full, Unavailable; the next start rebuilds the index then.
     """
     try:
-        if segments.try_lock_file(lock):
+        if segments.try_lock_file(lock) and read_state(device) == device.boot():
             index.sync()
             index.close()
-            segments.write_file(device.files / "state", _CLEAN.encode())
+            # Without a checksum, the next start verifies the entries.
+            write_state(device, CLEAN if index.is_suspect else index_check.clean_state(device))
         else:
             index.close()
     except OSError as error:
@@ -172,7 +181,7 @@ def _place_lock(device: DeviceFiles) -> None:
 def _recover(device: DeviceFiles) -> RecoveryReport:
     report = RecoveryReport()
     _place_lock(device)
-    index = _valid_index(device)
+    index = _valid_index(device, report)
     if index is None:
         report.rebuilt = True
         index = _rebuild(device, report)
@@ -189,31 +198,51 @@ def _recover(device: DeviceFiles) -> RecoveryReport:
         index.sync()
     finally:
         index.close()
-    segments.write_file(device.files / "state", device.boot().encode())
+    write_state(device, device.boot())
     return report
 
 
-def _valid_index(device: DeviceFiles) -> Index | None:
+def _is_usable(device: DeviceFiles, state: str) -> bool:
+    is_current = state == device.boot() or state.partition(" ")[0] == CLEAN
+    return is_current and (device.index / "data.mdb").exists()
+
+
+def _valid_index(device: DeviceFiles, report: RecoveryReport) -> Index | None:
     """The present index, or None when it must be rebuilt."""
-    if _state(device) not in (_CLEAN, device.boot()) or not (device.index / "data.mdb").exists():
-        return None
-    segments.write_file(device.files / "state", device.boot().encode())
-    try:
-        index = Index(device.index, check_size=True)
-    except Unavailable:
+    state = read_state(device)
+    report.index_damage = index_check.damage_of(state)
+    if not _is_usable(device, state):
         return None
     try:
-        if index.is_complete:
-            return index
-    except Unavailable:
-        pass  # damaged: it is rebuilt
-    index.close()
-    return None
+        if state.startswith(f"{CLEAN} "):
+            if state != index_check.clean_state(device):
+                raise Corrupt("it or the segments changed while the device was closed")
+            write_state(device, device.boot())
+            return Index(device.index)
+        write_state(device, device.boot())
+        return _walked_index(device)
+    except (Corrupt, Unavailable) as error:
+        report.index_damage = str(error)
+        return None
+
+
+def _walked_index(device: DeviceFiles) -> Index:
+    """The index, after all its entries were verified. Raises Corrupt, Unavailable, OSError."""
+    summary = index_check.walk_index(device)
+    index = Index(device.index)
+    try:
+        index_check.compare_with_segments(device, index, summary)
+        with suppress(Full):
+            index.start_digest(summary.digest)
+    except BaseException:
+        index.close()
+        raise
+    return index
 
 
 def _rebuild(device: DeviceFiles, report: RecoveryReport) -> Index:
     """A new index from the sealed segments. The caller adds the others when it seals them."""
-    (device.files / "state").unlink(missing_ok=True)
+    write_state(device, "rebuilding")
     sync_directory(device.files)
     shutil.rmtree(device.index, ignore_errors=True)
     device.index.mkdir(mode=0o700)
@@ -225,9 +254,14 @@ def _rebuild(device: DeviceFiles, report: RecoveryReport) -> Index:
         if head is not None and head.replaces:
             compaction.drop_replaced(device, head)
     index = Index(device.index)
-    for segment_id in device.segment_ids():
-        _add_sealed(device, index, heads[segment_id], segment_id, report)
-    index.declare_complete()
+    try:
+        index.start_digest(0)
+        for segment_id in device.segment_ids():
+            _add_sealed(device, index, heads[segment_id], segment_id, report)
+        index.declare_complete()
+    except BaseException:
+        index.close()
+        raise
     return index
 
 
@@ -254,13 +288,6 @@ def _head(device: DeviceFiles, segment_id: int) -> SegmentHead | None:
     finally:
         os.close(fd)
     return head if head is not None and head.segment_id == segment_id else None
-
-
-def _state(device: DeviceFiles) -> str:
-    try:
-        return (device.files / "state").read_text().strip()
-    except FileNotFoundError:
-        return ""
 
 
 def _create_directories(device: DeviceFiles) -> None:

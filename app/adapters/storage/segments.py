@@ -345,6 +345,11 @@ def read_head(fd: int) -> SegmentHead | None:
     return decode_segment_head(os.pread(fd, PAGE, 0))
 
 
+def read_record_head(fd: int, segment: SegmentHead, offset: int) -> RecordHead | None:
+    """The head of the record at `offset`, None when there is none or it is damaged. Raises OSError."""
+    return decode_record_head(segment, offset, os.pread(fd, HEAD_BYTES, offset))
+
+
 def read_end(fd: int, head: SegmentHead) -> int | None:
     """The length of a sealed segment, None while it is not sealed. Raises OSError."""
     return decode_end(head, os.pread(fd, PAGE, 0))
@@ -395,9 +400,10 @@ def open_contents(fd: int, segment: SegmentHead, acknowledged: Callable[[int, Re
     return contents
 
 
-def walk_records(fd: int, segment: SegmentHead, stop: int) -> Iterator[tuple[int, RecordHead] | Damage]:
-    """Every record up to `stop`, dead ones included, and the damage between them. Raises OSError."""
-    offset = PAGE
+def walk_records(
+    fd: int, segment: SegmentHead, stop: int, offset: int = PAGE
+) -> Iterator[tuple[int, RecordHead] | Damage]:
+    """Every record from `offset` up to `stop`, dead ones included, and the damage between them. Raises OSError."""
     damaged = 0  # start of the current damaged range, 0 outside of one
     while offset < stop:
         data = os.pread(fd, HEAD_BYTES, offset)

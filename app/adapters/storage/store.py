@@ -25,6 +25,7 @@ from gevent.event import Event
 from app.adapters.storage import compaction, recovery, segments
 from app.adapters.storage.compaction import DeleteOutcome, SegmentMaintenance, delete_blobs
 from app.adapters.storage.index import Index, IndexEntry, RecordLocation
+from app.adapters.storage.index_watch import IndexWatch, check_index
 from app.adapters.storage.segments import PAGE, DeviceFiles, OpenSegment, RecordHead, SegmentFile, head_page, padding
 from app.core.checksums import block_checksums
 from app.core.errors import Conflict, Corrupt, Full, Missing, Overloaded, StoreError, Unavailable
@@ -49,6 +50,7 @@ R = TypeVar("R")
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
 _HASHED_INLINE_BYTES_MAX = 4 * BLOCK_BYTES  # hashing takes 6 us a MiB: below this a native thread costs more
 _VERIFIED_AT_ONCE = 4 * BLOCK_BYTES  # fits into a core's cache
+_OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 _LEASE_RETRY_S = 0.002
 _CACHED_S = 10.0  # so long after it was sent, a block is taken to be in the page cache still
 _NOWAIT: int = getattr(os, "RWF_NOWAIT", 0)  # a Python built for old systems, such as conda-forge's, lacks it
@@ -62,12 +64,11 @@ class SegmentStore:
         self._device, self._lock = recovery.join_device(device)
         device = self._device
         try:
-            self._index = Index(device.index)
-            if not self._index.is_complete:
-                raise Unavailable(f"{device.root} needs a recovery: its index is incomplete")
+            self._index = _open_index(device, offload)
         except StoreError:
             recovery.close_device(device, self._lock)
             raise
+        self.watch = IndexWatch(device, self._index, offload)
         self._writer = SegmentWriter(device, self._index)
         self._readers = BlobReaders(device, self._index, offload)
         self._maintenance = SegmentMaintenance(device, self._index)
@@ -155,6 +156,7 @@ class SegmentStore:
     def maintain(self) -> int:
         """See ChunkStore."""
         self._readers.drop_unlinked()
+        self.watch.scrub_when_due()
         return int(self._tasks.submit(self._maintenance.step))
 
     def stats(self) -> ChunkStoreStats:
@@ -171,13 +173,32 @@ class SegmentStore:
         if self._closed:
             return
         self._closed = True
-        for queue in (self._writes, self._deletes, self._tasks):
-            queue.close()
         try:
-            self._offload.call(self._writer.seal)
+            self._finish_work()
         finally:
             self._readers.close()
             recovery.leave_device(self._device, self._index, self._lock)
+
+    def suspect_index(self) -> None:
+        """Have the index verified in the background."""
+        self._index.is_suspect = True
+
+    def abandon(self) -> None:
+        """Release a device whose index is damaged, while requests still run. Open readers stay valid."""
+        if self._closed:
+            return
+        self._closed = True
+        with suppress(StoreError):  # the recovery seals the segment
+            self._finish_work()
+        self._readers.close_when_idle()
+        self._index.close()
+        recovery.close_device(self._device, self._lock)
+
+    def _finish_work(self) -> None:
+        for queue in (self._writes, self._deletes, self._tasks):
+            queue.close()
+        self.watch.close()
+        self._offload.call(self._writer.seal)
 
     def _delete_batches(self, batches: list[list[BlobId]]) -> list[list[DeleteOutcome]]:
         outcomes = iter(
@@ -203,6 +224,19 @@ class SegmentStore:
             bytes_free=self._device.free_bytes(),
             segments=count,
         )
+
+
+def _open_index(device: DeviceFiles, offload: ThreadPool) -> Index:
+    """The index of a joined device. If a process died while it used the index, that is verified first, so that damage
+    does not kill one process after another. Raises Unavailable."""
+    index = Index(device.index, lambda: offload.call(check_index, device, None))
+    try:
+        if not index.is_complete:
+            raise Unavailable(f"{device.root} needs a recovery: its index is incomplete")
+    except Unavailable:
+        index.close()
+        raise
+    return index
 
 
 # Group commit: the blobs waiting in one process become durable together.
@@ -436,10 +470,11 @@ class _KnownBlocks:
     """A record's block table, a bit for each block that was verified (`good`), and one for each block that was read
     into the page cache and sent since (`cached`), last at `sent_s`. A live record never changes in place."""
 
-    __slots__ = ("cached", "good", "sent_s", "table")
+    __slots__ = ("cached", "good", "record", "sent_s", "table")
 
-    def __init__(self, table: bytes) -> None:
+    def __init__(self, table: bytes, blob_id: BlobId, length: int) -> None:
         self.table = table
+        self.record = blob_id, length
         self.good = 0
         self.cached = 0
         self.sent_s = 0.0
@@ -461,6 +496,7 @@ class BlobReaders:
         self.offload = offload
         self._files: OrderedDict[int, SegmentFile] = OrderedDict()
         self._blocks: OrderedDict[tuple[int, int], _KnownBlocks] = OrderedDict()
+        self._closing = False
 
     def open(self, blob_id: BlobId) -> "SegmentReader":
         """Open a blob and take a lease on its record. Raises Missing, Corrupt, Unavailable."""
@@ -468,13 +504,14 @@ class BlobReaders:
             place = self._index.get(blob_id)
             if place is None:
                 raise Missing("no such blob")
-            file = self._file(place.segment_id)
+            file = self._file(place.segment_id) if place.offset < _OFFSET_MAX else None
             if file is not None and self._take_lease(file, place.offset):
                 if self._index.get(blob_id) == place:
                     return self._make_reader(blob_id, file, place)
                 self.release(file, place.offset)
             else:
                 gevent.sleep(_LEASE_RETRY_S)  # the segment was just replaced, or the blob is being deleted
+        self._index.is_suspect = True
         raise Unavailable("the blob is being moved or deleted; try again")
 
     def release(self, file: SegmentFile, offset: int) -> None:
@@ -488,7 +525,7 @@ class BlobReaders:
             return
         del file.leases[offset]
         segments.unlock_byte(file.fd, offset)
-        if not file.users and not os.fstat(file.fd).st_nlink:
+        if not file.users and (self._closing or not os.fstat(file.fd).st_nlink):
             self._files.pop(file.head.segment_id, None)  # the last descriptor of a deleted file keeps its space
             file.close()
 
@@ -504,6 +541,12 @@ class BlobReaders:
         for file in self._files.values():
             file.close()
         self._files.clear()
+
+    def close_when_idle(self) -> None:
+        """Close each descriptor once its readers have ended. A response may still be sending from it."""
+        self._closing = True
+        for segment_id in [segment_id for segment_id, file in self._files.items() if not file.users]:
+            self._files.pop(segment_id).close()
 
     def _file(self, segment_id: int) -> SegmentFile | None:
         """The open segment, or None when its file is gone: the index then has a new location."""
@@ -532,11 +575,13 @@ class BlobReaders:
     def _make_reader(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation) -> "SegmentReader":
         key = (place.segment_id, place.offset)
         blocks = self._blocks.get(key)
-        if blocks is not None:
+        if blocks is not None and blocks.record == (blob_id, place.length):  # a damaged entry may name another's
             self._blocks.move_to_end(key)
             return SegmentReader(self, file, place, blocks)
         try:
-            blocks = self._blocks[key] = _KnownBlocks(self._read_block_table(blob_id, file, place))
+            blocks = self._blocks[key] = _KnownBlocks(
+                self._read_block_table(blob_id, file, place), blob_id, place.length
+            )
         except BaseException:
             self.release(file, place.offset)
             raise
@@ -551,6 +596,7 @@ class BlobReaders:
             raise Missing("the blob was deleted")
         table = None if head is None else segments.decode_table(head, page)
         if head is None or table is None or head.name.blob_id != blob_id or head.length != place.length:
+            self._index.is_suspect = True
             raise Corrupt(f"the head of the record at {place.offset} in {place.segment_id:016x} is damaged")
         return table
 

@@ -6,6 +6,7 @@ cluster (docs/internals/cluster.md).
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from pathlib import PurePath
 from typing import Final
 
 from app.core.cluster.commands import (
@@ -18,6 +19,7 @@ from app.core.cluster.commands import (
 )
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, StoreError
+from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
@@ -37,6 +39,8 @@ from app.services.context import CommandSubmitter
 _ADDRESS: Final = "local"  # a node needs one; nobody connects to it
 _ZONE: Final = "default"
 
+ReadCopies = Callable[[], MetadataCopies]
+
 
 def found_layout(commands: CommandSubmitter) -> str:
     """Begin a layout unless there is one; the id of the cluster that has this machine as its only node."""
@@ -52,14 +56,19 @@ def found_layout(commands: CommandSubmitter) -> str:
 class DiskChanges:
     """Changes of the disks. Each is durable on return, and raises CommandRefused or StoreError.
 
-    `settle`: waits until all processes have opened new disks."""
+    `settle`: waits until all processes have opened new disks. `copies`: where the database and its standbys are."""
 
     def __init__(
-        self, commands: CommandSubmitter, disks: DiskDirectories, settle: Callable[[], object] = lambda: None
+        self,
+        commands: CommandSubmitter,
+        disks: DiskDirectories,
+        settle: Callable[[], object] = lambda: None,
+        copies: ReadCopies | None = None,
     ) -> None:
         self._commands = commands
         self._disks = disks
         self._settle = settle
+        self._copies = copies
 
     def found(self) -> str:
         """Begin a layout unless there is one; the id to which the disks belong."""
@@ -87,6 +96,7 @@ class DiskChanges:
         for path in paths:
             if path in known:
                 raise CommandRefused("InvalidInput", f"{path} is a disk of this server already")
+            self._refuse_own_disk(path, only_working=True)
         self._disks.check_new(paths)
         cluster_id = self.found()
         prepared = {path: self._disks.prepare(path, cluster_id) for path in paths}
@@ -103,6 +113,7 @@ class DiskChanges:
             raise CommandRefused(
                 "InvalidInput", f"the disk at {path} works. Unmount it and mount the new one there, then repeat this"
             )
+        self._refuse_own_disk(path, only_working=False)
         self._require_others(old, path)
         self._disks.check_new([path])
         new = self._disks.prepare(path, self.found())
@@ -119,6 +130,12 @@ class DiskChanges:
         on it at once."""
         device = self._device_at(path)
         self._require_others(device, path)
+        if self._copies is not None and PurePath(self._copies().path).is_relative_to(path):
+            raise CommandRefused(
+                "DeleteConflict",
+                f"{path} has the database since a failover. Stop the server, unmount this disk and start the server, "
+                "which fails over to a standby; then remove the disk with --lost",
+            )
         if device.state == IN:
             placement = self._placement()
             self._follow_number(placement, len(_in_use(placement)) - 1)
@@ -136,14 +153,33 @@ class DiskChanges:
             leaving = (device.state == OUT and not device.silent) or (
                 device.state == DRAINING and fragments.get(number) == 0
             )
-            if not leaving or number in devices_in_maps(placement):
+            path = paths.get(device.device_id)
+            if not leaving or number in devices_in_maps(placement) or (path and self._has_metadata(path)):
                 continue
             self._commands.submit(lambda command_id, number=number: RemoveDevices(command_id, (number,)))  # type: ignore[misc]
-            path = paths.get(device.device_id)
             if path is not None:
                 self._disks.forget(path)
             lines.append(f"disk {path or device.device_id} is no longer used")
         return lines
+
+    def _has_metadata(self, path: str) -> bool:
+        """Whether the database or a standby is still on a disk. Standbys move off disks that are draining or out."""
+        if self._copies is None:
+            return False
+        copies = self._copies()
+        return any(PurePath(one).is_relative_to(path) for one in (copies.path, *(one.path for one in copies.standbys)))
+
+    def _refuse_own_disk(self, path: str, *, only_working: bool) -> None:
+        """Raises CommandRefused when the disk at `path` is known at another path. `only_working`: accept a disk that
+        is down there, because it was moved."""
+        found = self._disks.identify(path)
+        other = next((one for one, device_id in self._disks.known().items() if device_id == found and one != path), "")
+        if other and (not only_working or self._disks.health(found).status == DEVICE_UP):
+            raise CommandRefused(
+                "InvalidInput",
+                f"{path} has this server's disk from {other}, or a copy of it. A disk that was moved is found by its "
+                "id within seconds; a new disk must be empty",
+            )
 
     def _follow_number(self, placement: Placement, disks: int) -> None:
         """Define STANDARD for this number of disks, unless an operator chose a profile of his own."""

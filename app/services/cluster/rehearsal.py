@@ -19,7 +19,7 @@ from app.core.placement.group_assignment import (
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
 from app.services.cluster.admin import ClusterChanges, change_effects, redundancy_text
-from app.services.cluster.disks import DiskChanges
+from app.services.cluster.disks import DiskChanges, ReadCopies
 from app.services.context import CommandSubmitter
 
 JsonObject = dict[str, Any]
@@ -48,10 +48,12 @@ class Rehearsal:
         told = change(ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide))
         return {**told, **self._compare(copy)}
 
-    def disks(self, disks: DiskDirectories, change: Callable[[DiskChanges], object]) -> JsonObject:
-        """A change of a single machine's disks."""
+    def disks(
+        self, disks: DiskDirectories, change: Callable[[DiskChanges], object], copies: ReadCopies | None = None
+    ) -> JsonObject:
+        """A change of a single machine's disks. `copies`: as in DiskChanges."""
         copy = _Copy(self._commands.cluster)
-        change(DiskChanges(self._commands.with_cluster(copy), _UnchangedDisks(disks)))
+        change(DiskChanges(self._commands.with_cluster(copy), _UnchangedDisks(disks), copies=copies))
         return self._compare(copy)
 
     def _compare(self, copy: "_Copy") -> JsonObject:
@@ -100,6 +102,9 @@ class _UnchangedDisks:
 
     def check_new(self, paths: Sequence[str]) -> None:
         self._disks.check_new(paths)
+
+    def identify(self, path: str) -> str:
+        return self._disks.identify(path)
 
     def size(self, path: str) -> int:
         return self._disks.size(path)

@@ -1,0 +1,102 @@
+"""The chunk store of a server without disks of its own. It reopens its device when the index had to be rebuilt."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from app.adapters.storage import recovery
+from app.adapters.storage.index_watch import IndexDamaged
+from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.store import SegmentReader, SegmentStore
+from app.core.errors import DataUnavailable, Missing, Unavailable
+from app.core.model import BlobId
+from app.ports.storage import BlobName, ChunkStoreStats
+from app.runtime.tasks import ThreadPool
+
+
+class OnlyDevice:
+    """app.ports.storage.ChunkStore on a recovered device. `look` must be called every DEVICE_LOOK_SECONDS.
+
+    `problem`: why the device is closed; "" while it is open."""
+
+    def __init__(self, device: DeviceFiles, offload: ThreadPool) -> None:
+        self._device = device
+        self._offload = offload
+        self._store: SegmentStore | None = None
+        self.problem = ""
+        try:
+            self._store = SegmentStore(device, offload)
+        except Unavailable as error:
+            self.problem = str(error)
+
+    def look(self) -> None:
+        """Close the device if its index is damaged, and open it again after the rebuild. Raises StoreError once for
+        each damage, for the log."""
+        if self._store is None:
+            self._reopen()
+            return
+        try:
+            self._store.watch.look()
+        except IndexDamaged as error:
+            store, self._store, self.problem = self._store, None, str(error)
+            store.abandon()
+            raise
+
+    def _reopen(self) -> None:
+        with suppress(Unavailable):  # until every process has closed the device, and one has rebuilt the index
+            try:
+                self._store = SegmentStore(self._device, self._offload)
+            except Unavailable:
+                self._offload.call(recovery.recover, self._device)
+                self._store = SegmentStore(self._device, self._offload)
+            self.problem = ""
+
+    def _open_store(self) -> SegmentStore:
+        if self._store is None:
+            raise DataUnavailable(self.problem)
+        return self._store
+
+    def put(self, name: BlobName, data: memoryview) -> None:
+        """See ChunkStore."""
+        self._open_store().put(name, data)
+
+    def open(self, blob_id: BlobId, length: int = 0) -> SegmentReader:
+        """See ChunkStore. No other device can have a blob, so a missing one makes the index suspect."""
+        store = self._open_store()
+        try:
+            return store.open(blob_id, length)
+        except Missing:
+            store.suspect_index()
+            raise
+
+    def has_many(self, blob_ids: Sequence[BlobId]) -> list[bool]:
+        """Whether each blob is in the index, in order."""
+        return self._open_store().has_many(blob_ids)
+
+    def delete(self, blob_id: BlobId) -> bool:
+        """See ChunkStore."""
+        return self._open_store().delete(blob_id)
+
+    def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
+        """See ChunkStore."""
+        return self._open_store().delete_many(blob_ids)
+
+    def names(self) -> Iterator[BlobName]:
+        """See ChunkStore."""
+        return self._open_store().names()
+
+    def maintain(self) -> int:
+        """See ChunkStore."""
+        return self._open_store().maintain()
+
+    def stats(self) -> ChunkStoreStats:
+        """See ChunkStore."""
+        return self._open_store().stats()
+
+    def bytes_free(self) -> int:
+        """See ChunkStore. Also while the device is closed: inline objects do not need it."""
+        return self._device.free_bytes() if self._store is None else self._store.bytes_free()
+
+    def close(self) -> None:
+        """See ChunkStore."""
+        if self._store is not None:
+            self._store.close()
