@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from importlib.metadata import version
 from time import monotonic
@@ -22,6 +22,7 @@ from app.core.cluster.state import FORMATS
 from app.core.placement.cluster_map import NodeHealth, NodeRelease, NodeReport, Placement
 from app.core.placement.local_disks import NODE_ID
 from app.ports.metadata import MetadataStore
+from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
@@ -44,6 +45,7 @@ _WATCH_SECONDS = 1.0
 _REMOVAL_SECONDS = 5.0
 _SETTLE_SECONDS = 2 * limits.DEVICE_LOOK_SECONDS + limits.CLUSTER_POLL_SECONDS
 _EMPTY_SECONDS = 10.0
+_RESERVE_SECONDS = 5.0
 
 
 class DiskParts(NamedTuple):
@@ -58,6 +60,8 @@ def start(
     running: WorkerProcess, commands: CommandSubmitter, store: MetadataStore, storage: ServerStorage
 ) -> DiskParts:
     """Start the work on the disks; without any there is only one line to show."""
+    if not running.config.settings.metadata_url:
+        running.run_every("log reserve", _RESERVE_SECONDS, partial(_reserve_log, running.config.settings)).run_now()
     if storage.disks is None:
         return DiskParts(disk_endpoints(partial(_only_disk, running), None))
     cluster, disks = commands.cluster, storage.disks
@@ -105,6 +109,13 @@ def start(
         return {**own.devices.gauges(), **status.gauges(), **shown.gauges(), **of_copy}
 
     return DiskParts(endpoints, gauges, shown.warning)
+
+
+def _reserve_log(settings: Settings) -> None:
+    """Keep space allocated behind the end of SQLite's log. A deletion is a write too, and must work after another
+    program has filled the file system. SQLite holds no locks on this file, so closing it here releases none."""
+    with suppress(OSError), open(f"{DataDir(settings.data_dir).database}-wal", "r+b") as log:
+        disk_space.reserve(log.fileno(), os.fstat(log.fileno()).st_size, limits.WAL_RESERVE_BYTES)
 
 
 def _view(own: "_OwnNode", placement: Callable[[], Placement]) -> ClusterView:

@@ -163,4 +163,8 @@ class _Cursor:
 
     def store(self, document: bytes) -> None:
         """See app.services.healing."""
-        segments.write_file(self._path, document)
+        try:
+            segments.write_file(self._path, document)
+        except OSError as error:
+            if not segments.is_full(error):  # on a full disk the scrub continues, and repeats a part after a restart
+                raise

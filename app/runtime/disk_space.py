@@ -29,6 +29,12 @@ def allocate(fd: int, offset: int, length: int) -> bool:
     return True
 
 
+def reserve(fd: int, offset: int, length: int) -> bool:
+    """Allocate the blocks of [offset, offset + length) without changing the size or content of the file, so that it can
+    grow on a full file system. False without enough space or support."""
+    return bool(_libc.fallocate64(fd, _KEEP_SIZE, offset, length) == 0)
+
+
 def punch(fd: int, offset: int, length: int) -> bool:
     """Free the whole blocks within [offset, offset + length); the range then reads as zeros. False when the file system
     does not support it."""

@@ -24,13 +24,12 @@ from app.adapters.storage import index_walk, segments
 from app.adapters.storage.index import Index
 from app.adapters.storage.segments import PAGE, Damage, DeviceFiles
 from app.core.errors import Corrupt, Unavailable
-from app.core.limits import GIB, MIB
+from app.core.limits import INDEX_CHECKSUM_BYTES_MAX, MIB
 from app.runtime.durable_files import write_whole
 
 CLEAN: Final = "clean"
 _DAMAGED: Final = "damaged"
 _STATE_BYTES: Final = 256
-_CHECKSUM_BYTES_MAX: Final = GIB  # reading a larger index would delay the shutdown; it is walked at the next start
 _CHILD_DIRECTORY: Final = 3  # the descriptor of the device's directory in the child process
 
 
@@ -67,7 +66,7 @@ def clean_state(device: DeviceFiles) -> str:
     """The state of the device as it is now, while no process uses it. Raises OSError."""
     running = xxhash.xxh3_128()
     with (device.index / "data.mdb").open("rb") as file:
-        if os.fstat(file.fileno()).st_size > _CHECKSUM_BYTES_MAX:
+        if os.fstat(file.fileno()).st_size > INDEX_CHECKSUM_BYTES_MAX:
             return CLEAN
         while block := file.read(MIB):
             running.update(block)

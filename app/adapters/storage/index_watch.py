@@ -12,11 +12,10 @@ from app.adapters.storage import index_check, segments
 from app.adapters.storage.index import Index
 from app.adapters.storage.segments import DeviceFiles
 from app.core.errors import Corrupt, StoreError, Unavailable
+from app.core.limits import INDEX_CHECK_REST_SECONDS_MIN, INDEX_CHECK_SECONDS
 from app.runtime.tasks import ThreadPool
 
-_REST_SECONDS_MIN: Final = 60.0  # between two checks by one process
-_REST_FACTOR: Final = 20  # and at least this many times the duration of the last one
-_SCRUB_SECONDS: Final = 86_400.0  # between two checks without a suspicion
+_REST_FACTOR: Final = 20  # a process waits at least this many times the duration of its last check
 
 
 class IndexDamaged(Unavailable):
@@ -52,7 +51,7 @@ class IndexWatch:
         self._file = os.stat(device.index / "data.mdb")
         self._transaction = 0
         self._rested_s = 0.0
-        self._scrub_s = clock() + _SCRUB_SECONDS
+        self._scrub_s = clock() + INDEX_CHECK_SECONDS
         self._checking: gevent.Greenlet[..., None] | None = None
 
     def look(self) -> None:
@@ -71,7 +70,7 @@ class IndexWatch:
     def scrub_when_due(self) -> None:
         """Called by the process that maintains the device."""
         if self._clock() >= self._scrub_s:
-            self._scrub_s = self._clock() + _SCRUB_SECONDS
+            self._scrub_s = self._clock() + INDEX_CHECK_SECONDS
             self._index.is_suspect = True
 
     def close(self) -> None:
@@ -103,4 +102,4 @@ class IndexWatch:
         begun_s = self._clock()
         with suppress(StoreError, OSError):  # the next look finds the mark; a check that could not run proves nothing
             self._offload.call(check_index, self._device, self._index)
-        self._rested_s = self._clock() + max(_REST_SECONDS_MIN, _REST_FACTOR * (self._clock() - begun_s))
+        self._rested_s = self._clock() + max(INDEX_CHECK_REST_SECONDS_MIN, _REST_FACTOR * (self._clock() - begun_s))

@@ -9,7 +9,7 @@ from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core.errors import DataUnavailable, Missing, Unavailable
 from app.core.model import BlobId
-from app.ports.storage import BlobName, ChunkStoreStats
+from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.tasks import ThreadPool
 
 
@@ -71,6 +71,10 @@ class OnlyDevice:
     def has_many(self, blob_ids: Sequence[BlobId]) -> list[bool]:
         """Whether each blob is in the index, in order."""
         return self._open_store().has_many(blob_ids)
+
+    def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
+        """See ChunkStore."""
+        return self._open_store().footprints(blob_ids)
 
     def delete(self, blob_id: BlobId) -> bool:
         """See ChunkStore."""

@@ -5,7 +5,7 @@ one piece is sent, the next chunk is opened. See docs/internals/storage.md.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import chain, islice
 from types import TracebackType
@@ -368,7 +368,8 @@ class ObjectReader:
             page = self._store.parts_scan(version.ref_id, part.number, limits.LIST_KEYS_MAX if stop < end else 1)
             if not page and stop < version.size:
                 raise Missing("the parts were deleted while they were read")
-            for following in page or [None]:
+            followers: Sequence[Part | None] = page or (None,)
+            for following in followers:
                 stop = part.start + part.size
                 if following is not None and following.start != stop:
                     raise self._parts_error(version, f"part {following.number} does not start at byte {stop}")
