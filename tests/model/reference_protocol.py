@@ -3,7 +3,8 @@
 The world: one chunk of content, attempts that store it (pinned or unpinned), one object already there, one delete, the
 janitor, the outbox worker, the collector, the scrubs, and file removals that may happen any number of times. A step of
 the real store that is one transaction is one transition here. Safety is checked in every state reached; leaks in every
-state where nothing but crashes and repetitions can still happen.
+state where nothing but crashes and repetitions can still happen. The quarantine only delays the orphan scrub, which may
+run at any time here. No step releases references without an owner: the check for leaks shows that none can arise.
 
 Mutants are named deviations; each is a mistake one could make, and the checker must find what it breaks.
 """
@@ -251,9 +252,6 @@ class Protocol:
     def _scrubs(self, state: State) -> Iterator[Step]:
         if self.mutant == "counters":
             return
-        for ref in state.references:
-            if self._dead(state, ref):
-                yield f"scrub reference {ref}", replace(state, references=state.references - {ref})
         for blob in state.files - state.waiting:
             if blob != state.row and self._orphan(state, blob):
                 yield f"scrub blob {blob.number}", replace(state, waiting=state.waiting | {blob})
@@ -269,9 +267,6 @@ class Protocol:
             if kind == "unpinned" and attempt.blob == blob and attempt.at == "uploaded":
                 return not attempt.old
         return False
-
-    def _dead(self, state: State, ref: str) -> bool:
-        return (ref, "open") not in state.intents and ref not in state.visible and ref not in state.outbox
 
     def _removals(self, state: State) -> Iterator[Step]:
         for blob in state.waiting:

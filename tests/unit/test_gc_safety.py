@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from app.core import limits
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, Full
 from app.core.garbage_collection import PAUSE_NOTE, QuarantineTotals, are_too_many_orphans
 from app.core.limits import GIB, MIB
 from app.core.s3.lifecycle import DAY_MS
@@ -138,6 +138,21 @@ def test_pause_survives_a_restart_and_stops_a_forced_run(house: House) -> None:
     house.gc.resume()
     collect_for_weeks(house)
     assert house.blob_count() == 0
+
+
+def test_deletes_free_space_when_the_quarantine_cannot_grow(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise Full("the disk is full")
+
+    fill(house, range(1))
+    add_orphans(house, 1)
+    house.delete(b"0")
+    house.gc.run()
+    house.later(HOURS_S)
+    monkeypatch.setattr(house.store, "quarantine_put", refuse)
+    with pytest.raises(Full):
+        house.gc.run()
+    assert house.blob_count() == 1
 
 
 def test_damaged_pause_note_pauses(house: House) -> None:

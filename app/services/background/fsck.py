@@ -239,5 +239,5 @@ class ConsistencyCheck:
             if not self._is_referenced_now(name.chunk_id, name.blob_id):
                 self._report.orphaned += 1
                 self._add_finding(
-                    "orphaned", f"blob {name.blob_id.hex()}", "no chunk refers to it; garbage collection deletes it"
+                    "orphaned", f"blob {name.blob_id.hex()}", "no chunk refers to it; garbage collection quarantines it"
                 )

@@ -1,8 +1,8 @@
 """Garbage collection: chunks that nothing refers to are deleted after a grace period.
 
 The order of a run: expired write intents are removed; references of deleted versions are released; chunks without
-references lose their row, and their blobs are queued; blobs that no row names pass through the quarantine; queued blobs
-are deleted when their grace period is over. One process collects at a time. Any step may be interrupted and repeated.
+references lose their row, and their blobs are queued; queued blobs are deleted when their grace period is over; blobs
+that no row names go to the quarantine. One process collects at a time. Any step may be interrupted and repeated.
 See docs/internals/storage.md.
 """
 
@@ -142,8 +142,8 @@ class GarbageCollector:
         """Run every stage with at most `steps_max` steps.
 
         `hurry`: delete queued blobs before their grace period is over, except those that reads in progress may need.
-        It shortens no quarantine and ends no pause. Raises the StoreError of a failed deletion after all other work is
-        done.
+        It shortens no quarantine and ends no pause. Raises the StoreError of a failed deletion or orphan scan after
+        all other work is done.
         """
         begun, self._has_more = monotonic(), False
         now_ms = self._sources.now_ms()
@@ -153,11 +153,12 @@ class GarbageCollector:
             return GcReport(paused=safety.paused)
         report, failure = GcReport(ran=True, paused=safety.paused), None
         if not safety.paused:
-            report = self._release(report, steps_max, now_ms)
+            report, failure = self._remove_blobs(self._release(report, steps_max, now_ms), steps_max, hurry)
         if not safety.clock_jump_s:
-            report = self._collect_orphans(report, steps_max, now_ms)
-        if not safety.paused:
-            report, failure = self._remove_blobs(report, steps_max, hurry)
+            try:
+                report = self._collect_orphans(report, steps_max, now_ms)
+            except StoreError as error:  # a quarantine that cannot grow on a full disk must not keep it full
+                failure = failure or error
         report = replace(
             report,
             bytes_reclaimed=self._run_until_done(steps_max, self._chunks.maintain)
