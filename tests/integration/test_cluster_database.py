@@ -1,7 +1,8 @@
-"""A running cluster on MariaDB whose database is emptied, replaced by an older dump, and restored."""
+"""A cluster whose database is emptied, replaced by an older dump, and restored."""
 
 import json
 import os
+import shutil
 import subprocess
 import tomllib
 from pathlib import Path
@@ -23,8 +24,12 @@ class Operator:
         self._root = root
         self._kept = json.loads((root / "cluster.json").read_text())
         self.config = root / "gateway-1.toml"
-        self._database = mysql.parse_mysql_url(tomllib.loads(self.config.read_text())["metadata_url"])
+        self.settings = tomllib.loads(self.config.read_text())
         self._gateway = f"http://127.0.0.1:{self._kept['ports']['gateway-1.ops_bind']}"
+
+    @property
+    def _database(self) -> mysql.MysqlAddress:
+        return mysql.parse_mysql_url(self.settings["metadata_url"])
 
     def zapfs(self, *words: str) -> "subprocess.CompletedProcess[str]":
         keys = clean_environment(ZAPFS_ACCESS_KEY=self._kept["access_key"], ZAPFS_SECRET_KEY=self._kept["secret_key"])
@@ -33,8 +38,8 @@ class Operator:
 
     def ready(self) -> str:
         """The body of /ready, and its status."""
-        command = ["curl", "-sS", "--write-out", "%{http_code}", f"{self._gateway}/ready"]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        command = ["curl", "-s", "--write-out", "%{http_code}", f"{self._gateway}/ready"]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def get(self, key: str) -> tuple[int, bytes]:
         answer = client(self._root).call("GET", f"/kept/{key}")
@@ -110,3 +115,25 @@ def test_gateway_refuses_a_wrong_database_until_the_right_one_returns_or_it_is_a
         assert operator.zapfs("admin", "gc", "resume").returncode == 0
         assert operator.zapfs("fsck").returncode == 0
     assert [path.name for path in root.rglob("*.log") if "Traceback" in path.read_text(errors="replace")] == []
+
+
+@pytest.mark.slow
+def test_gateway_that_starts_without_its_sqlite_database_serves_nothing(tmp_path: Path) -> None:
+    root = tmp_path / "cluster"
+    with running(root) as process:
+        assert client(root).call("PUT", "/kept").status == 200
+        process.terminate()
+        assert process.wait(60) == 0
+    operator = Operator(root)
+    shutil.rmtree(Path(operator.settings["data_dir"]) / "metadata")
+    assert "--new-database" in operator.zapfs("migrate").stderr
+    command = [*ZAPFS, "metadata", "--config", str(operator.config)]
+    gateway = subprocess.Popen(command, cwd=ROOT, env=clean_environment(), stderr=subprocess.DEVNULL)
+    try:
+        assert eventually(lambda: "is empty" in operator.ready(), 60)
+        assert_refused(operator, root, "accept-database")
+        assert operator.zapfs("admin", "cluster", "accept-database").returncode == 0
+        assert eventually(lambda: operator.get("first")[0] == 404)
+    finally:
+        gateway.terminate()
+        gateway.wait(60)
