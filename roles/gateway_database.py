@@ -64,7 +64,9 @@ def open_verified(settings: Settings, state: Callable[[], ClusterState]) -> tupl
 def refusal_reason(settings: Settings) -> str:
     """Why a gateway with these settings refuses its database; "" when it does not. Changes nothing. Raises
     StoreError."""
-    state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
+    state = _saved_state(settings)
+    if not state.database_id:
+        return ""
     expected = RememberedMark(settings).expected(state)
     store, database = open_verified(settings, lambda: state)
     with closing(store):
@@ -90,16 +92,21 @@ def refuse_empty_database(settings: Settings, override: str) -> None:
     a cluster that has a database. `override`: the flag that allows it. Raises StoreError."""
     if _is_initialized(settings):
         return
-    try:
-        state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
-    except Missing:
-        return
+    state = _saved_state(settings)
     if state.database_id and state.managers:  # a single server has no managers
         raise WrongDatabase(
             f"the metadata database is empty, but the cluster of {settings.data_dir} has database {state.database_id}. "
             f"Restore that database. To give up all objects instead, run `zapfs migrate {override}`, then "
             f"`{ACCEPT_COMMAND}` on a gateway"
         )
+
+
+def _saved_state(settings: Settings) -> ClusterState:
+    """The control state in the data directory; an empty one before the first start."""
+    try:
+        return StateFileFollower(DataDir(settings.data_dir).cluster).state()
+    except Missing:
+        return ClusterState()
 
 
 def _is_initialized(settings: Settings) -> bool:

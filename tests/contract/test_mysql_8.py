@@ -120,3 +120,9 @@ def test_a_server_that_is_no_single_primary_is_refused(
             MysqlStore(url, 1)
     finally:
         administer(server, f"SET GLOBAL {variable} = {good}")
+
+
+def test_sessions_ask_the_group_before_they_read(server: sql_server.SqlServer) -> None:
+    with mysql.cursor(parse_mysql_url(server.url("mysql"))) as cursor:
+        cursor.execute("SELECT @@session.group_replication_consistency")
+        assert cursor.fetchall() == (("BEFORE",),)
