@@ -89,8 +89,9 @@ def lease_holder(settings: Settings) -> str:
     return settings.node_id or "manager"
 
 
-def start(running: WorkerProcess, deps: BackgroundDeps) -> BackgroundWork:
-    """Start lifecycle rules, notifications, inventories, replication, tiers and migrations."""
+def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool] = bool) -> BackgroundWork:
+    """Start lifecycle rules, notifications, inventories, replication, tiers and migrations. Notifications stay queued
+    while `is_muted()`."""
     from app.api.admin.buckets import lifecycle_endpoints  # here, because S3 workers need this module without them
     from roles import migration, replication, tiers
 
@@ -109,7 +110,7 @@ def start(running: WorkerProcess, deps: BackgroundDeps) -> BackgroundWork:
         lambda reason: running.log.write("warning", "event dropped", reason=reason),
         lambda reason: running.log.write("warning", "events wait for their target", reason=reason),
     )
-    running.run_every("notifications", _DELIVERY_SECONDS, lambda: deliveries.run(lease_holder(settings)))
+    running.run_every("notifications", _DELIVERY_SECONDS, lambda: is_muted() or deliveries.run(lease_holder(settings)))
     transfers = build_transfers(running, deps)
     inventories = InventoryWriter(
         store,

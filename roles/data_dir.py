@@ -20,6 +20,7 @@ from roles.inherited_config import InheritedConfig
 
 MARKER = "zapfs.json"
 LOCK = "lock"
+RESTORING = "restoring"  # the folder of an unfinished `zapfs backup restore`
 FORMAT_VERSION = 2  # 1: the first release; it reads neither this one's control state nor its metadata
 _LEFTOVER_SECONDS = 5.0  # a killed server's last process may still be finishing a write to the disk
 _LEFTOVER_TRIES = 100
@@ -120,12 +121,25 @@ def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
     fresh = _check_marker(root)
     if not fresh:
         _check_owner(root, owner)
-    lock = _take_lock(root)
+    lock = take_lock(root)
     if fresh:
-        _write_marker(root, {"format": "zapfs", "cluster_id": cluster_id, "created_ms": now_ms, "owner": owner})
+        create_marker(root, cluster_id, now_ms, owner)
     else:
         _upgrade_marker(root)
     return lock
+
+
+def create_marker(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> None:
+    """Make a directory a data directory, durably. Raises CannotStart."""
+    _write_marker(root, {"format": "zapfs", "cluster_id": cluster_id, "created_ms": now_ms, "owner": owner})
+
+
+def read_owner(root: Path) -> str | None:
+    """The cluster node that a data directory belongs to, "" for `zapfs server`; None without a readable marker."""
+    try:
+        return str(json.loads((root / MARKER).read_bytes()).get("owner", ""))
+    except (OSError, ValueError, AttributeError):
+        return None
 
 
 def why_lost(root: Path, lock: int) -> str:
@@ -188,7 +202,7 @@ def inspect_data_dir(root: Path) -> Iterator[bool]:
         raise CannotStart(f"{root} is not a ZapFS data directory: it has no {MARKER}")
     _check_marker(root)
     try:
-        lock = _take_lock(root)
+        lock = take_lock(root)
     except DataDirInUse:
         yield False
         return
@@ -270,6 +284,10 @@ def _check_marker(root: Path) -> bool:
         content = json.loads(marker.read_bytes())
     except FileNotFoundError:
         others = sorted(path.name for path in root.iterdir() if path.name not in _TOLERATED)
+        if RESTORING in others:
+            raise InvalidSetting(
+                f"data directory {root} has an unfinished restore: repeat `zapfs backup restore` to complete it"
+            ) from None
         if others == ["metadata"] and DataDir(root).database.exists():
             return True  # the database of a server that becomes a cluster: docs/disks.md
         if others:
@@ -301,7 +319,8 @@ def _check_owner(root: Path, owner: str) -> None:
         raise InvalidSetting(f"data directory {root} belongs to {whose}, not to {owner or 'a `zapfs server`'}")
 
 
-def _take_lock(root: Path) -> int:
+def take_lock(root: Path) -> int:
+    """The descriptor of the directory's lock. Raises CannotStart."""
     try:
         fd = os.open(root / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
@@ -310,7 +329,7 @@ def _take_lock(root: Path) -> int:
         if _locked(fd):
             if why_lost(root, fd):  # the directory was replaced after the file was opened
                 os.close(fd)
-                return _take_lock(root)
+                return take_lock(root)
             with tolerating_full_disk():  # the process id is for operators only
                 os.ftruncate(fd, os.pwrite(fd, f"{os.getpid()}\n".encode(), 0))
             return fd

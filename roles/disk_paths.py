@@ -24,7 +24,7 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path = _F
         inner, outer = (one, other) if one.resolve().is_relative_to(other.resolve()) else (other, one)
         if inner.resolve().is_relative_to(outer.resolve()):
             raise Conflict(f"{inner} is below {outer}, on the same disk: give each disk a directory of its own")
-    mount_points = _mount_points(fstab)
+    points = mount_points(fstab)
     root = os.stat("/").st_dev
     elsewhere = [path for path in every if nearest_existing(path).stat().st_dev != root]
     for path in new:
@@ -34,7 +34,7 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path = _F
             raise Conflict(
                 f"{path} is the data directory of a server: name it as data_dir, and give another directory here"
             )
-        for point in mount_points:
+        for point in points:
             if path.resolve().is_relative_to(point) and not point.is_mount():
                 raise Conflict(f"the disk of {path} is not mounted: mount {point} first")
         if elsewhere and path not in elsewhere:
@@ -90,7 +90,7 @@ def nearest_existing(path: Path) -> Path:
     return next(one for one in (path, *path.parents) if one.exists())
 
 
-def _mount_points(fstab: Path) -> list[Path]:
+def mount_points(fstab: Path = _FSTAB) -> list[Path]:
     """Where the machine's own table mounts file systems, without the root."""
     try:
         lines = [line.split() for line in fstab.read_text().splitlines() if not line.lstrip().startswith("#")]

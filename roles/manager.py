@@ -15,6 +15,8 @@ from app.core import limits
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import GarbageCollector
+from app.services.backup.chunks import HeldReads
+from app.services.backup.isolation import IsolatedRemotes, is_isolated
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
@@ -32,6 +34,8 @@ from roles import (
     stores,
 )
 from roles.admin_api import Readiness
+from roles.backup import schedules
+from roles.backup.source import MetadataSource
 from roles.console import ConsoleDeps, nodes_of_server
 from roles.data_dir import DataDir
 from roles.inherited_config import InheritedConfig
@@ -55,34 +59,35 @@ def build(config: InheritedConfig) -> Application:
     store = stores.open_metadata(settings)
     running.at_end(store.close)
     storage = server_disks.open_storage(running, cluster)
-    chunks = storage.chunks
-    gc = _collect_garbage(running, store, chunks)
+    chunks, reads = storage.chunks, HeldReads(FileReadTracker(directory.reads))
+    gc = _collect_garbage(running, store, chunks, reads)
     key_services = build_key_services(running, cluster.state)
     encryption = background_encryption(sealer, cluster.state, key_services)
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
-    deps = BackgroundDeps(store, chunks, cluster, encryption, remotes, own, profiles)
-    work = background.start(running, deps)
+    deps = BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles)
+    work = background.start(running, deps, is_muted=partial(is_isolated, store))
+    copies = schedules.start(MetadataSource(running, store, cluster, sealer), storage, reads, remotes)
 
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
-    backups = admin_api.start_backups(running, submitter, sealer, owns=partial(_owns_buckets, store))
+    kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
+    owns = partial(_owns_buckets, store)
+    backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
     disks = manager_disks.start(running, submitter, store, storage)
     unready = Readiness(config, store).reason
-    collected = partial(background.garbage_collection_gauges, gc)
-    parts = collected, work.gauges, backups.gauges, disks.gauges
-    warning = lambda: "; ".join(filter(None, (disks.warning(), gc.warning())))  # noqa: E731 -- asked each time
+    parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
+    warning = lambda: "; ".join(filter(None, (disks.warning(), gc.warning(), copies.warning())))  # noqa: E731
     api = AdminApi(
         Probes(unready, node_metrics.exposition(running, unready, *parts), warning),
         [
-            *_identity_endpoints(
-                submitter, sealer, KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
-            ),
+            *_identity_endpoints(submitter, sealer, kms_keys),
             *garbage_collection_endpoints(gc, gc.run),
             *work.endpoints,
             *admin_api.diagnostic_endpoints(running, cluster, store),
             *disks.endpoints,
             *backups.endpoints,
+            *copies.endpoints,
             *admin_api.command_endpoints(submitter, sealer, remotes),
             *admin_api.bucket_summary_endpoints(store, cluster, work.sweep),
             *admin_api.settings_endpoints(settings),
@@ -105,9 +110,11 @@ def _identity_endpoints(submitter: CommandSubmitter, sealer: Sealer, kms_keys: K
     ]
 
 
-def _collect_garbage(running: WorkerProcess, store: MetadataStore, chunks: ChunkStore) -> GarbageCollector:
+def _collect_garbage(
+    running: WorkerProcess, store: MetadataStore, chunks: ChunkStore, reads: HeldReads
+) -> GarbageCollector:
     settings = running.config.settings
-    gc = background.garbage_collector(running, store, chunks, FileReadTracker(DataDir(settings.data_dir).reads))
+    gc = background.garbage_collector(running, store, chunks, reads)
     running.run_every_until_idle("gc", settings.gc_interval_s, lambda: gc.run().more)
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     return gc

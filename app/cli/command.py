@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from app.cli.admin_commands import add_commands
+from app.cli.backup import arguments as backup_arguments
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
 from app.config import reference
 from app.config.secret_files import CREDENTIALS_VARIABLE
@@ -91,6 +92,14 @@ def _run_command(given: argparse.Namespace) -> int:
         from app.cli import health
 
         return health.run(settings.data_dir, live=given.live)
+    return _administer(given, settings)
+
+
+def _administer(given: argparse.Namespace, settings: Settings) -> int:
+    if given.command in ("backup", "checkpoint"):
+        from app.cli.backup import command
+
+        return command.run(given, settings)
     from app.cli import admin
 
     return admin.run(given, settings)
@@ -186,6 +195,7 @@ def build_parser() -> argparse.ArgumentParser:
     health.add_argument("--live", action="store_true", help="ask only whether its processes answer")
     _add_settings(health, ["data_dir"])
     _add_admin(commands.add_parser("admin", help="administer a running server or cluster"))
+    backup_arguments.add_commands(commands, _connection_flags(), _add_settings)
     completion = commands.add_parser(
         "completion",
         help="print a script that completes commands in bash, zsh or fish",
@@ -235,7 +245,8 @@ def _add_settings(command: argparse.ArgumentParser, names: list[str], *, shown: 
             command.add_argument(flag_of(about["old"]), dest=about["old"], help=argparse.SUPPRESS)
 
 
-def _add_admin(admin: argparse.ArgumentParser) -> None:
+def _connection_flags() -> argparse.ArgumentParser:
+    """The flags of commands that use the admin API."""
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument(
         "--endpoint", metavar="URL", help=f"address of the admin API (default: admin_bind, or {ADMIN_ENDPOINT})"
@@ -248,8 +259,12 @@ def _add_admin(admin: argparse.ArgumentParser) -> None:
     )
     common.add_argument("--json", action="store_true", help="print the server's answer as JSON")
     _add_settings(common, ["data_dir", "dev"])
+    return common
+
+
+def _add_admin(admin: argparse.ArgumentParser) -> None:
     subjects = admin.add_subparsers(dest="subject", required=True, metavar="SUBJECT")
-    add_commands(subjects, common)
+    add_commands(subjects, _connection_flags())
 
 
 def _flags(given: argparse.Namespace) -> dict[str, str]:

@@ -572,3 +572,23 @@ RECEIVE_IDLE_BYTES_MAX: Final = 8 * MIB  # memory for the next fragments, while 
 REPAIR_QUEUE_MAX: Final = 65_536  # reported blobs; then the oldest are dropped
 REPAIR_REPORT_BLOBS_MAX: Final = 256  # sent to another node at once
 REPAIR_REPORT_SECONDS: Final = 1.0  # between two reports
+
+# Server backups and metadata checkpoints.
+
+SNAPSHOT_STEP_PAGES: Final = 4_096  # of the database, copied between two checks of the free space
+CHECKPOINTS_NEWEST: Final = 6  # kept, besides those below
+CHECKPOINT_DAYS: Final = 7  # of which the last checkpoint is kept
+CHECKPOINT_WEEKS: Final = 4  # likewise
+CHECKPOINT_BYTES_PER_S_MIN: Final = 2 * MIB  # a slower disk counts as hanging
+PACK_BYTES: Final = 16 * MIB  # a pack file of a backup is closed at this size
+PACK_BLOCKS_MAX: Final = 16_384  # or with this many blocks
+FILE_BLOCK_BYTES: Final = 32 * KIB  # the unit in which the database is stored incrementally; part of the format
+FILE_BLOCKS_AT_ONCE: Final = 64  # read and hashed in one call of a native thread
+TREE_NODE_KEYS: Final = 1_024  # in a block of a key list, on average; at most four times as many
+REPACK_PACKS_AT_ONCE: Final = 16  # rewritten by a prune before the old ones are deleted
+BACKUP_READS_AT_ONCE: Final = 3  # chunks
+RESTORE_PUTS_AT_ONCE: Final = 64  # chunks of one pack; they share syncs
+BACKUP_LOCK_SECONDS: Final = 600  # the lease on a destination
+BACKUP_RETRY_SECONDS: Final = 600  # after a scheduled backup or checkpoint failed
+JOBS_REMEMBERED: Final = 10  # results of backups, and of checkpoints
+OBJECTS_SHOWN_MAX: Final = 20  # lost objects that a restore prints; a file has all

@@ -1,0 +1,1 @@
+"""Stored formats of server backups and metadata checkpoints: docs/internals/backup.md."""

@@ -1,0 +1,250 @@
+"""Content-addressed blocks in pack files, and lists of their keys stored as trees of blocks.
+
+A pack is immutable: its blocks, then its index. Its name has the hash and the length of the index, so a pack is
+complete as soon as it exists, and an interrupted backup loses only the packs that were being written.
+"""
+
+import re
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import gevent
+import zstandard
+from blake3 import blake3
+
+from app.adapters.backup.catalog import Block, Catalog
+from app.adapters.backup.files import BackupFiles
+from app.adapters.cluster.local import RunBlocking
+from app.core import limits
+from app.core.backup.manifests import KEY_BYTES, KeyTree
+from app.core.backup.progress import Progress
+from app.core.errors import Corrupt, Missing, StoreError
+
+_PACK: Final = re.compile(r"packs/[0-9a-f]{2}/([0-9a-f]{32})-([1-9]\d{0,8})\.pack")
+_ENTRY: Final = struct.Struct(f">{KEY_BYTES}sII")  # key, stored length, length
+_SALT_BYTES: Final = 16  # two packs with the same blocks get different names
+_DAMAGE_FOLDER: Final = "damaged"
+
+
+def key_of(data: bytes | memoryview) -> bytes:
+    """The key of a block."""
+    return blake3(data).digest()[:KEY_BYTES]
+
+
+def encode_block(data: bytes) -> tuple[bytes, bytes, int]:
+    """The arguments of `BlockStore.put` for compressible data."""
+    compressed = zstandard.ZstdCompressor(level=1).compress(data)
+    return key_of(data), compressed if len(compressed) < len(data) else data, len(data)
+
+
+class BlockStore:
+    """The blocks of one destination, for one run. Methods raise StoreError and sqlite3.Error.
+
+    `damaged`: keys of blocks that failed verification in this run, by pack. `unreadable_packs`: those without a valid
+    index. `before_write` is called before each pack is written."""
+
+    def __init__(self, files: BackupFiles, catalog: Catalog, run: RunBlocking, random: Callable[[int], bytes]) -> None:
+        self.catalog = catalog
+        self.damaged: dict[str, set[bytes]] = {}
+        self.unreadable_packs = 0
+        self.written_bytes = 0
+        self.before_write: Callable[[], object] = bool
+        self._files = files
+        self._run = run
+        self._random = random
+        self._blocks: dict[bytes, Block] = {}
+        self._pieces: list[bytes] = []
+        self._size = 0
+        self._upload: Any = None
+
+    def load(self, progress: Progress) -> None:
+        """Fill the catalog from the index of every pack, and from the damage that verifications recorded."""
+        for path, size in self._files.scan("packs"):
+            if match := _PACK.fullmatch(path):
+                try:
+                    self.catalog.add_pack(path, self._read_index(path, size, match[1], int(match[2])))
+                except (Corrupt, Missing):
+                    self.unreadable_packs += 1
+                progress.advance(size)
+        for path, _ in self._files.scan(_DAMAGE_FOLDER):
+            with suppress(Missing):
+                self.catalog.mark_damaged(path.removeprefix(f"{_DAMAGE_FOLDER}/"), _split(self._files.read(path)))
+
+    def _read_index(self, path: str, size: int, digest: str, length: int) -> list[Block]:
+        index = self._files.read(path, size - length, length) if length <= size else b""
+        if blake3(index).hexdigest(16) != digest:
+            raise Corrupt(f"the index of {path} is damaged")
+        blocks, start = [], 0
+        for key, stored, block_length in _ENTRY.iter_unpack(index[_SALT_BYTES:]):
+            blocks.append(Block(key, start, stored, block_length))
+            start += stored
+        if start + length != size:
+            raise Corrupt(f"{path} has the wrong size")
+        return blocks
+
+    # --- writing
+
+    def has(self, key: bytes) -> bool:
+        """Whether the block is stored, or will be by `flush`."""
+        return key in self._blocks or self.catalog.has(key)
+
+    def put(self, key: bytes, stored: bytes, length: int) -> None:
+        """Add a block unless it exists. It is durable after `flush`."""
+        if not self.has(key):
+            self.put_copy(key, stored, length)
+
+    def put_copy(self, key: bytes, stored: bytes, length: int) -> None:
+        """As `put`, also if another pack has the block."""
+        if key in self._blocks:
+            return
+        self._blocks[key] = Block(key, self._size, len(stored), length)
+        self._pieces.append(stored)
+        self._size += len(stored)
+        if self._size >= limits.PACK_BYTES or len(self._blocks) >= limits.PACK_BLOCKS_MAX:
+            self._seal()
+
+    def flush(self) -> None:
+        """Make every block durable."""
+        if self._blocks:
+            self._seal()
+        self._await_upload()
+
+    def close(self) -> None:
+        """Wait for a write in progress, whatever its result."""
+        if self._upload is not None:
+            self._upload.join()
+
+    def _seal(self) -> None:
+        """Start writing the open pack; the next one is filled meanwhile."""
+        self._await_upload()
+        self.before_write()
+        entries = (_ENTRY.pack(block.key, block.stored, block.length) for block in self._blocks.values())
+        index = self._random(_SALT_BYTES) + b"".join(entries)
+        digest = blake3(index).hexdigest(16)
+        path = f"packs/{digest[:2]}/{digest}-{len(index)}.pack"
+        self.catalog.add_pack(path, self._blocks.values())
+        self._upload = gevent.spawn(self._write, path, b"".join([*self._pieces, index]))
+        self.written_bytes += self._size + len(index)
+        self._blocks, self._pieces, self._size = {}, [], 0
+
+    def _write(self, path: str, pack: bytes) -> StoreError | None:
+        try:
+            self._files.write(path, pack)
+        except StoreError as error:
+            return error
+        return None
+
+    def _await_upload(self) -> None:
+        if self._upload is not None:
+            error, self._upload = self._upload.get(), None
+            if error is not None:
+                raise error
+
+    def remove_pack(self, path: str) -> None:
+        """Delete a pack and its record of damage."""
+        self._files.remove(path)
+        self._files.remove(f"{_DAMAGE_FOLDER}/{path}")
+
+    def record_damage(self) -> None:
+        """Record `damaged` at the destination, so that the next backup copies these blocks again."""
+        for path, keys in self.damaged.items():
+            with suppress(Missing):
+                keys.update(_split(self._files.read(f"{_DAMAGE_FOLDER}/{path}")))
+            self._files.write(f"{_DAMAGE_FOLDER}/{path}", b"".join(sorted(keys)))
+
+    # --- reading
+
+    def read(self, key: bytes) -> bytes:
+        """One verified block. Raises Corrupt if no intact copy exists."""
+        for path, block in self.catalog.copies(key):
+            for _, data in self.read_from(path, [block]):
+                return data
+        raise Corrupt(f"block {key.hex()} is missing or damaged")
+
+    def read_wanted(self) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Key and verified bytes of each block that the catalog wants, once, a pack at a time. Blocks without an intact
+        copy are left out."""
+        for number, path in self.catalog.packs():
+            if blocks := self.catalog.wanted_in(number):
+                found = self.read_from(path, blocks)
+                self.catalog.mark_found(key for key, _ in found)
+                yield found
+                found.clear()  # the caller's loop variable must not keep one pack while the next is read
+
+    def read_from(self, path: str, blocks: Sequence[Block]) -> list[tuple[bytes, bytes]]:
+        """Key and bytes of those blocks that are intact, by one request. `blocks`: of one pack, in their order."""
+        start = blocks[0].start
+        try:
+            span = self._files.read(path, start, blocks[-1].start + blocks[-1].stored - start)
+        except Missing:
+            return []
+        except Corrupt:
+            span = b""
+        found: list[tuple[bytes, bytes]] = self._run(_decode_blocks, memoryview(span), blocks)
+        if len(found) < len(blocks):
+            self.damaged.setdefault(path, set()).update({block.key for block in blocks} - {key for key, _ in found})
+        return found
+
+    def walk(self, tree: KeyTree, on_node: Callable[[bytes], object] = bool) -> Iterator[list[bytes]]:
+        """The keys of a list in their order, some at a time. `on_node` gets the key of each block of the tree itself.
+        Raises Corrupt."""
+        root = bytes.fromhex(tree.root)
+        on_node(root)
+        keys = _split(self.read(root)[1:])
+        if tree.depth == 1:
+            yield keys
+        else:
+            for key in keys:
+                yield from self.walk(KeyTree(key.hex(), tree.depth - 1), on_node)
+
+
+class KeyTreeWriter:
+    """Stores a list of keys. A node ends where a key says so, so that a changed list shares most of its nodes."""
+
+    def __init__(self, blocks: BlockStore) -> None:
+        self._blocks = blocks
+        self._levels: list[list[bytes]] = [[]]
+
+    def add(self, key: bytes, level: int = 0) -> None:
+        """Append a key."""
+        if level == len(self._levels):
+            self._levels.append([])
+        node = self._levels[level]
+        node.append(key)
+        is_boundary = len(node) > 1 and int.from_bytes(key[-4:], "big") % limits.TREE_NODE_KEYS == 0
+        if is_boundary or len(node) == 4 * limits.TREE_NODE_KEYS:
+            self.add(self._store(level), level + 1)
+
+    def finish(self) -> KeyTree:
+        """Store the open nodes."""
+        level = 0
+        while level < len(self._levels) - 1:
+            if self._levels[level]:
+                self.add(self._store(level), level + 1)
+            level += 1
+        return KeyTree(self._store(level).hex(), level + 1)
+
+    def _store(self, level: int) -> bytes:
+        node, self._levels[level] = bytes([level]) + b"".join(self._levels[level]), []
+        key = key_of(node)
+        self._blocks.put(key, node, len(node))
+        return key
+
+
+def _split(keys: bytes) -> list[bytes]:
+    return [keys[start : start + KEY_BYTES] for start in range(0, len(keys) - KEY_BYTES + 1, KEY_BYTES)]
+
+
+def _decode_blocks(span: memoryview, blocks: Sequence[Block]) -> list[tuple[bytes, bytes]]:
+    found = []
+    for block in blocks:
+        start = block.start - blocks[0].start
+        data = bytes(span[start : start + block.stored])
+        with suppress(zstandard.ZstdError):
+            if block.stored < block.length:
+                data = zstandard.ZstdDecompressor().stream_reader(data).read(block.length)
+            if key_of(data) == block.key:
+                found.append((block.key, data))
+    return found

@@ -1,0 +1,174 @@
+"""Where the chunks of a restored database are now, in a SQLite file, and the rewriting of that database to match."""
+
+import sqlite3
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from app.adapters.backup.snapshot import open_work_database, read_only_uri
+from app.adapters.metadata.database import STATE_LIVE, pack_entries, unpack_entries
+from app.core.limits import SWEEP_ROWS
+from app.core.model import BlobId, ChunkEntry, ChunkId, VersionRef
+from app.core.s3.versions import version_ref_text
+
+_SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS moved (
+    old BLOB PRIMARY KEY, new BLOB, blob BLOB, length INTEGER, lost INTEGER
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS moved_by_new ON moved (new);
+CREATE TABLE IF NOT EXISTS unnamed (chunk_id BLOB, blob BLOB, PRIMARY KEY (chunk_id, blob)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS reference (chunk_id BLOB, ref_id BLOB, PRIMARY KEY (chunk_id, ref_id)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS lost (ref_id BLOB PRIMARY KEY) WITHOUT ROWID;
+"""
+_FIND_LOST: Final = """
+DELETE FROM lost;
+INSERT OR IGNORE INTO lost
+    SELECT r.ref_id FROM moved m CROSS JOIN restored.chunk_ref r ON r.chunk_id = m.old WHERE m.lost;
+INSERT OR IGNORE INTO lost SELECT upload_id FROM restored.part WHERE ref_id IN lost;
+"""
+_MOVE_ROWS: Final = f"""
+DELETE FROM reference;
+INSERT OR IGNORE INTO reference
+    SELECT m.new, r.ref_id FROM moved m CROSS JOIN restored.chunk_ref r ON r.chunk_id = m.old;
+DELETE FROM restored.chunk_ref WHERE chunk_id IN (SELECT old FROM moved);
+INSERT OR IGNORE INTO restored.chunk_ref (chunk_id, ref_id) SELECT chunk_id, ref_id FROM reference;
+DELETE FROM restored.chunk WHERE chunk_id IN (SELECT old FROM moved);
+INSERT OR REPLACE INTO restored.chunk (chunk_id, state, blob_id, length)
+    SELECT new, '{STATE_LIVE}', blob, length FROM moved;
+"""
+_VERSIONS: Final = (
+    "SELECT b.name, v.key, v.seq_down, v.version_id, v.size FROM {0}.obj_version v "
+    "CROSS JOIN {0}.bucket b ON b.bucket_id = v.bucket_id WHERE NOT v.delete_marker"
+)
+_SEQ_MAX: Final = 2**63 - 1
+
+
+class NamedObject(NamedTuple):
+    """`version`: its id as S3 shows it, or "upload" for an incomplete multipart upload."""
+
+    bucket: str
+    key: bytes
+    version: str
+    size: int
+
+
+class ChunkMap:
+    """Methods raise sqlite3.Error."""
+
+    def __init__(self, path: Path) -> None:
+        """Continues an existing file."""
+        self._db = open_work_database(path, durable=True)
+        self._db.executescript(_SCHEMA)
+        self._db.execute("BEGIN")
+
+    def close(self) -> None:
+        """Changes since the last `commit` are dropped."""
+        self._db.close()
+
+    def commit(self) -> None:
+        """Make the changes durable."""
+        self._db.execute("COMMIT")
+        self._db.execute("BEGIN")
+
+    def record(self, old: ChunkId, new: ChunkEntry, *, lost: bool = False) -> None:
+        """Note the new id and blob of a chunk. `lost`: the blob does not exist."""
+        self._db.execute("INSERT OR REPLACE INTO moved VALUES (?, ?, ?, ?, ?)", (old, *new, lost))
+        self._db.execute("DELETE FROM unnamed WHERE chunk_id = ? AND blob = ?", (new.chunk_id, new.blob_id))
+
+    def forget_lost(self) -> None:
+        """Before another attempt to restore them."""
+        self._db.execute("DELETE FROM moved WHERE lost")
+
+    def find(self, old: ChunkId) -> ChunkEntry | None:
+        row = self._db.execute("SELECT new, blob, length FROM moved WHERE old = ?", (old,)).fetchone()
+        return None if row is None else ChunkEntry(*row)
+
+    def has_blob(self, chunk_id: ChunkId, blob_id: BlobId) -> bool:
+        row = self._db.execute("SELECT 1 FROM moved WHERE new = ? AND blob = ?", (chunk_id, blob_id)).fetchone()
+        return row is not None
+
+    # --- blobs on the devices that the database does not refer to
+
+    def add_unnamed(self, chunk_id: ChunkId, blob_id: BlobId) -> None:
+        self._db.execute("INSERT OR IGNORE INTO unnamed VALUES (?, ?)", (chunk_id, blob_id))
+
+    def unnamed(self, key: bytes = b"") -> Iterator[tuple[ChunkId, BlobId]]:
+        """Those whose chunk ids begin with `key`."""
+        bounds = key.ljust(32, b"\x00"), key.ljust(32, b"\xff")
+        return self._db.execute("SELECT chunk_id, blob FROM unnamed WHERE chunk_id BETWEEN ? AND ?", bounds)
+
+    # --- the restored database
+
+    def lost_objects(self, database: Path) -> Iterator[NamedObject]:
+        """The versions and uploads that need a lost chunk. `database`: not rewritten yet."""
+        with self._attached(restored=_immutable_uri(database)):
+            self._db.executescript(_FIND_LOST)
+            yield from _named(self._db.execute(_VERSIONS.format("restored") + " AND v.ref_id IN lost"))
+            uploads = self._db.execute(
+                "SELECT b.name, u.key FROM restored.upload u JOIN restored.bucket b ON b.bucket_id = u.bucket_id "
+                "WHERE u.upload_id IN lost"
+            )
+            yield from (NamedObject(bucket, key, "upload", 0) for bucket, key in uploads)
+
+    def rewrite(self, database: Path) -> None:
+        """Make chunk rows, references and chunk lists name the new chunks. An interruption ruins `database`."""
+        if self._db.execute("SELECT 1 FROM moved LIMIT 1").fetchone() is None:
+            return
+        with self._attached(restored=database.absolute().as_uri()):
+            self._db.execute("PRAGMA restored.journal_mode=OFF").fetchall()
+            self._db.executescript(_MOVE_ROWS)
+            self._db.execute("BEGIN")
+            query = "SELECT rowid, entries FROM restored.content WHERE rowid > ? AND entries IS NOT NULL LIMIT ?"
+            after = 0
+            while rows := self._db.execute(query, (after, SWEEP_ROWS)).fetchall():
+                for after, packed in rows:
+                    moved = pack_entries([self.find(entry.chunk_id) or entry for entry in unpack_entries(packed)])
+                    if moved != packed:
+                        self._db.execute("UPDATE restored.content SET entries = ? WHERE rowid = ?", (moved, after))
+            self._db.execute("COMMIT")
+
+    @contextmanager
+    def _attached(self, restored: str) -> Iterator[None]:
+        self._db.execute("COMMIT")
+        self._db.execute("ATTACH ? AS restored", (restored,))
+        yield
+        self._db.execute("DETACH restored")
+        self._db.execute("BEGIN")
+
+
+def newer_objects(replaced: Path, restored: Path) -> Iterator[NamedObject]:
+    """The versions that the replaced database has and the restored one has not. Raises sqlite3.Error."""
+    with closing(sqlite3.connect(read_only_uri(replaced), uri=True)) as db:
+        db.execute("ATTACH ? AS restored", (_immutable_uri(restored),))
+        yield from _named(
+            db.execute(
+                _VERSIONS.format("main") + " AND NOT EXISTS (SELECT 1 FROM restored.obj_version r "
+                "WHERE (r.bucket_id, r.key, r.seq_down, r.ref_id, r.size) "
+                "= (v.bucket_id, v.key, v.seq_down, v.ref_id, v.size))"
+            )
+        )
+
+
+def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server: bool) -> None:
+    """Write notes into a restored database, durably. A new server also drops the identity of the original, and its
+    queues of blobs to delete. Raises sqlite3.Error."""
+    with closing(open_work_database(database, durable=True)) as db:
+        db.execute("PRAGMA journal_mode=WAL").fetchall()
+        db.execute("BEGIN")
+        db.execute("DELETE FROM lease")
+        if is_new_server:
+            db.execute("DELETE FROM blob_gc")
+            db.execute("DELETE FROM blob_quarantine")
+            db.execute("DELETE FROM note WHERE name = 'database' OR name GLOB 'server/*' OR name GLOB 'gc/quarantine*'")
+        db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes.items())
+        db.execute("COMMIT")
+
+
+def _immutable_uri(path: Path) -> str:
+    return f"{read_only_uri(path)}&immutable=1"
+
+
+def _named(rows: Iterable[tuple[str, bytes, int, bytes, int]]) -> Iterator[NamedObject]:
+    for bucket, key, seq_down, version_id, size in rows:
+        yield NamedObject(bucket, key, version_ref_text(VersionRef(_SEQ_MAX - seq_down, version_id)), size)

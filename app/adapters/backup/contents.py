@@ -1,0 +1,193 @@
+"""The contents of backups: storing and assembling files, verifying backups, and pruning them."""
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, encode_block, key_of
+from app.adapters.backup.files import private_opener
+from app.adapters.backup.repository import DestinationLock, Repository
+from app.adapters.cluster.local import RunBlocking
+from app.core.backup.manifests import BackupManifest, KeyTree
+from app.core.backup.progress import Progress
+from app.core.backup.retention import Retention, retained
+from app.core.errors import Corrupt
+from app.core.limits import FILE_BLOCK_BYTES, FILE_BLOCKS_AT_ONCE, REPACK_PACKS_AT_ONCE
+
+
+def store_file(blocks: BlockStore, file: BinaryIO, run: RunBlocking, progress: Progress) -> KeyTree:
+    """Store a file in blocks of a fixed size; only those that the destination lacks are compressed and written."""
+    tree = KeyTreeWriter(blocks)
+    while batch := run(_read_blocks, file):
+        for block in run(_encode_blocks, [data for key, data in batch if not blocks.has(key)]):
+            blocks.put(*block)
+        for key, data in batch:
+            tree.add(key)
+            progress.advance(len(data))
+    return tree.finish()
+
+
+def _read_blocks(file: BinaryIO) -> list[tuple[bytes, bytes]]:
+    pieces = (file.read(FILE_BLOCK_BYTES) for _ in range(FILE_BLOCKS_AT_ONCE))
+    return [(key_of(data), data) for data in pieces if data]
+
+
+def _encode_blocks(pieces: Sequence[bytes]) -> list[tuple[bytes, bytes, int]]:
+    return [encode_block(data) for data in pieces]
+
+
+def assemble_file(blocks: BlockStore, tree: KeyTree, path: Path, progress: Progress) -> None:
+    """Write a stored file, durably. Raises Corrupt if a block is missing or damaged, OSError."""
+    catalog, absent = blocks.catalog, 0
+    catalog.want_nothing()
+    for keys in blocks.walk(tree):
+        catalog.want(keys)
+        for key in keys:
+            catalog.add_position(key, absent)
+            absent += 1
+    with open(path, "wb", opener=private_opener) as file:
+        for found in blocks.read_wanted():
+            for key, data in found:
+                for number in catalog.positions(key):
+                    file.seek(number * FILE_BLOCK_BYTES)
+                    file.write(data)
+                    absent -= 1
+                    progress.advance(len(data))
+        file.flush()
+        os.fsync(file.fileno())
+    if absent:
+        raise Corrupt(f"{absent} blocks of the database are missing or damaged")
+
+
+def read_small_file(blocks: BlockStore, tree: KeyTree) -> bytes:
+    """A stored file that fits into memory. Raises Corrupt."""
+    return b"".join(blocks.read(key) for keys in blocks.walk(tree) for key in keys)
+
+
+# --- verifying
+
+
+def verify_backups(blocks: BlockStore, backups: Sequence[BackupManifest], progress: Progress) -> dict[str, str]:
+    """Read and hash every block of these backups, each once. Returns the problem of each backup, "" for none."""
+    problems = dict.fromkeys((backup.name for backup in backups), "")
+    for backup in backups:
+        try:
+            for keys in _all_keys(blocks, backup):
+                blocks.catalog.want(keys)
+        except Corrupt as error:
+            problems[backup.name] = f"its list of contents cannot be read: {error}"
+    progress.begin("verifying", blocks.catalog.wanted_bytes())
+    for found in blocks.read_wanted():
+        progress.advance(sum(len(data) for _, data in found))
+    return {
+        backup.name: problems[backup.name] or _problem(blocks, backup, blocks.catalog.is_found) for backup in backups
+    }
+
+
+def _problem(blocks: BlockStore, backup: BackupManifest, is_intact: Callable[[bytes], bool]) -> str:
+    trees = {
+        "blocks of the database": backup.database_blocks,
+        "blocks of the control state": backup.control_blocks,
+        "chunks": backup.chunk_blocks,
+    }
+    counts = {
+        what: sum(not is_intact(key) for keys in blocks.walk(tree) for key in keys) for what, tree in trees.items()
+    }
+    return "; ".join(f"{what} missing or damaged: {count}" for what, count in counts.items() if count)
+
+
+def _all_keys(blocks: BlockStore, backup: BackupManifest) -> Iterator[list[bytes]]:
+    """The keys that a backup needs, including the blocks that list them."""
+    nodes: list[bytes] = []
+    for tree in (backup.database_blocks, backup.control_blocks, backup.chunk_blocks):
+        for keys in blocks.walk(tree, nodes.append):
+            yield [*nodes, *keys]
+            nodes.clear()
+
+
+# --- pruning
+
+
+class PruneResult(NamedTuple):
+    """Backups that were deleted, and the bytes by which the destination shrank."""
+
+    backups: int
+    freed_bytes: int
+
+
+def prune_backups(
+    repository: Repository, blocks: BlockStore, lock: DestinationLock, retention: Retention, progress: Progress
+) -> PruneResult:
+    """Delete expired backups, then the blocks that no remaining backup lists. Raises Corrupt before anything is deleted
+    unless the contents of every remaining backup are known and the newest complete one has all its blocks."""
+    backups, unreadable = repository.list_backups()
+    if unreadable:
+        raise Corrupt(f"nothing was pruned: {unreadable[0]}. Put the file back, or delete it to give up that backup")
+    complete = _kept([backup for backup in backups if backup.is_complete], retention)
+    kept = complete + _kept([backup for backup in backups if not backup.is_complete], retention)
+    blocks.catalog.want_nothing()
+    for backup in kept:
+        try:
+            for keys in _all_keys(blocks, backup):
+                blocks.catalog.want(keys)
+                lock.renew()
+                progress.advance(0)
+            if [backup] == complete[:1] and (problem := _problem(blocks, backup, blocks.catalog.has)):
+                raise Corrupt(problem)
+        except Corrupt as error:
+            blocks.record_damage()
+            raise Corrupt(f"nothing was pruned: backup {backup.name} is damaged ({error})") from error
+    for backup in backups:
+        if backup not in kept:
+            lock.confirm()
+            repository.remove(backup)
+    return PruneResult(len(backups) - len(kept), _remove_unused(blocks, lock, progress))
+
+
+def _kept(backups: Sequence[BackupManifest], retention: Retention) -> list[BackupManifest]:
+    return [backups[index] for index in sorted(retained([backup.created_ms for backup in backups], retention))]
+
+
+def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress) -> int:
+    """Delete packs without wanted blocks first, which frees space for rewriting those that are less than half used."""
+    freed, sparse = 0, []
+    for number, path in blocks.catalog.packs():
+        used, size = (
+            sum(block.stored for block in blocks.catalog.wanted_in(number)),
+            blocks.catalog.stored_bytes(number),
+        )
+        progress.advance(size)
+        if not used:
+            lock.confirm()
+            blocks.remove_pack(path)
+            freed += size
+        elif used * 2 < size:
+            sparse.append((number, path, size - used))
+    for start in range(0, len(sparse), REPACK_PACKS_AT_ONCE):
+        progress.advance(0)
+        freed += _rewrite(blocks, lock, sparse[start : start + REPACK_PACKS_AT_ONCE])
+    return freed
+
+
+def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[int, str, int]]) -> int:
+    """Move the wanted blocks of these packs into new ones, and read those back before the old ones are deleted."""
+    known = max(number for number, _ in blocks.catalog.packs())
+    emptied = []
+    for number, path, unused in packs:
+        wanted = blocks.catalog.wanted_in(number)
+        found = blocks.read_from(path, wanted)
+        if len(found) == len(wanted):
+            for block, (key, data) in zip(wanted, found, strict=True):
+                blocks.put_copy(*(encode_block(data) if block.stored < block.length else (key, data, len(data))))
+            emptied.append((path, unused))
+    blocks.flush()
+    for number, path in blocks.catalog.packs():
+        if number > known and len(blocks.read_from(path, wanted := blocks.catalog.wanted_in(number))) != len(wanted):
+            blocks.record_damage()
+            raise Corrupt(f"checksum mismatch after writing {path}; the packs that it should replace were kept")
+    for path, _ in emptied:
+        lock.confirm()
+        blocks.remove_pack(path)
+    blocks.record_damage()
+    return sum(unused for _, unused in emptied)

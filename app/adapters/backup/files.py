@@ -1,0 +1,224 @@
+"""The files of a backup destination: a directory, or a prefix of a bucket."""
+
+import errno
+import hashlib
+import os
+import shutil
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final, Protocol
+
+from app.adapters.cluster.local import RunBlocking
+from app.core.backup.destination import Destination
+from app.core.errors import Corrupt, Full, Missing, Unavailable
+from app.core.limits import MIB
+from app.ports.remotes import RemoteRefusal, RemoteStore
+from app.runtime.durable_files import sync_directory
+
+_PARTIAL: Final = ".partial"
+
+
+class BackupFiles(Protocol):
+    """Files by relative path. Methods raise Unavailable and Full, with the name of the destination."""
+
+    name: str
+
+    def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
+        """A range of a file, all of it for `length` 0. Raises Missing, and Corrupt for bytes that cannot be read."""
+
+    def write(self, path: str, data: bytes) -> None:
+        """Create or replace a file atomically and durably."""
+
+    def remove(self, path: str) -> None:
+        """Delete a file if it exists."""
+
+    def scan(self, folder: str) -> Iterator[tuple[str, int]]:
+        """Path and size of the files below a folder; "" for all."""
+
+    def remove_partial_files(self) -> None:
+        """Delete what interrupted writes left. The caller holds the destination's lock."""
+
+
+@contextmanager
+def translating_os_errors(where: object) -> Iterator[None]:
+    """Raises Full or Unavailable for an OSError."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise Full(f"{where} is full") from error
+        hint = "; under systemd, add it to ReadWritePaths of the unit" if error.errno == errno.EROFS else ""
+        raise Unavailable(f"{where}: {error.strerror or error}{hint}") from error
+
+
+def write_synced(path: Path, data: bytes) -> None:
+    """Write a file that only its owner can read. Its directory is not synced. Raises OSError."""
+    with open(path, "wb", opener=private_opener) as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def private_opener(path: str, flags: int) -> int:
+    """For `open`: new files get mode 600."""
+    return os.open(path, flags, 0o600)
+
+
+class DirectoryFiles:
+    """BackupFiles in an existing directory. Large files leave `reserve_bytes` free: a disk may hold other data too."""
+
+    def __init__(self, root: Path, run: RunBlocking, reserve_bytes: int = 0) -> None:
+        self.name = str(root)
+        self._root = root
+        self._run = run
+        self._reserve_bytes = reserve_bytes
+        with translating_os_errors(root):
+            self._identity: os.stat_result = run(root.stat)
+
+    def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
+        """See BackupFiles."""
+        with translating_os_errors(self._root / path):
+            data: bytes = self._run(self._read, self._root / path, start, length)
+            return data
+
+    def write(self, path: str, data: bytes) -> None:
+        """See BackupFiles."""
+        with translating_os_errors(self._root):
+            self._run(self._write, self._root / path, data)
+
+    def remove(self, path: str) -> None:
+        """See BackupFiles."""
+        with translating_os_errors(self._root):
+            self._run(self._remove, self._root / path)
+
+    def scan(self, folder: str) -> Iterator[tuple[str, int]]:
+        """See BackupFiles."""
+        return ((path, size) for path, size in self._walk(folder) if not path.endswith(_PARTIAL))
+
+    def remove_partial_files(self) -> None:
+        """See BackupFiles."""
+        for path, _ in self._walk(""):
+            if path.endswith(_PARTIAL):
+                self.remove(path)
+
+    def _walk(self, folder: str) -> Iterator[tuple[str, int]]:
+        with translating_os_errors(self._root / folder):
+            entries = self._run(self._entries, self._root / folder)
+        for name, size in entries:
+            path = f"{folder}/{name}".lstrip("/")
+            if size is not None:
+                yield path, size
+            elif name != "lost+found":
+                yield from self._walk(path)
+
+    def _entries(self, directory: Path) -> list[tuple[str, int | None]]:
+        """Names and sizes; None for a directory."""
+        self._require_mounted()
+        found: list[tuple[str, int | None]] = []
+        with suppress(FileNotFoundError), os.scandir(directory) as entries:
+            for entry in entries:
+                with suppress(FileNotFoundError):
+                    found.append((entry.name, None if entry.is_dir(follow_symlinks=False) else entry.stat().st_size))
+        return sorted(found)
+
+    def _read(self, path: Path, start: int, length: int) -> bytes:
+        try:
+            with path.open("rb") as file:
+                file.seek(start)
+                return file.read(length or -1)
+        except FileNotFoundError:
+            self._require_mounted()
+            raise Missing(f"{path} does not exist") from None
+        except OSError as error:
+            if error.errno == errno.EIO:
+                raise Corrupt(f"{path}: {error.strerror}") from error
+            raise
+
+    def _write(self, path: Path, data: bytes) -> None:
+        self._require_mounted()
+        if len(data) > MIB and shutil.disk_usage(self._root).free - len(data) < self._reserve_bytes:
+            raise Full(f"{self._root} is full: less than disk_reserve_bytes would remain free")
+        for directory in reversed(path.relative_to(self._root).parents[:-1]):
+            with suppress(FileExistsError):
+                (self._root / directory).mkdir(mode=0o700)
+                sync_directory((self._root / directory).parent)
+        partial = path.with_name(path.name + _PARTIAL)
+        try:
+            write_synced(partial, data)
+            partial.replace(path)
+        except OSError:
+            with suppress(OSError):
+                partial.unlink()
+            raise
+        sync_directory(path.parent)
+
+    def _remove(self, path: Path) -> None:
+        self._require_mounted()
+        with suppress(FileNotFoundError):
+            path.unlink()
+            sync_directory(path.parent)
+
+    def _require_mounted(self) -> None:
+        if not os.path.samestat(self._root.stat(), self._identity):
+            raise Unavailable(f"{self._root} was unmounted or replaced while it was in use")
+
+
+class BucketFiles:
+    """BackupFiles below a prefix of a bucket."""
+
+    def __init__(self, remote: RemoteStore, destination: Destination, run: RunBlocking) -> None:
+        self.name = str(destination)
+        self._remote = remote
+        self._bucket = destination.bucket
+        self._prefix = destination.prefix
+        self._run = run
+
+    def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
+        """See BackupFiles."""
+        span = {"Range": f"bytes={start}-{start + length - 1}"} if length else {}
+        with self._translating_errors(path):
+            response = self._remote.call("get_object", Bucket=self._bucket, Key=self._prefix + path, **span)
+            with closing(response["Body"]) as body:
+                return b"".join(iter(lambda: body.read(MIB), b""))
+
+    def write(self, path: str, data: bytes) -> None:
+        """See BackupFiles. The remote verifies the MD5."""
+        md5 = b64encode(self._run(lambda: hashlib.md5(data, usedforsecurity=False).digest())).decode()
+        with self._translating_errors(path):
+            self._remote.call("put_object", Bucket=self._bucket, Key=self._prefix + path, Body=data, ContentMD5=md5)
+
+    def remove(self, path: str) -> None:
+        """See BackupFiles."""
+        with suppress(Missing), self._translating_errors(path):
+            self._remote.call("delete_object", Bucket=self._bucket, Key=self._prefix + path)
+
+    def scan(self, folder: str) -> Iterator[tuple[str, int]]:
+        """See BackupFiles."""
+        query = {"Bucket": self._bucket, "Prefix": self._prefix + (f"{folder}/" if folder else "")}
+        while True:
+            with self._translating_errors(folder):
+                page = self._remote.call("list_objects_v2", **query)
+            for entry in page.get("Contents", ()):
+                if not entry["Key"].endswith("/"):
+                    yield entry["Key"].removeprefix(self._prefix), entry["Size"]
+            if not page.get("IsTruncated"):
+                return
+            query["ContinuationToken"] = page["NextContinuationToken"]
+
+    def remove_partial_files(self) -> None:
+        """See BackupFiles. S3 stores an object completely or not at all."""
+
+    @contextmanager
+    def _translating_errors(self, path: str) -> Iterator[None]:
+        try:
+            yield
+        except RemoteRefusal as refusal:
+            if refusal.code == "NoSuchKey":
+                raise Missing(f"{self.name}/{path} does not exist") from refusal
+            if refusal.code == "InvalidRange":
+                raise Corrupt(f"{self.name}/{path} is truncated") from refusal
+            if refusal.status == 507 or "Quota" in refusal.code:
+                raise Full(f"{self.name} is full: {refusal}") from refusal
+            raise Unavailable(f"{self.name}: {refusal}") from refusal

@@ -1,0 +1,129 @@
+"""A backup destination as a whole: its owner, its lock and its manifests."""
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple
+
+from app.adapters.backup.files import BackupFiles
+from app.core.backup.manifests import BackupManifest, decode_document, encode_document, encode_manifest
+from app.core.errors import Conflict, Corrupt, Missing, StoreError
+from app.core.limits import BACKUP_LOCK_SECONDS
+from app.core.model import iso_time
+
+MARKER: Final = "zapfs-backups.json"
+_LOCK: Final = "lock.json"
+_MANIFEST: Final = re.compile(r"backups/([\w-]+)\.json")
+
+
+class Listing(NamedTuple):
+    """`backups`: newest first. `unreadable`: a line for each manifest that cannot be used."""
+
+    backups: list[BackupManifest]
+    unreadable: list[str]
+
+
+class Repository:
+    """Methods raise StoreError."""
+
+    def __init__(self, files: BackupFiles) -> None:
+        self.files = files
+        self.name = files.name
+
+    def owner(self) -> str | None:
+        """The id of the server whose backups these are; None if the destination was never initialized."""
+        try:
+            return str(decode_document(self.files.read(MARKER))["owner"])
+        except Missing:
+            return None
+        except Corrupt as error:
+            raise type(error)(f"{self.name}/{MARKER} cannot be used: {error}") from error
+
+    def initialize(self, owner: str) -> None:
+        """Begin to use an empty destination."""
+        for path, _ in self.files.scan(""):
+            raise Conflict(f"{self.name} is not empty and has no {MARKER} (it has {path}): use an empty destination")
+        self.files.write(MARKER, encode_document({"owner": owner}))
+
+    def list_backups(self) -> Listing:
+        """Read every manifest."""
+        found = Listing([], [])
+        for path, _ in self.files.scan("backups"):
+            if match := _MANIFEST.fullmatch(path):
+                try:
+                    manifest = BackupManifest.decode(self.files.read(path))
+                    if manifest.name != match[1]:
+                        raise Corrupt(f"it is the manifest of {manifest.name}")
+                    found.backups.append(manifest)
+                except Missing:
+                    continue  # pruned since the listing
+                except Corrupt as error:
+                    found.unreadable.append(f"{self.name}/{path} cannot be used: {error}")
+        found.backups.sort(key=lambda manifest: (manifest.sequence, manifest.created_ms), reverse=True)
+        return found
+
+    def commit(self, manifest: BackupManifest) -> None:
+        """Make a backup visible. All of its blocks must be durable."""
+        self.files.write(f"backups/{manifest.name}.json", encode_manifest(manifest))
+
+    def remove(self, manifest: BackupManifest) -> None:
+        """Delete a backup's manifest. Its blocks stay."""
+        self.files.remove(f"backups/{manifest.name}.json")
+
+
+class DestinationLock:
+    """A lease that keeps a backup and a prune of two servers apart, such as a server and a file copy of it.
+
+    `holder` names a data directory on a machine. Only one process can use that directory, so a lock with the same
+    holder was left by a dead process. `token` is unique to this run."""
+
+    def __init__(self, files: BackupFiles, holder: str, token: str, now_ms: Callable[[], int]) -> None:
+        self._files = files
+        self._holder = holder
+        self._token = token
+        self._now_ms = now_ms
+        self._renewed_ms = 0
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Raises Conflict while another server holds the lock."""
+        found = self._read()
+        if found and found["holder"] != self._holder and int(found["expires_ms"]) > self._now_ms():
+            until = iso_time(int(found["expires_ms"]))
+            raise Conflict(f"{self._files.name} is in use by {found['holder']}; its lock expires at {until}")
+        self._write()
+        self.confirm()
+        try:
+            self._files.remove_partial_files()
+            yield
+        finally:
+            with suppress(StoreError):
+                if self._read().get("token") == self._token:
+                    self._files.remove(_LOCK)
+
+    def confirm(self) -> None:
+        """Before a commit or a deletion. Raises Conflict unless the lock was held without interruption."""
+        if self._read().get("token") != self._token:
+            raise Conflict(f"another server took the lock of {self._files.name}: give each server its own destination")
+        if self._is_due():
+            self._write()
+
+    def renew(self) -> None:
+        """To be called often; sends requests only when a third of the lease has passed."""
+        if self._is_due():
+            self.confirm()
+
+    def _is_due(self) -> bool:
+        return not 0 <= self._now_ms() - self._renewed_ms < BACKUP_LOCK_SECONDS * 1000 // 3
+
+    def _read(self) -> dict[str, str]:
+        try:
+            return decode_document(self._files.read(_LOCK))
+        except (Missing, Corrupt):  # the holder of a damaged lock fails its next `confirm`
+            return {}
+
+    def _write(self) -> None:
+        self._renewed_ms = self._now_ms()
+        expires_ms = self._renewed_ms + BACKUP_LOCK_SECONDS * 1000
+        lease = {"holder": self._holder, "token": self._token, "expires_ms": expires_ms}
+        self._files.write(_LOCK, encode_document(lease))

@@ -1,0 +1,153 @@
+"""Consistent copies of the live SQLite database, and what backups and checkpoints read from them."""
+
+import shutil
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Final
+
+from blake3 import blake3
+
+from app.adapters.metadata.database import STATE_LIVE, attributes_of
+from app.core.backup.manifests import DatabaseSummary
+from app.core.content_checks import verify_inline
+from app.core.errors import Corrupt, Full, Unavailable
+from app.core.limits import MIB, SNAPSHOT_STEP_PAGES, SQL_BUSY_SECONDS_MAX
+from app.core.model import BlobId, Checksum, ChunkEntry
+
+DATABASE_NOTE: Final = "database"
+_STEP_INSTRUCTIONS: Final = 1_000_000  # of SQLite's virtual machine, between two checks for a stop
+_DAMAGE: Final = (0, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)  # the last: a missing table
+_CHUNKS: Final = f"SELECT chunk_id, blob_id, length FROM chunk WHERE state = '{STATE_LIVE}'"
+
+
+@contextmanager
+def translating_sqlite_errors(where: object) -> Iterator[None]:
+    """Raises Corrupt, Full or Unavailable for an error of SQLite."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # no code: the driver could not decode a value
+        kind = Corrupt if code in _DAMAGE else Full if code == sqlite3.SQLITE_FULL else Unavailable
+        raise kind(f"{where}: {error}") from error
+
+
+def read_only_uri(path: Path) -> str:
+    """Opens a database without creating or changing it."""
+    return f"{path.absolute().as_uri()}?mode=ro"
+
+
+def open_work_database(path: Path, *, durable: bool) -> sqlite3.Connection:
+    """A private database in autocommit mode. One that is not `durable` is unusable after a crash."""
+    db = sqlite3.connect(path.absolute().as_uri(), uri=True, isolation_level=None, check_same_thread=False)
+    if not durable:
+        db.execute("PRAGMA journal_mode=OFF")
+        db.execute("PRAGMA synchronous=OFF")
+    return db
+
+
+def take_snapshot(database: Path, target: Path, reserve_bytes: int, should_stop: Callable[[], bool]) -> None:
+    """Copy the database page by page, as of one instant. Writers continue meanwhile. Blocks.
+
+    Raises Full rather than leave less than `reserve_bytes` free; Corrupt; Unavailable, also after `should_stop`."""
+    source = None
+    try:
+        with translating_sqlite_errors("the database"):
+            source = sqlite3.connect(read_only_uri(database), SQL_BUSY_SECONDS_MAX, isolation_level=None, uri=True)
+            source.execute("BEGIN")  # without an open read transaction, each commit would restart the copy
+            source.execute("SELECT count(*) FROM sqlite_master").fetchall()
+            ((page_bytes,),), ((pages,),) = (source.execute(f"PRAGMA page_{name}") for name in ("size", "count"))
+
+            def check(_status: int, remaining: int, _total: int) -> None:
+                if should_stop():
+                    raise Unavailable("the copy of the database was stopped")
+                if shutil.disk_usage(target.parent).free - remaining * page_bytes < reserve_bytes:
+                    raise Full(
+                        f"the disk of the data directory has no room for a temporary copy of the database "
+                        f"({pages * page_bytes // MIB + 1} MiB, besides disk_reserve_bytes)"
+                    )
+
+            check(0, pages, pages)
+            with closing(open_work_database(target, durable=False)) as copy:
+                source.backup(copy, pages=SNAPSHOT_STEP_PAGES, progress=check)
+    finally:
+        if source is not None:
+            source.close()
+
+
+def file_digest(path: Path) -> str:
+    """BLAKE3 of a file, in hex. Raises OSError."""
+    hashing = blake3()
+    with path.open("rb") as file:
+        while piece := file.read(MIB):
+            hashing.update(piece)
+    return hashing.hexdigest()
+
+
+class Snapshot:
+    """A copy of the database that does not change while it is open. Methods raise sqlite3.Error."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._db = sqlite3.connect(f"{read_only_uri(path)}&immutable=1", uri=True, check_same_thread=False)
+
+    def close(self) -> None:
+        self._db.close()
+
+    def verify(self, should_stop: Callable[[], bool] = bool) -> DatabaseSummary:
+        """Check every table, index and inline object. Blocks. Raises Corrupt, Unavailable, OSError."""
+        self._db.set_progress_handler(should_stop, _STEP_INSTRUCTIONS)
+        try:
+            with translating_sqlite_errors("the database"):
+                findings = [" ".join(str(line).split()) for (line,) in self._db.execute("PRAGMA integrity_check(3)")]
+                if findings != ["ok"]:
+                    raise Corrupt("; ".join(findings))
+                self._verify_inline_objects()
+                return self._summary()
+        finally:
+            self._db.set_progress_handler(None, 0)
+
+    def _verify_inline_objects(self) -> None:
+        """SQLite's check does not cover values. Encrypted bytes cannot be verified without their keys."""
+        rows = self._db.execute(
+            "SELECT c.inline, v.size, v.checksum, v.etag, v.key, "
+            "(SELECT name FROM bucket WHERE bucket_id = v.bucket_id) "
+            "FROM obj_version v CROSS JOIN content c ON c.ref_id = v.ref_id AND c.page = 0 "
+            "WHERE c.inline IS NOT NULL AND NOT v.part_count "
+            """AND NOT instr(coalesce(v.attributes, ''), '"encryption":')"""
+        )
+        for data, size, checksum, etag, key, bucket in rows:
+            try:
+                verify_inline(data, size, Checksum.parse(checksum) if checksum else None, etag)
+            except (Corrupt, ValueError, TypeError) as error:
+                raise Corrupt(f"object {str(key)[1:]} in bucket {bucket} is damaged: {error}") from error
+
+    def _summary(self) -> DatabaseSummary:
+        ((objects, object_bytes),) = self._db.execute(
+            "SELECT count(*), coalesce(sum(size), 0) FROM obj_version WHERE NOT delete_marker"
+        )
+        rows = self._db.execute(
+            "SELECT storage_class, attributes FROM obj_version WHERE instr(attributes, ?)", ('"tier":',)
+        )
+        try:
+            tiered = sum(not attributes_of(*row).is_here for row in rows)
+        except (ValueError, TypeError) as error:
+            raise Corrupt("the attributes of an object do not parse") from error
+        note = self._db.execute("SELECT document FROM note WHERE name = ?", (DATABASE_NOTE,)).fetchone()
+        database_id = note[0].decode(errors="replace") if note else ""
+        size = self.path.stat().st_size
+        return DatabaseSummary(database_id, size, file_digest(self.path), objects, object_bytes, tiered)
+
+    def chunks(self) -> Iterator[ChunkEntry]:
+        """Every chunk with data, by id. Those of incomplete multipart uploads are among them."""
+        return (ChunkEntry(*row) for row in self._db.execute(f"{_CHUNKS} ORDER BY chunk_id"))
+
+    def chunks_with_key(self, key: bytes) -> list[ChunkEntry]:
+        """The chunks whose ids begin with a block key: the same bytes, under any profile."""
+        rows = self._db.execute(f"{_CHUNKS} AND chunk_id BETWEEN ? AND ?", (key + b"\x00", key + b"\xff"))
+        return [ChunkEntry(*row) for row in rows]
+
+    def is_released(self, blob_id: BlobId) -> bool:
+        """Whether a blob was waiting for garbage collection."""
+        return self._db.execute("SELECT 1 FROM blob_gc WHERE blob_id = ?", (blob_id,)).fetchone() is not None

@@ -1,0 +1,165 @@
+"""Endpoints of server backups and metadata checkpoints. Both run in the background; their status has the result."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Protocol
+
+from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, ExtraPermission, Shape, build_endpoints
+from app.core.backup.destination import Destination
+from app.core.errors import CommandRefused
+from app.services.backup.jobs import Job, Jobs
+
+_BACKUPS = "/server-backups"
+_CHECKPOINTS = "/checkpoints"
+
+
+class JobShape(Shape):
+    """A checkpoint, backup or prune. `state`: running, done or failed. `done_bytes`, `total_bytes`: of the current
+    `phase`; the total is 0 if unknown. `result`: what was created or deleted."""
+
+    job_id: str
+    kind: str
+    destination: str
+    state: str
+    phase: str
+    done_bytes: int
+    total_bytes: int
+    started_ms: int
+    finished_ms: int
+    error: str
+    result: dict[str, Any]
+
+
+class ScheduleShape(Shape):
+    """`destination`: of scheduled backups. `interval_s`: 0 without a schedule. `last_ms`: when the newest complete
+    backup or checkpoint began, 0 for none. `warning`: as in /ready. `jobs`: the latest ones, newest first."""
+
+    destination: str
+    interval_s: int
+    last_ms: int
+    warning: str
+    jobs: list[JobShape]
+
+
+class BackupDestinationShape(Shape):
+    """`destination`: an absolute directory on the server, remote:NAME/BUCKET[/PREFIX] or the URL of a bucket; "" for
+    the setting server_backup_to."""
+
+    destination: str = ""
+
+
+class NewServerBackupShape(BackupDestinationShape):
+    """`destination`: an absolute directory on the server, remote:NAME/BUCKET[/PREFIX] or the URL of a bucket; "" for
+    the setting server_backup_to. `initialize`: use it although it had backups before and is empty now."""
+
+    initialize: bool = False
+
+
+class Schedule(Protocol):
+    """What both kinds of copies report."""
+
+    jobs: Jobs
+
+    def status(self) -> tuple[str, int, int]:
+        """`destination`, `interval_s` and `last_ms` of ScheduleShape."""
+
+    def warning(self) -> str: ...
+
+
+class ServerBackupActions(Schedule, Protocol):
+    """Methods raise CommandRefused and StoreError."""
+
+    def destination(self, text: str) -> Destination: ...
+
+    def start_backup(self, destination: Destination, *, initialize: bool) -> Job: ...
+
+    def start_prune(self, destination: Destination) -> Job: ...
+
+    def promote(self) -> None: ...
+
+
+def checkpoint_endpoints(schedule: Schedule, start: Callable[[], Job]) -> list[Endpoint]:
+    """For `zapfs server`."""
+
+    def status(_: AdminRequest) -> ScheduleShape:
+        return _schedule_shape(schedule)
+
+    def create(_: AdminRequest) -> JobShape:
+        return _job_shape(start())
+
+    return build_endpoints(
+        SYSTEM_FIELDS,
+        ("GET", _CHECKPOINTS, "GetCheckpointStatus", "Get the status of checkpoints.", status, None, ScheduleShape),
+        ("POST", _CHECKPOINTS, "CreateCheckpoint", "Start a metadata checkpoint.", create, None, JobShape),
+    )
+
+
+def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
+    """For `zapfs server`. A backup has the data of every account, so policies can limit its destination: the resource
+    is arn:aws:zapfs:::server-backups/DESTINATION, and a remote needs admin:UseRemote too."""
+
+    def create(request: AdminRequest) -> JobShape:
+        destination = backups.destination(request.body.destination)
+        return _job_shape(backups.start_backup(destination, initialize=request.body.initialize))
+
+    def prune(request: AdminRequest) -> JobShape:
+        return _job_shape(backups.start_prune(backups.destination(request.body.destination)))
+
+    def named(body: Any) -> Destination:
+        try:
+            return backups.destination(body.destination if body is not None else "")
+        except CommandRefused:  # the handler says why, after authorization
+            return Destination(directory="/")
+
+    def resource(_account: str, _path: Mapping[str, str], body: Any) -> str:
+        return f"arn:aws:zapfs:::server-backups/{str(named(body)).lstrip('/')}"
+
+    def use_remote(_account: str, _path: Mapping[str, str], body: Any) -> Sequence[ExtraPermission]:
+        remote = named(body).remote
+        return [ExtraPermission(f"arn:aws:zapfs:::remotes/{remote}", "UseRemote")] if remote else []
+
+    def status(_: AdminRequest) -> ScheduleShape:
+        return _schedule_shape(backups)
+
+    def cancel(_: AdminRequest) -> None:
+        backups.jobs.cancel()
+
+    def promote(_: AdminRequest) -> None:
+        backups.promote()
+
+    writing = build_endpoints(
+        SYSTEM_FIELDS,
+        ("POST", _BACKUPS, "CreateServerBackup", "Start a server backup.", create, NewServerBackupShape, JobShape),
+        ("POST", _BACKUPS + "/prune", "PruneServerBackups", "Start a prune.", prune, BackupDestinationShape, JobShape),
+    )
+    others = build_endpoints(
+        SYSTEM_FIELDS,
+        ("GET", _BACKUPS, "GetServerBackupStatus", "Get the status of server backups.", status, None, ScheduleShape),
+        ("POST", _BACKUPS + "/cancel", "CancelServerBackup", "Stop the running backup or prune.", cancel, None, None),
+        ("POST", _BACKUPS + "/promote", "PromoteServer", "End the isolation after a restore.", promote, None, None),
+    )
+    return [*(replace(each, resource=resource, extra_permissions=use_remote) for each in writing), *others]
+
+
+def _schedule_shape(schedule: Schedule) -> ScheduleShape:
+    destination, interval_s, last_ms = schedule.status()
+    jobs = [_job_shape(job) for job in schedule.jobs.recent]
+    return ScheduleShape(
+        destination=destination, interval_s=interval_s, last_ms=last_ms, warning=schedule.warning(), jobs=jobs
+    )
+
+
+def _job_shape(job: Job) -> JobShape:
+    return JobShape(
+        job_id=job.job_id,
+        kind=job.kind,
+        destination=job.destination,
+        state=job.state,
+        phase=job.progress.phase,
+        done_bytes=job.progress.done_bytes,
+        total_bytes=job.progress.total_bytes,
+        started_ms=job.started_ms,
+        finished_ms=job.finished_ms,
+        error=job.error,
+        result=dict(job.result),
+    )

@@ -1,0 +1,1 @@
+"""`zapfs backup` and `zapfs checkpoint`."""

@@ -1,0 +1,74 @@
+"""The arguments of `zapfs backup` and `zapfs checkpoint`."""
+
+import argparse
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from app.core.backup.destination import FORMS
+
+AddSettings = Callable[[argparse.ArgumentParser, list[str]], None]
+ONLINE_VERBS: Final = frozenset({"create", "status", "cancel", "prune", "promote"})
+"""These send requests to the admin API of a running server. The others read files themselves."""
+_JSON: Final = "print JSON"
+
+
+def add_commands(commands: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
+    """`commands`: the subparsers of `zapfs`. `connection`: has the flags for reaching the admin API."""
+    _add_backup(
+        _verbs(commands, "backup", "back up a whole server with its objects, or restore one"), connection, add_settings
+    )
+    _add_checkpoint(
+        _verbs(commands, "checkpoint", "manage dated copies of a server's metadata"), connection, add_settings
+    )
+
+
+def _verbs(commands: Any, name: str, text: str) -> Any:
+    return _parser(commands, name, text).add_subparsers(dest="verb", required=True, metavar="VERB")
+
+
+def _parser(commands: Any, name: str, text: str, *parents: argparse.ArgumentParser) -> argparse.ArgumentParser:
+    description = f"{text[0].upper()}{text[1:]}."
+    parser: argparse.ArgumentParser = commands.add_parser(name, help=text, description=description, parents=parents)
+    return parser
+
+
+def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
+    create = _parser(verbs, "create", "back up the running server; only new data is copied", connection)
+    create.add_argument("--initialize", action="store_true", help="start over at a destination that lost its backups")
+    _parser(verbs, "status", "show the schedule, the running backup and the latest results", connection)
+    _parser(verbs, "cancel", "stop the running backup or prune; the next backup reuses what was copied", connection)
+    listing = _parser(verbs, "list", "list the backups at a destination")
+    listing.add_argument("--json", action="store_true", help=_JSON)
+    verify = _parser(verbs, "verify", "read backups and verify every checksum")
+    verify.add_argument("--name", help="verify this backup only")
+    prune = _parser(verbs, "prune", "delete the backups that the server's retention settings do not keep", connection)
+    restore = _parser(verbs, "restore", "restore a backup into an empty data directory and empty devices")
+    restore.add_argument("--name", help="the backup to restore (default: the newest complete one)")
+    _add_key_file(restore, "the master key file of the server that was backed up")
+    _parser(verbs, "promote", "let a restored server write to the original's tiers, targets and backups", connection)
+    for parser in (create, listing, verify, prune, restore):
+        parser.add_argument(
+            "destination", nargs="?", metavar="DESTINATION", help=f"{FORMS} (default: server_backup_to)"
+        )
+    for parser in (create, prune):
+        parser.add_argument("--no-wait", action="store_true", help="return as soon as the server has started")
+    for parser in (listing, verify, restore):
+        parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
+        add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), "region", "backup_access_key"])
+
+
+def _add_checkpoint(verbs: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
+    create = _parser(verbs, "create", "take a checkpoint of the running server now", connection)
+    create.set_defaults(no_wait=False)
+    _parser(verbs, "status", "show the schedule and the latest results", connection)
+    listing = _parser(verbs, "list", "list the checkpoints on the server's disks")
+    listing.add_argument("--json", action="store_true", help=_JSON)
+    verify = _parser(verbs, "verify", "read checkpoints and verify every checksum")
+    verify.add_argument("name", nargs="?", metavar="NAME", help="a checkpoint (default: all)")
+    for parser in (listing, verify):
+        add_settings(parser, ["data_dir", "devices"])
+
+
+def _add_key_file(parser: argparse.ArgumentParser, text: str) -> None:
+    parser.add_argument("--master-key-file", type=Path, metavar="FILE", help=text)

@@ -1,0 +1,51 @@
+"""Runs `zapfs backup` and `zapfs checkpoint`.
+
+Exit codes: 0 done, 1 failed or only partly successful, 2 wrong arguments, 3 no response from the server.
+"""
+
+import argparse
+import sqlite3
+
+from app.cli.backup.arguments import ONLINE_VERBS
+from app.cli.backup.reports import CLUSTER_REFUSAL
+from app.cli.output import print_error
+from app.config.settings import Settings
+from app.core.errors import CommandRefused, StoreError
+from roles import data_dir
+from roles.data_dir import CannotStart
+
+
+def run(given: argparse.Namespace, settings: Settings) -> int:
+    """Returns the exit code; unless it is 0, stderr has the reason."""
+    is_local = given.verb == "restore" or given.command == "checkpoint" or given.verb in ONLINE_VERBS
+    if (
+        is_local
+        and not getattr(given, "endpoint", None)
+        and (settings.cluster_secret or data_dir.read_owner(settings.data_dir))
+    ):
+        print_error(CLUSTER_REFUSAL)
+        return 1
+    try:
+        return _run_verb(given, settings)
+    except (CannotStart, StoreError, CommandRefused, sqlite3.Error) as error:
+        print_error(str(error))
+    except OSError as error:
+        print_error(f"{error.filename or settings.data_dir}: {error.strerror or error}")
+    except ValueError as error:
+        print_error(f"wrong arguments: {error}")
+        return 2
+    return 1
+
+
+def _run_verb(given: argparse.Namespace, settings: Settings) -> int:
+    if given.verb in ONLINE_VERBS:
+        from app.cli.backup import online
+
+        return online.run(given, settings)
+    if given.command == "checkpoint":
+        from app.cli.backup import checkpoints
+
+        return checkpoints.run(given, settings)
+    from app.cli.backup import stored
+
+    return stored.run(given, settings)

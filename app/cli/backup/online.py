@@ -1,0 +1,100 @@
+"""The verbs of `zapfs backup` and `zapfs checkpoint` that a running server carries out."""
+
+import argparse
+import json
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from app.cli import admin
+from app.cli.admin import AdminClient, RequestRefused, ServerUnavailable
+from app.cli.backup.reports import CLUSTER_REFUSAL, shown_progress, tier_lines
+from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, format_table, print_error, print_lines
+from app.config.settings import Settings
+from app.core.backup.destination import parse_destination
+
+_PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}
+_POLL_SECONDS_MIN: Final = 0.05
+_POLL_SECONDS_MAX: Final = 1.0
+_JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
+Job = Mapping[str, Any]
+
+
+def run(given: argparse.Namespace, settings: Settings) -> int:
+    """Returns the exit code. Raises CannotStart, OSError, ValueError."""
+    client, path = admin.connect(given, settings), _PATHS[given.command]
+    try:
+        if given.verb == "status":
+            return _print_status(client.request("GET", path), as_json=given.json)
+        if given.verb in ("cancel", "promote"):
+            client.request("POST", f"{path}/{given.verb}")
+            print_lines(["{}" if given.json else f"backup {given.verb}: done"])
+            return 0
+        return _run_job(client, path, given)
+    except RequestRefused as error:
+        print_error(CLUSTER_REFUSAL if str(error).startswith("NoSuchPath") else str(error))
+        return 3 if isinstance(error, ServerUnavailable) else 1
+
+
+def _print_status(status: Mapping[str, Any], *, as_json: bool) -> int:
+    fields = {name: value for name, value in status.items() if name != "jobs"}
+    jobs = ["", *format_table(status["jobs"], _JOB_COLUMNS)] if status["jobs"] else []
+    print_lines([json.dumps(status, indent=1)] if as_json else [*format_fields(fields), *jobs])
+    return 0
+
+
+def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
+    body: dict[str, Any] | None = None
+    if given.command == "backup":
+        named = given.destination is not None
+        body = {"destination": str(parse_destination(given.destination, str(Path.cwd()))) if named else ""}
+        body |= {"initialize": given.initialize} if given.verb == "create" else {}
+    job: Job = client.request("POST", path + ("/prune" if given.verb == "prune" else ""), body)
+    if given.no_wait:
+        print_lines([json.dumps(job, indent=1) if given.json else "started; `zapfs backup status` shows the progress"])
+        return 0
+    try:
+        job = _wait(client, path, job)
+    except KeyboardInterrupt:
+        print_error(f"no longer waiting; the {job['kind']} continues, and `zapfs {given.command} status` shows it")
+        return EXIT_INTERRUPTED
+    print_lines([json.dumps(job, indent=1)] if given.json else _result_lines(job))
+    if job["error"]:
+        print_error(job["error"])
+    return 1 if job["error"] else 0
+
+
+def _wait(client: AdminClient, path: str, job: Job) -> Job:
+    """The finished job. Raises RequestRefused."""
+    pause_s, job_id, kind = _POLL_SECONDS_MIN, job["job_id"], job["kind"]
+    with shown_progress(kind) as progress:
+        while job["state"] == "running":
+            if job["phase"] != progress.phase:
+                progress.begin(job["phase"], job["total_bytes"])
+            progress.advance(job["done_bytes"] - progress.done_bytes)
+            time.sleep(pause_s)
+            pause_s = min(pause_s * 1.5, _POLL_SECONDS_MAX)
+            found = [each for each in client.request("GET", path)["jobs"] if each["job_id"] == job_id]
+            if not found:
+                raise ServerUnavailable(f"the server was restarted during the {kind}; repeat the command")
+            job = found[0]
+    return job
+
+
+def _result_lines(job: Job) -> list[str]:
+    result, lines = job["result"], []
+    if job["kind"] == "checkpoint":
+        return format_fields(result)
+    if "name" in result:
+        lines += [
+            f"backup {result['name']} at {job['destination']}: {result['objects']} objects",
+            f"copied {result['copied_chunks']} of {result['chunks']} chunks ({format_size(result['copied_bytes'])} of "
+            f"{format_size(result['chunk_bytes'])}); {format_size(result['written_bytes'])} written, database included",
+            *tier_lines(result["tiered_objects"]),
+            f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup. Keep "
+            f"a copy of {result['master_key_location']} and the server's settings in a separate place.",
+        ]
+    if "pruned_backups" in result:
+        lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")
+    return lines

@@ -1,0 +1,143 @@
+"""The manifests of server backups and metadata checkpoints. Field names are part of the stored format.
+
+A manifest is one JSON object: `format`, `content`, and `sha256` of the content in canonical form. See
+docs/internals/backup.md.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
+from hashlib import sha256
+from typing import Any, Final, TypeVar
+
+from app.core.errors import Corrupt, LaterRelease
+from app.core.model import iso_basic
+
+FORMAT: Final = 1
+KEY_BYTES: Final = 31
+"""A block's key: this much of the BLAKE3 hash of its bytes. The last byte of a chunk id may be a profile number."""
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseSummary:
+    """A verified copy of the database. `digest`: BLAKE3 of the file. `objects`: versions, without delete markers.
+    `tiered_objects`: those of them whose data is stored at a tier only."""
+
+    database_id: str
+    file_bytes: int
+    digest: str
+    objects: int
+    object_bytes: int
+    tiered_objects: int
+
+
+@dataclass(frozen=True, slots=True)
+class KeyTree:
+    """A list of block keys, stored as a tree of blocks. `root`: a key in hex. `depth`: levels of blocks."""
+
+    root: str
+    depth: int
+
+
+@dataclass(frozen=True, slots=True)
+class CopyCounts:
+    """`chunks`: that the database refers to. `copied_…`: that the destination did not have. `missing_chunks`: that the
+    server could not read. `written_bytes`: added to the destination, database included."""
+
+    chunks: int = 0
+    chunk_bytes: int = 0
+    copied_chunks: int = 0
+    copied_bytes: int = 0
+    missing_chunks: int = 0
+    written_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class BackupManifest:
+    """One server backup. `sequence` orders the backups of a destination. `master_keys`: the ids of those in use."""
+
+    name: str
+    sequence: int
+    created_ms: int
+    release: str
+    master_keys: tuple[str, ...]
+    database: DatabaseSummary
+    counts: CopyCounts
+    database_blocks: KeyTree
+    control_blocks: KeyTree
+    chunk_blocks: KeyTree
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the server could read every chunk."""
+        return not self.counts.missing_chunks
+
+    @classmethod
+    def decode(cls, document: bytes) -> "BackupManifest":
+        """Raises Corrupt, LaterRelease."""
+        trees = dict.fromkeys(("database_blocks", "control_blocks", "chunk_blocks"), KeyTree)
+        return _build(cls, document, {"database": DatabaseSummary, "counts": CopyCounts, **trees})
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointManifest:
+    """One metadata checkpoint. `root_id`: the canonical id of the root account, which identifies the control state.
+    `devices`: device id by path. `files`: BLAKE3 of the other files, by name. `stored_bytes`: their sum."""
+
+    name: str
+    sequence: int
+    created_ms: int
+    master_keys: tuple[str, ...]
+    database: DatabaseSummary
+    root_id: str
+    control_version: int
+    devices: Mapping[str, str]
+    files: Mapping[str, str]
+    stored_bytes: int
+
+    @classmethod
+    def decode(cls, document: bytes) -> "CheckpointManifest":
+        """Raises Corrupt, LaterRelease."""
+        return _build(cls, document, {"database": DatabaseSummary})
+
+
+def copy_name(created_ms: int, sequence: int) -> str:
+    """The name of a backup or checkpoint, such as 20261123T041500Z-17."""
+    return f"{iso_basic(created_ms // 1000)}-{sequence}"
+
+
+def encode_manifest(manifest: BackupManifest | CheckpointManifest) -> bytes:
+    """The stored form of a manifest."""
+    return encode_document(asdict(manifest))
+
+
+def encode_document(content: Mapping[str, Any]) -> bytes:
+    """JSON values with the format's version and a checksum."""
+    return json.dumps({"format": FORMAT, "sha256": _digest(content), "content": content}, indent=1).encode() + b"\n"
+
+
+def decode_document(document: bytes) -> dict[str, Any]:
+    """The inverse of `encode_document`. Raises Corrupt, LaterRelease."""
+    try:
+        found = json.loads(document)
+        if found["format"] != FORMAT:
+            raise LaterRelease(f"it has format {found['format']}, of a later release of ZapFS")
+        if found["sha256"] != _digest(found["content"]):
+            raise Corrupt("checksum mismatch")
+        return dict(found["content"])
+    except (ValueError, LookupError, TypeError) as error:
+        raise Corrupt("it does not parse") from error
+
+
+def _digest(content: object) -> str:
+    return sha256(json.dumps(content, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
+
+
+def _build(kind: Callable[..., T], document: bytes, nested: Mapping[str, Callable[..., object]]) -> T:
+    content = decode_document(document)
+    try:
+        parts = {name: part(**content[name]) for name, part in nested.items()}
+        return kind(**{**content, **parts, "master_keys": tuple(content["master_keys"])})
+    except (LookupError, TypeError) as error:
+        raise Corrupt(f"it has unexpected fields: {error}") from error

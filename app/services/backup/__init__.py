@@ -1,0 +1,1 @@
+"""What server backups and metadata checkpoints need from a server."""

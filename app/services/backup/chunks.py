@@ -1,0 +1,66 @@
+"""Reads the chunks that a copy of the database refers to, and keeps them from garbage collection meanwhile."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from app.core import limits
+from app.core.checksums import hasher
+from app.core.errors import Corrupt, Overloaded, StoreError
+from app.core.model import ChunkEntry
+from app.ports.storage import ChunkStore, ReadTracker
+from app.runtime.tasks import ThreadPool
+from app.services.storage.reader import ChunkOpener
+from app.services.storage.writer import CHUNK_ID_ALGORITHM
+
+
+class HeldReads:
+    """app.ports.storage.ReadTracker for the garbage collector of this process: a backup counts as one long read."""
+
+    def __init__(self, tracker: ReadTracker) -> None:
+        self._tracker = tracker
+        self._since_ms: list[int] = []
+
+    @contextmanager
+    def held(self, since_ms: int) -> Iterator[None]:
+        """Blobs released from `since_ms` on are not deleted within the context."""
+        self._since_ms.append(since_ms)
+        try:
+            yield
+        finally:
+            self._since_ms.remove(since_ms)
+
+    def publish(self, oldest_ms: int | None) -> None:
+        """See ReadTracker."""
+        self._tracker.publish(oldest_ms)
+
+    def oldest_ms(self) -> int:
+        """See ReadTracker."""
+        return min([self._tracker.oldest_ms(), *self._since_ms])
+
+
+def read_chunk(opener: ChunkOpener, entry: ChunkEntry, offload: ThreadPool) -> bytes:
+    """The bytes of a chunk, verified against its id, also if its blob was replaced. Raises StoreError."""
+    with opener.open(entry) as reader:
+        starts = range(0, entry.length, limits.SLICE_BYTES)
+        data = b"".join([reader.read(start, min(limits.SLICE_BYTES, entry.length - start)) for start in starts])
+    hashing = hasher(CHUNK_ID_ALGORITHM)
+    if len(data) > limits.BLOB_SLICE_BYTES:
+        offload.call(hashing.update, memoryview(data))
+    else:
+        hashing.update(memoryview(data))
+    if hashing.digest()[:-1] != entry.chunk_id[:-1]:  # the last byte may be a profile number
+        raise Corrupt("its bytes do not match its id")
+    return data
+
+
+def is_readable(chunks: ChunkStore, entry: ChunkEntry, fragments: int) -> bool:
+    """Whether a chunk exists, by reading one block of each of its data fragments."""
+    try:
+        with chunks.open(entry.blob_id, entry.length) as reader:
+            for start in range(0, entry.length, -(-entry.length // fragments)):
+                reader.read(start, 1)
+    except Overloaded:
+        raise
+    except StoreError:
+        return False
+    return True

@@ -1,0 +1,90 @@
+"""Long operations that run in the background, one at a time, and whose progress and result can be queried."""
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import gevent
+
+from app.core.backup.progress import Progress
+from app.core.errors import Conflict, StoreError, Unavailable
+from app.core.limits import JOBS_REMEMBERED
+from app.services.context import ClockAndIds
+
+RUNNING: Final = "running"
+DONE: Final = "done"
+FAILED: Final = "failed"
+
+
+@dataclass(slots=True)
+class Job:
+    """`result`: JSON values; a failed job may have a partial one. `error`: why it failed."""
+
+    job_id: str
+    kind: str
+    destination: str
+    started_ms: int
+    progress: Progress = field(init=False)
+    state: str = RUNNING
+    finished_ms: int = 0
+    error: str = ""
+    result: Mapping[str, Any] = field(default_factory=dict)
+    is_cancelled: bool = False
+
+    def __post_init__(self) -> None:
+        self.progress = Progress(self._on_progress)
+
+    def _on_progress(self, _: Progress) -> None:
+        gevent.sleep(0)  # a job must not keep the process from serving
+        if self.is_cancelled:
+            raise Unavailable("cancelled")
+
+
+class Jobs:
+    """`on_end` gets each finished job. `on_bug` gets exceptions other than store errors."""
+
+    def __init__(
+        self, sources: ClockAndIds, on_end: Callable[[Job], object], on_bug: Callable[[Exception], object]
+    ) -> None:
+        self.recent: deque[Job] = deque(maxlen=JOBS_REMEMBERED)
+        self._sources = sources
+        self._on_end = on_end
+        self._on_bug = on_bug
+        self._greenlet: Any = None
+
+    @property
+    def running(self) -> Job | None:
+        """The job in progress."""
+        return self.recent[0] if self.recent and self.recent[0].state == RUNNING else None
+
+    def start(self, kind: str, destination: str, work: Callable[[Job], object]) -> Job:
+        """Raises Conflict while another job is running."""
+        if self.running is not None:
+            raise Conflict(f"a {self.running.kind} is in progress; try again when it has finished")
+        job = Job(self._sources.new_id().hex(), kind, destination, self._sources.now_ms())
+        self.recent.appendleft(job)
+        self._greenlet = gevent.spawn(self._run, job, work)
+        return job
+
+    def cancel(self) -> None:
+        """Make the running job stop at its next step."""
+        if self.running is not None:
+            self.running.is_cancelled = True
+
+    def close(self) -> None:
+        """Cancel the running job and wait for it."""
+        self.cancel()
+        if self._greenlet is not None:
+            self._greenlet.join()
+
+    def _run(self, job: Job, work: Callable[[Job], object]) -> None:
+        try:
+            work(job)
+        except StoreError as error:
+            job.error = "cancelled" if job.is_cancelled else str(error) or type(error).__name__
+        except Exception as error:  # noqa: BLE001 -- the job must end, or no other one could start
+            job.error = "internal error; the server's log has the traceback"
+            self._on_bug(error)
+        job.state, job.finished_ms = FAILED if job.error else DONE, self._sources.now_ms()
+        self._on_end(job)

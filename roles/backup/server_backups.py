@@ -1,0 +1,265 @@
+"""Runs server backups and prunes in the manager process, on schedule and on request. See docs/backup.md."""
+
+import json
+import math
+import os
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import gevent
+
+from app.adapters.backup import contents
+from app.adapters.backup.blocks import BlockStore
+from app.adapters.backup.catalog import Catalog
+from app.adapters.backup.repository import DestinationLock, Repository
+from app.core import limits
+from app.core.backup.destination import Destination, parse_destination
+from app.core.backup.manifests import BackupManifest
+from app.core.backup.retention import Retention
+from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.ports.remotes import Remotes
+from app.ports.storage import ChunkStore
+from app.runtime.tasks import ThreadPool, Throttle
+from app.runtime.telemetry.metrics import Readings
+from app.services.backup.chunks import HeldReads
+from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, is_isolated
+from app.services.backup.jobs import Job, Jobs
+from app.services.storage.reader import ChunkOpener
+from roles.backup import destinations, master_keys
+from roles.backup.copying import BackupWriter
+from roles.backup.source import MetadataSource
+from roles.known_devices import KnownDevices
+from roles.process import CLOCK_AND_IDS, now_ms
+
+OWNER_NOTE: Final = "backup/owner"
+"""Of a restored server, whose database has a new id: the id that owns the destination of the original."""
+_HISTORY_NOTE: Final = "backup/to/"
+"""Followed by a destination that was initialized. JSON: `last_ms`, when the newest backup began, and `complete_ms`."""
+_BACKUP: Final = "backup"
+
+
+class _Session(NamedTuple):
+    """A destination whose lock is held."""
+
+    repository: Repository
+    lock: DestinationLock
+    blocks: BlockStore
+    directory: Path
+    offload: ThreadPool
+
+
+class ServerBackups:
+    """app.api.admin.backups.ServerBackupActions."""
+
+    def __init__(self, source: MetadataSource, chunks: ChunkStore, reads: HeldReads, remotes: Remotes) -> None:
+        self._source = source
+        self._settings = source.settings
+        self._opener = ChunkOpener(source.store, chunks)
+        self._reads = reads
+        self._remotes = remotes
+        self._log = source.running.log
+        self._failures = 0
+        self._scheduled: Job | None = None  # the last finished backup to the scheduled destination
+        self.jobs = Jobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error))
+
+    # --- requests
+
+    def destination(self, text: str) -> Destination:
+        """The destination of a request; "" for the scheduled one."""
+        if not text and not self._settings.server_backup_to:
+            raise CommandRefused("InvalidInput", "Name a destination, or set server_backup_to.")
+        try:
+            return parse_destination(text or self._settings.server_backup_to)
+        except ValueError as error:
+            raise CommandRefused("InvalidInput", f"destination: {error}") from error
+
+    def start_backup(self, destination: Destination, *, initialize: bool = False) -> Job:
+        """Raises Conflict while a backup or a prune is running."""
+        return self.jobs.start(_BACKUP, str(destination), partial(self._back_up, destination, initialize))
+
+    def start_prune(self, destination: Destination) -> Job:
+        """Raises Conflict while a backup or a prune is running."""
+        return self.jobs.start("prune", str(destination), partial(self._prune_only, destination))
+
+    def promote(self) -> None:
+        """End the isolation, durably."""
+        self._source.store.note_put(ISOLATION_NOTE, None)
+
+    def step(self) -> None:
+        """Start the scheduled backup if it is due. Raises StoreError."""
+        if self.jobs.running is not None or is_isolated(self._source.store):
+            return
+        last, interval_ms = self._scheduled, self._settings.server_backup_interval_s * 1000
+        if last is not None and 0 <= now_ms() - last.finished_ms < min(interval_ms, limits.BACKUP_RETRY_SECONDS * 1000):
+            return
+        if not 0 <= now_ms() - self._history(self._settings.server_backup_to).get("last_ms", 0) < interval_ms:
+            self.start_backup(self.destination(""))
+
+    # --- status
+
+    def status(self) -> tuple[str, int, int]:
+        """See Schedule."""
+        name = self._settings.server_backup_to
+        if not name:
+            return "", 0, 0
+        return name, self._settings.server_backup_interval_s, self._history(name).get("complete_ms", 0)
+
+    def warning(self) -> str:
+        """See Schedule."""
+        with suppress(StoreError):  # readiness reports a database that cannot be read
+            if is_isolated(self._source.store):
+                return ISOLATED
+        error = "" if self._scheduled is None else self._scheduled.error
+        return f"the last server backup failed: {error}" if error else ""
+
+    def gauges(self) -> Readings:
+        """Name -> (help, value). Raises StoreError."""
+        _, interval_s, last_ms = self.status()
+        return {
+            "zapfs_server_backup_age_seconds": (
+                "Seconds since the newest complete backup to server_backup_to began.",
+                (now_ms() - last_ms) / 1000 if last_ms else math.inf,
+            ),
+            "zapfs_server_backup_interval_seconds": (
+                "Seconds between server backups; 0 without a schedule.",
+                interval_s,
+            ),
+            "zapfs_server_backup_failed": (
+                "1 if the last backup to server_backup_to failed.",
+                int(self._scheduled is not None and bool(self._scheduled.error)),
+            ),
+            "zapfs_server_backup_failures_total": ("Server backups and prunes that failed.", self._failures),
+            "zapfs_server_backup_running": ("1 during a server backup or prune.", int(self.jobs.running is not None)),
+            "zapfs_server_isolated": ("1 until a restored server is promoted.", int(is_isolated(self._source.store))),
+        }
+
+    def _history(self, name: str) -> dict[str, int]:
+        try:
+            return dict(json.loads(self._source.note(_HISTORY_NOTE + name) or b"{}"))
+        except (ValueError, TypeError):
+            return {}
+
+    def _record(self, name: str, **times_ms: int) -> None:
+        self._source.store.note_put(_HISTORY_NOTE + name, json.dumps(self._history(name) | times_ms).encode())
+
+    def _report(self, job: Job) -> None:
+        if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
+            self._scheduled = job
+        if job.error:
+            self._failures += 1
+            self._log.write("warning", f"server {job.kind} failed", reason=job.error)
+        else:
+            self._log.write("info", f"server {job.kind} finished", reason=job.destination)
+
+    # --- the jobs
+
+    def _back_up(self, destination: Destination, initialize: bool, job: Job) -> None:
+        with self._session(job, destination, initialize=initialize) as session:
+            backups = session.repository.list_backups().backups
+            with self._reads.held(now_ms()), self._source.copy(job, session.directory, session.offload) as copy:
+                spend = self._pace(job, session.lock)
+                writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
+                manifest = writer.write(job.started_ms, backups[0].sequence + 1 if backups else 1)
+            copy.snapshot.path.unlink()
+            session.lock.confirm()
+            session.repository.commit(manifest)
+            job.result = self._result(manifest)
+            complete = {"complete_ms": job.started_ms} if manifest.is_complete else {}
+            self._record(job.destination, last_ms=job.started_ms, **complete)
+            if job.destination == self._settings.server_backup_to:
+                self._prune(job, session)
+        if not manifest.is_complete:
+            raise Corrupt(
+                f"backup {manifest.name} is incomplete: {manifest.counts.missing_chunks} chunks could not be read "
+                f"({writer.first_error}). `zapfs fsck` names the objects"
+            )
+
+    def _pace(self, job: Job, lock: DestinationLock) -> Throttle:
+        def pause(seconds: float) -> None:
+            gevent.sleep(min(seconds, 1))
+            job.progress.advance(0)
+            lock.renew()
+
+        return Throttle(lambda: self._settings.server_backup_bytes_per_s, time.monotonic, pause)
+
+    def _result(self, manifest: BackupManifest) -> dict[str, Any]:
+        return {
+            "name": manifest.name,
+            "objects": manifest.database.objects,
+            "tiered_objects": manifest.database.tiered_objects,
+            "database_bytes": manifest.database.file_bytes,
+            **asdict(manifest.counts),
+            "master_keys": list(manifest.master_keys),
+            "master_key_location": master_keys.key_location(self._settings),
+        }
+
+    def _prune_only(self, destination: Destination, job: Job) -> None:
+        with self._session(job, destination, initialize=None) as session:
+            self._prune(job, session)
+
+    def _prune(self, job: Job, session: _Session) -> None:
+        job.progress.begin("pruning")
+        settings = self._settings
+        retention = Retention(
+            settings.server_backup_keep, settings.server_backup_keep_days, settings.server_backup_keep_weeks
+        )
+        pruned = contents.prune_backups(session.repository, session.blocks, session.lock, retention, job.progress)
+        job.result = {**job.result, "pruned_backups": pruned.backups, "freed_bytes": pruned.freed_bytes}
+
+    @contextmanager
+    def _session(self, job: Job, destination: Destination, *, initialize: bool | None) -> Iterator[_Session]:
+        """`initialize`: None never begins a destination, False only one that this server has not used."""
+        if is_isolated(self._source.store):
+            raise Conflict(ISOLATED)
+        with self._source.workspace("backup") as (directory, offload):
+            repository = self._open(destination, offload, initialize)
+            own = self._settings.data_dir.stat()
+            holder = f"{socket.gethostname()}:{self._settings.data_dir.absolute()} (inode {own.st_ino})"
+            lock = DestinationLock(repository.files, holder, job.job_id, now_ms)
+            with (
+                lock.held(),
+                closing(Catalog(directory / "catalog.db")) as catalog,
+                closing(BlockStore(repository.files, catalog, offload.call, os.urandom)) as blocks,
+            ):
+                blocks.before_write = lock.renew
+                job.progress.begin("reading the destination")
+                blocks.load(job.progress)
+                if blocks.unreadable_packs:
+                    reason = f"{repository.name}: run `zapfs backup verify`"
+                    self._log.write("warning", "backup packs unreadable", count=blocks.unreadable_packs, reason=reason)
+                yield _Session(repository, lock, blocks, directory, offload)
+
+    def _open(self, destination: Destination, offload: ThreadPool, initialize: bool | None) -> Repository:
+        name = str(destination)
+        was_used = bool(self._source.note(_HISTORY_NOTE + name))
+        may_begin = bool(initialize) or (initialize is not None and not was_used)
+        if destination.directory:
+            own = [self._settings.data_dir, *map(Path, KnownDevices(self._settings.data_dir).read())]
+            if not offload.call(partial(destinations.prepare_directory, Path(name), own, create=may_begin)):
+                raise _no_backups(name, was_used=was_used)
+        repository = destinations.open_repository(destination, self._settings, lambda: self._remotes, offload.call)
+        owner, found = self._source.note(OWNER_NOTE).decode() or self._source.database_id, repository.owner()
+        if found is None and may_begin:
+            repository.initialize(owner)
+        elif found is None:
+            raise _no_backups(name, was_used=was_used)
+        elif found != owner:
+            raise Conflict(f"{name} has the backups of another server: give each server its own destination")
+        if not was_used:
+            self._record(name)
+        return repository
+
+
+def _no_backups(name: str, *, was_used: bool) -> StoreError:
+    if not was_used:
+        return Missing(f"{name} has no backups")
+    return Unavailable(
+        f"{name} had backups of this server and has none now. Mount its disk; to start over there, run "
+        f"`zapfs backup create --initialize {name}`"
+    )
