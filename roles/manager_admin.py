@@ -81,7 +81,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     parts = partial(cluster_client.control_state_gauges, cluster), backups.gauges, status.gauges, raft.gauges
     exposed = node_metrics.exposition(running, not_ready, *parts)
     return AdminApi(
-        Probes(not_ready, exposed, lambda: "; ".join(status.warnings())),
+        Probes(not_ready, exposed, lambda: "; ".join((*status.metadata().problems, *status.warnings()))),
         [
             *account_endpoints(accounts, iam),
             *identity_endpoints(iam, accounts),

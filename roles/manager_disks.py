@@ -1,17 +1,18 @@
 """What the manager process of `zapfs server` does for its disks: repair, watching them, and the admin API for them."""
 
 import os
-from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from importlib.metadata import version
 from time import monotonic
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import gevent
 
 from app.adapters.server_copy.files import ROOT
-from app.adapters.server_copy.link import COMPLETE, CopyLink
+from app.adapters.storage.only_device import OnlyDevice
 from app.api.admin import buckets
 from app.api.admin.cluster import cluster_endpoints
 from app.api.admin.disks import ChangedDisks, disk_endpoints
@@ -19,20 +20,32 @@ from app.api.admin.endpoints import Endpoint
 from app.config.settings import Settings
 from app.core import limits
 from app.core.cluster.state import FORMATS
-from app.core.placement.cluster_map import NodeHealth, NodeRelease, NodeReport, Placement
+from app.core.model import BlobId
+from app.core.placement.cluster_map import (
+    DRAINING,
+    IN,
+    NodeHealth,
+    NodeRelease,
+    NodeReport,
+    Placement,
+    profile_number_of,
+)
 from app.core.placement.local_disks import NODE_ID
 from app.ports.metadata import MetadataStore
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP
 from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
-from app.services.cluster.admin import ClusterChanges, ClusterStatus
-from app.services.cluster.disk_status import DiskStatus, single_disk_summary
+from app.services.cluster.admin import ClusterChanges, ClusterStatus, safety_gauges
+from app.services.cluster.disk_status import DiskStatus, readiness_warning, single_disk_summary
 from app.services.cluster.disks import DiskChanges, DiskWatch
+from app.services.cluster.metadata_status import metadata_of_server
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import CommandSubmitter
+from app.services.healing.census import ChunkCensus, FindAbsent, absent_blobs
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterDeps, ClusterView
-from app.services.placement.former_disk import GrownChunkStore
+from app.services.placement.former_disk import FormerChunks, GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles import redundancy_file, server_places, stores
 from roles.data_dir import DataDir
@@ -60,16 +73,17 @@ def start(
     running: WorkerProcess, commands: CommandSubmitter, store: MetadataStore, storage: ServerStorage
 ) -> DiskParts:
     """Start the work on the disks; without any there is only one line to show."""
-    if not running.config.settings.metadata_url:
-        running.run_every("log reserve", _RESERVE_SECONDS, partial(_reserve_log, running.config.settings)).run_now()
+    running.run_every("log reserve", _RESERVE_SECONDS, partial(_reserve_log, running.config.settings)).run_now()
     if storage.disks is None:
-        return DiskParts(disk_endpoints(partial(_only_disk, running), None))
+        assert isinstance(storage.chunks, OnlyDevice)
+        return _only_disk(running, store, storage.chunks)
     cluster, disks = commands.cluster, storage.disks
 
     def placement() -> Placement:
         return cluster.state().placement
 
-    own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement))
+    census = _start_census(running, store, partial(_absent_from_disks, storage, placement))
+    own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census)
     running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
     own.devices.start_healing(
         ClusterDeps(
@@ -88,9 +102,9 @@ def start(
     _watch(running, commands, disks, changes.finish_removals, own)
     if isinstance(storage.chunks, GrownChunkStore):
         _empty_former_disk(running, placement, store, storage.chunks)
-    status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running))
-    shown = DiskStatus(cluster, status, disks)
-    running.run_every("redundancy", limits.HEARTBEAT_SECONDS, shown.observe)
+    status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
+    shown = DiskStatus(status, disks)
+    running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
 
     rehearsal = Rehearsal(commands, own, wide=False)
     endpoints = [
@@ -103,12 +117,12 @@ def start(
     ]
 
     def gauges() -> Readings:
-        copied = _is_database_copied(running.config.settings)
+        copied = copies().losses_survived > 0
         text = "1 while every change of the database is durable on a second disk too."
         of_copy = {"zapfs_database_copied": (text, float(copied))}
         return {**own.devices.gauges(), **status.gauges(), **shown.gauges(), **of_copy}
 
-    return DiskParts(endpoints, gauges, shown.warning)
+    return DiskParts(endpoints, gauges, lambda: readiness_warning(shown.summary()))
 
 
 def _reserve_log(settings: Settings) -> None:
@@ -122,14 +136,6 @@ def _view(own: "_OwnNode", placement: Callable[[], Placement]) -> ClusterView:
     return ClusterView(placement(), own.devices.numbers(), own.health())
 
 
-def _is_database_copied(settings: Settings) -> bool:
-    try:
-        with closing(CopyLink(DataDir(settings.data_dir).database)) as link:
-            return link.read().phase == COMPLETE
-    except FileNotFoundError:
-        return False
-
-
 def _wait_for_workers() -> None:
     """Until every worker has opened a disk that is new."""
     gevent.sleep(_SETTLE_SECONDS)
@@ -138,18 +144,34 @@ def _wait_for_workers() -> None:
 class _OwnNode:
     """app.ports.cluster.HeartbeatClient for the only node there is, which needs no heartbeats."""
 
-    def __init__(self, devices: NodeDevices) -> None:
+    def __init__(self, devices: NodeDevices, is_up: Callable[[int], bool], census: ChunkCensus) -> None:
         self.devices = devices
+        self._is_up = is_up
+        self._census = census
         self._health: dict[str, NodeHealth] = {}
 
     def refresh(self) -> None:
-        """Take a new report. Called as often as a node of a cluster sends one."""
+        """Take a new report, with the chunks that only the census can find. Called as often as a node of a cluster
+        sends one."""
         report = self.devices.report("")
+        ledger = dict(report.ledger)
+        for blob_id in self._census.lost():
+            number = str(profile_number_of(blob_id))
+            number = number if number in ledger else next(iter(ledger))  # stored before there were disks
+            ledger[number] = replace(ledger[number], lost=ledger[number].lost + 1)
+        report = replace(report, ledger=ledger)
         self._health = {NODE_ID: NodeHealth(NODE_ID, True, now_ms(), report, NodeRelease(version("zapfs"), FORMATS))}
 
     def health(self) -> Mapping[str, NodeHealth]:
-        """See HeartbeatClient."""
-        return self._health
+        """See HeartbeatClient. A disk that has failed since the last report is down at once."""
+        own = self._health.get(NODE_ID)
+        if own is None or own.report is None:
+            return self._health
+        devices = tuple(
+            replace(one, status=DEVICE_DOWN) if one.status == DEVICE_UP and not self._is_up(one.number) else one
+            for one in own.report.devices
+        )
+        return {NODE_ID: replace(own, report=replace(own.report, devices=devices))}
 
     def send_heartbeat(self, report: NodeReport) -> None:
         """See HeartbeatClient. Nobody waits for one."""
@@ -184,7 +206,42 @@ def _empty_former_disk(
     running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step)
 
 
-def _only_disk(running: WorkerProcess) -> Mapping[str, object]:
-    path = running.config.settings.data_dir.absolute()
-    space = os.statvfs(path)
-    return single_disk_summary(str(path), space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize)
+def _start_census(running: WorkerProcess, store: MetadataStore, find_absent: FindAbsent) -> ChunkCensus:
+    census = ChunkCensus(store, find_absent)
+    running.run_every("census", limits.CENSUS_SECONDS, census.step)
+    return census
+
+
+def _absent_from(store: OnlyDevice | FormerChunks, blob_ids: Sequence[BlobId]) -> list[BlobId]:
+    return [blob_id for blob_id, held in zip(blob_ids, store.has_many(blob_ids), strict=True) if not held]
+
+
+def _absent_from_disks(
+    storage: ServerStorage, placement: Callable[[], Placement], blob_ids: Sequence[BlobId]
+) -> list[BlobId]:
+    """See FindAbsent. While a disk is down nothing is found, and the status shows the disk."""
+    disks, now = storage.disks, placement()
+    serving = [number for number, device in now.devices.items() if device.state in (IN, DRAINING)]
+    if disks is None or not all(map(disks.is_up, serving)):
+        return []
+    if isinstance(storage.chunks, GrownChunkStore):
+        blob_ids = _absent_from(storage.chunks.former, blob_ids)
+    return absent_blobs(now, disks.device, serving, blob_ids)
+
+
+def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice) -> DiskParts:
+    settings = running.config.settings
+    census = _start_census(running, store, partial(_absent_from, device))
+
+    def summary() -> Mapping[str, Any]:
+        path = settings.data_dir.absolute()
+        space = os.statvfs(path)
+        sizes = {"bytes_total": space.f_blocks * space.f_frsize, "bytes_free": space.f_bavail * space.f_frsize}
+        row = {"path": str(path), "why": device.problem, **sizes}
+        return single_disk_summary(row, metadata_of_server(metadata_copies(settings)), len(census.lost()))
+
+    def gauges() -> Readings:
+        told = summary()
+        return safety_gauges(told["redundancy"], told["metadata"])
+
+    return DiskParts(disk_endpoints(summary, None), gauges, lambda: readiness_warning(summary()))

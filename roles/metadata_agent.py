@@ -4,7 +4,6 @@ Gateways share one database. Leases in it let one gateway at a time do each kind
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -16,11 +15,9 @@ from app.api.admin import buckets
 from app.api.admin.app import AdminApi, Probes, admin_application
 from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.garbage_collection import garbage_collection_endpoints
-from app.config.settings import Settings
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt
-from app.core.placement.cluster_map import NodeReport
 from app.ports.storage import ChunkStore
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.garbage_collection import (
@@ -46,7 +43,7 @@ from roles import (
 from roles.admin_api import Readiness
 from roles.cluster_client import follow_managers
 from roles.data_dir import DataDir
-from roles.gateway_urls import OwnUrls
+from roles.gateway_heartbeat import GatewayHeartbeat
 from roles.inherited_config import InheritedConfig
 from roles.key_services import background_encryption, build_key_services
 from roles.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
@@ -62,7 +59,7 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, _THREADS)
     cluster = follow_managers(running)
     control_plane.serve_commands(running, cluster)
-    running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, partial(_beat, cluster, config.settings, OwnUrls(config)))
+    heartbeat = GatewayHeartbeat(running, cluster)
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)
     opened = cluster_stores.open_cluster_stores(running, lambda: cluster.state().placement, cluster.health)
@@ -86,6 +83,7 @@ def build(config: InheritedConfig) -> Application:
     unready = Readiness(
         config, store, lambda: _not_ready_reason(cluster.state(), sealer) or database.unbound_reason()
     ).reason
+    heartbeat.watch(unready)
     parts = *_gauges(gc, cluster), work.gauges
     view = lambda: ClusterView(cluster.state().placement, frozenset(), cluster.health())  # noqa: E731 -- asked each time
     api = AdminApi(
@@ -127,12 +125,6 @@ def _readiness_warnings(cluster: RemoteCluster, gc: GarbageCollector) -> Callabl
     """Warnings about a gateway that is ready."""
     status = ClusterStatus(cluster, cluster, now_ms)
     return lambda: "; ".join(filter(None, (cluster_client.cut_off_warning(cluster), *status.warnings(), gc.warning())))
-
-
-def _beat(cluster: RemoteCluster, settings: Settings, urls: OwnUrls) -> None:
-    epoch, address = cluster.state().placement.current.epoch, settings.advertise or str(settings.s3_bind)
-    report = NodeReport(settings.node_id, "metadata", now_ms(), epoch, address, **urls.find()._asdict())
-    cluster.send_heartbeat(replace(report, directory=bool(settings.ldap_url)))
 
 
 def _not_ready_reason(state: ClusterState, sealer: Sealer) -> str:

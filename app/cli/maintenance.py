@@ -37,7 +37,7 @@ _THREADS = 2
 
 
 def fsck(settings: Settings) -> int:
-    """Returns 0 if every object can be read, 1 if not or if the check failed."""
+    """Returns 0 if every object and fragment can be read, 1 if not or if the check failed."""
     try:
         settings = server_places.with_database(settings)
         act_as_owner(settings.data_dir / MARKER)
@@ -131,7 +131,12 @@ def _print_report(report: CheckReport) -> int:
         f"{report.chunks} chunks of {report.chunk_bytes} bytes; "
         f"unreadable objects: {report.unreadable}, orphaned blobs: {report.orphaned}"
     )
-    return 1 if report.unreadable else 0
+    if report.bad_fragments:
+        print_line(
+            f"damaged, missing or unreachable fragments of readable chunks: {report.bad_fragments}. Bring back the "
+            "disks that are down, then run `zapfs admin cluster scrub --now`"
+        )
+    return 1 if report.unreadable or report.bad_fragments else 0
 
 
 # --- zapfs migrate: before the first gateway starts, and before gateways of a newer release do

@@ -150,6 +150,7 @@ def format_status(answer: Row) -> list[str]:
         f"epoch       {answer['epoch']}, of control state {answer['version']}",
         f"healed      {healed}",
         *_redundancy_of_cluster(answer.get("redundancy")),
+        *_metadata(answer.get("metadata"), 12, problems=False),
         *(f"warning     {line}" for line in answer.get("warnings", ())),
         f"nodes       {_nodes(nodes)}",
         f"releases    {_releases(answer.get('releases', {}))}",
@@ -168,9 +169,29 @@ def _redundancy_of_cluster(told: Row | None) -> list[str]:
         return []
     hosts = told["hosts_may_fail"]
     fail = f"any {hosts} hosts may fail" if hosts > 1 else "any one host may fail" if hosts else "no host may fail"
+    data = told.get("data_hosts_may_fail", hosts)
+    if not told.get("may_fail_known", True):
+        fail = f"how many hosts may fail is {_UNKNOWN_MARGIN}"
+    elif data > hosts:
+        fail += f" (object data alone survives the loss of {data})"
     return [f"redundancy  {_since(told['level'], told['level'], told)}; {fail}"]
 
 
+def _metadata(told: Row | None, width: int, *, problems: bool = True) -> list[str]:
+    """Where the database and its standbys are, with labels of `width` characters. Older releases do not send it."""
+    if told is None:
+        return []
+    lines = [("database", told["database"] or "not reported by any gateway")]
+    lines += [("standby", f"{one['path']} ({one['state']})") for one in told["standbys"]]
+    lines += [("set aside", path) for path in told["set_aside"]]
+    lines += [("risk", line) for line in told["single_points_of_failure"]]
+    if not told["serving"]:
+        lines.append(("serving", "no: every gateway refuses requests"))
+    lines += [("warning", line) for line in told["problems"] if problems]
+    return [f"{label:{width}}{text}" for label, text in lines]
+
+
+_UNKNOWN_MARGIN = "unknown until the fragments have been compared"
 _NODE_STATES = ("up", "down", "unknown")
 
 
@@ -256,7 +277,7 @@ def format_disks(answer: Row) -> list[str]:
     rows = [{name: _cell(name, one[name]) for name in columns} for one in answer["disks"]]
     reasons = [one["why"] for one in answer["disks"] if one["why"]]
     heads = [f"redundancy    {_redundancy(answer)}", f"next failure  {_next_failure(answer)}"]
-    return [*heads, "", *format_table(rows), *reasons]
+    return [*heads, *_metadata(answer.get("metadata"), 14), "", *format_table(rows), *reasons]
 
 
 def _redundancy(answer: Row) -> str:
@@ -278,9 +299,14 @@ def _since(text: str, level: str, answer: Row) -> str:
 
 def _next_failure(answer: Row) -> str:
     spare = answer["disks_may_fail"]
-    if not spare:
-        return "objects are lost with the next disk that fails"
-    return "any one disk may fail" if spare == 1 else f"any {spare} disks may fail at once"
+    data = answer.get("data_disks_may_fail", spare)
+    if answer["redundancy"] == "lost":
+        return "some objects cannot be read now: bring back the disks that are down, then run `zapfs fsck`"
+    if not answer.get("may_fail_known", True):
+        return _UNKNOWN_MARGIN
+    text = "any one disk may fail" if spare == 1 else f"any {spare} disks may fail at once"
+    text = text if spare else "objects are lost with the next disk that fails"
+    return f"{text} (limited by the database; object data alone survives {data})" if data > spare else text
 
 
 def _clock(at_ms: int) -> str:

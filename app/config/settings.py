@@ -228,6 +228,15 @@ class Settings(BackupSettings):
         "Most connections that one worker opens to the database at a time.",
         rare=True,
     )
+    metadata_replicas: int = _setting(
+        (CLUSTER, (GATEWAY,)),
+        form.whole_number(0, 16),
+        0,
+        "hosts",
+        "How many hosts of the database may fail without losing an acknowledged write, for the status. 0 asks the "
+        "database. Set it for a managed database, whose replicas a client cannot see.",
+        rare=True,
+    )
     bootstrap: bool = _setting(
         (CLUSTER, (MANAGER,)),
         form.flag,

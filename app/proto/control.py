@@ -67,7 +67,15 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         ),
         {
             profile: RedundancyCounts(
-                counts.full, counts.reduced, counts.critical, counts.lost, counts.unswept, counts.verified_ms
+                counts.full,
+                counts.reduced,
+                counts.critical,
+                counts.lost,
+                counts.unswept,
+                counts.verified_ms,
+                counts.unreadable,
+                counts.hosts_survived if counts.HasField("hosts_survived") else None,
+                counts.disks_survived if counts.HasField("disks_survived") else None,
             )
             for profile, counts in message.ledger.items()
         },
@@ -78,6 +86,9 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         message.admin_url,
         message.certificate,
         message.directory,
+        message.unready,
+        message.database,
+        message.database_replicas,
     )
 
 

@@ -37,20 +37,26 @@ class DeviceReport(_message.Message):
     def __init__(self, number: _Optional[int] = ..., status: _Optional[str] = ..., bytes_total: _Optional[int] = ..., bytes_free: _Optional[int] = ..., fragments: _Optional[int] = ..., errors: _Optional[int] = ...) -> None: ...
 
 class LedgerReport(_message.Message):
-    __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms")
+    __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms", "unreadable", "hosts_survived", "disks_survived")
     FULL_FIELD_NUMBER: _ClassVar[int]
     REDUCED_FIELD_NUMBER: _ClassVar[int]
     CRITICAL_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     UNSWEPT_FIELD_NUMBER: _ClassVar[int]
     VERIFIED_MS_FIELD_NUMBER: _ClassVar[int]
+    UNREADABLE_FIELD_NUMBER: _ClassVar[int]
+    HOSTS_SURVIVED_FIELD_NUMBER: _ClassVar[int]
+    DISKS_SURVIVED_FIELD_NUMBER: _ClassVar[int]
     full: int
     reduced: int
     critical: int
     lost: int
     unswept: int
     verified_ms: int
-    def __init__(self, full: _Optional[int] = ..., reduced: _Optional[int] = ..., critical: _Optional[int] = ..., lost: _Optional[int] = ..., unswept: _Optional[int] = ..., verified_ms: _Optional[int] = ...) -> None: ...
+    unreadable: int
+    hosts_survived: int
+    disks_survived: int
+    def __init__(self, full: _Optional[int] = ..., reduced: _Optional[int] = ..., critical: _Optional[int] = ..., lost: _Optional[int] = ..., unswept: _Optional[int] = ..., verified_ms: _Optional[int] = ..., unreadable: _Optional[int] = ..., hosts_survived: _Optional[int] = ..., disks_survived: _Optional[int] = ...) -> None: ...
 
 class WorkReport(_message.Message):
     __slots__ = ("kind", "done", "waiting", "bytes_per_s", "errors")
@@ -67,7 +73,7 @@ class WorkReport(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., done: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_per_s: _Optional[int] = ..., errors: _Optional[int] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory")
+    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas")
     class LedgerEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -87,6 +93,9 @@ class NodeReport(_message.Message):
     ADMIN_URL_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
     DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    UNREADY_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     role: str
     sent_ms: int
@@ -99,7 +108,10 @@ class NodeReport(_message.Message):
     admin_url: str
     certificate: str
     directory: bool
-    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ...) -> None: ...
+    unready: str
+    database: str
+    database_replicas: int
+    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ...) -> None: ...
 
 class NodeHealth(_message.Message):
     __slots__ = ("node_id", "up", "seen_ms", "report", "release", "formats")

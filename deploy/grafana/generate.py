@@ -190,9 +190,9 @@ STAT: Final[Json] = {"kind": "stat", "size": (4, 4)}
 
 
 def worst(levels: Mapping[str, float]) -> str:
-    """PromQL: the highest of these numbers of which there are chunks with such a redundancy."""
-    series = 'zapfs_cluster_chunks{{job="$job", redundancy="{}"}}'
-    return " or ".join(f"({series.format(level)} > bool 0) * {number}" for level, number in levels.items())
+    """PromQL: those of these numbers whose level of redundancy a status shows."""
+    series = 'zapfs_redundancy{{job="$job", level="{}"}}'
+    return " or ".join(f"{series.format(level)} * {number}" for level, number in levels.items())
 
 
 DISKS: Final[Json] = {
@@ -212,16 +212,16 @@ def filled(labels: str, chosen: str = "{}") -> str:
 
 REDUNDANCY: Final = Panel(
     "Redundancy",
-    {"": f'max({worst({"reduced": 1, "critical": 2, "lost": 3})} or (1 - zapfs_cluster_healed{{job="$job"}}) * 0.5)'},
+    {"": f"max({worst({'full': 0, 'unknown': 0.5, 'reduced': 1, 'critical': 2, 'lost': 3})})"},
     "Critical: the next failure may lose objects. Checking: objects are compared or moved.",
     words={
         0: ("full", GREEN),
-        0.5: ("checking", GREEN),
+        0.5: ("checking", ORANGE),
         1: ("reduced", ORANGE),
         2: ("critical", RED),
         3: ("lost", RED),
     },
-    nothing="1 copy",
+    nothing="unknown",
     **STAT,
 )
 CLUSTER: Final = [
@@ -230,10 +230,11 @@ CLUSTER: Final = [
         "May fail at once",
         {
             "disks": 'min(zapfs_disk_losses_survived{job="$job"})',
-            "hosts": 'min(zapfs_cluster_host_losses_survived{job="$job"}) '
-            'unless on () zapfs_disk_losses_survived{job="$job"}',
+            "hosts": 'min(zapfs_host_losses_survived{job="$job"})',
+            "metadata": 'min(zapfs_metadata_losses_survived{job="$job"})',
         },
-        "How many, whichever they are, without losing an object.",
+        "How many, whichever they are, without losing an object or the metadata. Metadata: the database and the "
+        "control state alone.",
         nothing="none",
         named=True,
         **STAT,

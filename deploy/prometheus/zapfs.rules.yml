@@ -34,25 +34,29 @@ groups:
       # --- objects are at risk
 
       - alert: ZapfsObjectsLost
-        expr: max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="lost"})) > 0
+        expr: >-
+          max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="lost"})) > 0
+          or max by (job) (zapfs_redundancy{level="lost"}) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} chunks of {{ $labels.job }} cannot be read"
+          summary: "Objects of {{ $labels.job }} cannot be read"
           description: >-
             Too many of their copies or fragments are on disks that are away. Bring back any of these disks: do not give
             them up as lost.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsRedundancyCritical
-        expr: max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="critical"})) > 0
+        expr: >-
+          max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="critical"})) > 0
+          or max by (job) (zapfs_redundancy{level="critical"}) > 0
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: "The next failure may lose objects of {{ $labels.job }}"
           description: >-
-            {{ $value }} chunks have no copy or fragment to spare. They are being restored; bring back disks and hosts
-            that are away, and replace none that works.
+            Some chunks have no copy or fragment to spare. Bring back the disks and hosts that are down,
+            and replace none that works.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsRedundancyReduced
@@ -75,6 +79,29 @@ groups:
           description: >-
             If that disk fails, the names of all objects, accounts and keys are lost. The server copies them as soon as
             another disk works and has room.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsMetadataProblem
+        expr: max by (job) (zapfs_metadata_problems) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The database of {{ $labels.job }} is damaged, or a gateway cannot serve"
+          description: >-
+            `zapfs admin status` names the problem and the next step; in a cluster, `zapfs admin cluster status`.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsMetadataSingleCopy
+        expr: >-
+          max by (job) (zapfs_metadata_losses_survived) == 0
+          and max by (job) (zapfs_cluster_host_losses_survived) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The database or the manager of {{ $labels.job }} is a single point of failure"
+          description: >-
+            Object data survives the loss of a host, but the metadata does not. Add a synchronous replica of the
+            database, and run three managers.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsBackupOld

@@ -17,7 +17,7 @@ from app.api.admin.cluster import cluster_endpoints, manager_endpoints
 from app.api.admin.console.site import Doors, add_console
 from app.api.admin.console.visit import ConsoleParts, SessionKey
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
-from app.core.cluster.commands import FoundCluster, GroupsMoved, RegisterNode
+from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
 from app.core.placement.cluster_map import (
     IN,
     DeviceReport,
@@ -63,6 +63,8 @@ class MachinesRoom:
         root = Account("000000000001", "a" * 64, "root", "", 1, (AccessKey(ACCESS, b"sealed"),), root=True)
         for command in (PutRoot("root", root), FoundCluster("found", "c" * 32, 64)):
             assert self.writer.submit(command) == Outcome()
+        for name in self.seats:
+            assert self.writer.submit(PutManagerAddress(name, name, f"{name}:8050")) == Outcome()
         numbers = itertools.count()
         sources = ClockAndIds(now_ms, lambda: next(numbers).to_bytes(16, "big"))
         submitter = credentials.command_submitter(self.writer, sources)
@@ -114,6 +116,11 @@ class MachinesRoom:
         waiting = 0 if ledger is None else ledger.reduced
         work = (HealingProgress("repair", 9, waiting, 50 << 20), HealingProgress("scrub", 5, 8, 8 << 20))
         self.send_heartbeat(NodeReport(name, "file", 1, placement.current.epoch, "", devices, told, work))
+
+    def gateway(self, replicas: int, unready: str = "") -> None:
+        """A heartbeat of the only gateway."""
+        told = {"unready": unready, "database": "db:3306/zapfs", "database_replicas": replicas}
+        self.send_heartbeat(NodeReport("gateway-1", "metadata", 1, address="10.0.2.1:8082", **told))
 
     def silence(self, name: str) -> None:
         self.nodes[name] = NodeHealth(name, False, now_ms() - 60_000, self.nodes[name].report, RELEASE)

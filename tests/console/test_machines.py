@@ -36,6 +36,7 @@ def test_the_overview_of_250_disks_is_small_and_names_what_does_not_work(tmp_pat
     cluster, read = room(tmp_path, 25, 10)
     assert "No disk is in use yet." in read("")
     cluster.add_all()
+    cluster.gateway(replicas=2)
     page = read("")
     assert "Everything is all right. Any 2 hosts may fail at once" in page
     assert page.count("Disk ") == 250
@@ -44,6 +45,17 @@ def test_the_overview_of_250_disks_is_small_and_names_what_does_not_work(tmp_pat
     cluster.status.observe()
     assert "Some redundancy is missing. Any one host may fail" in read("")
     assert "file-7 : Disk 61 down" in read("")
+
+
+def test_the_overview_names_a_single_database_and_one_that_is_down(tmp_path: Path) -> None:
+    cluster, read = room(tmp_path, 3, 1)
+    cluster.add_all()
+    cluster.gateway(replicas=0)
+    assert "the metadata has a single point of failure. If one more host fails" in read("")
+    assert "db:3306/zapfs The database has no synchronous replica" in read("")
+    cluster.gateway(replicas=0, unready="the database does not respond")
+    assert "No gateway can serve requests." in read("")
+    assert "Gateway-1 cannot serve: the database does not respond." in read("")
 
 
 def test_a_step_says_what_it_means_or_why_it_is_refused(tmp_path: Path) -> None:

@@ -122,3 +122,28 @@ def test_a_cluster_serves_stops_when_asked_and_has_everything_when_started_again
         assert process.poll() is None, "one member's end is not the cluster's"
         process.kill()
         assert eventually(lambda: not members(root)), "members outlive a killed launcher"
+
+
+@pytest.mark.slow
+def test_status_and_metrics_show_a_single_database_and_its_failure(tmp_path: Path) -> None:
+    root = tmp_path / "cluster"
+
+    def status() -> str:
+        kept = json.loads((root / "cluster.json").read_text())
+        environment = clean_environment(ZAPFS_ACCESS_KEY=kept["access_key"], ZAPFS_SECRET_KEY=kept["secret_key"])
+        endpoint = f"http://127.0.0.1:{kept['ports']['manager-1.admin_bind']}"
+        command = [*ZAPFS, "admin", "cluster", "status", "--endpoint", endpoint]
+        return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True).stdout
+
+    with running(root, shape=[word for word in SMALL if word != "--sqlite"]) as process:
+        assert client(root).call("PUT", "/bucket").status == 200
+        assert eventually(lambda: "the database has no synchronous replica" in status(), 30), status()
+        assert "there is only one manager" in status()
+        assert eventually(lambda: scraped(root)["zapfs_metadata_problems"] == "0.0", 30)
+        children = map(int, Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split())
+        os.kill(next(pid for pid in children if Path(f"/proc/{pid}/comm").read_text() == "mariadbd\n"), signal.SIGKILL)
+        assert eventually(lambda: scraped(root)["zapfs_cluster_gateways_unready"] == "1.0", 40)
+        shown = status()
+        assert "serving     no" in shown
+        assert "warning     gateway-1 cannot serve" in shown
+        assert client(root).call("GET", "/bucket/key").code == "ServiceUnavailable"

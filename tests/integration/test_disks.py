@@ -9,8 +9,11 @@ import tarfile
 from pathlib import Path
 
 import pytest
+from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from tests.archive import unpack_archive
+from tests.chunk_room import flip
 from tests.integration.processes import eventually
 from tests.integration.server import ROOT, Server, ServerFailed
 
@@ -71,12 +74,50 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
         shutil.rmtree(tmp_path / "c")
         (tmp_path / "c").mkdir()
         assert eventually(lambda: "c is down" in server.admin_get("/ready")[1], 20)
+        server.admin("cluster", "repair", "--pause")
         server.admin("disk", "replace", str(tmp_path / "c"))
+        assert status(server)["disks_may_fail"] < 2
+        assert eventually(lambda: status(server)["may_fail_known"], 60)
+        assert (status(server)["data_disks_may_fail"], status(server)["done_ms"]) == (1, None)
+        server.admin("cluster", "repair", "--resume")
         assert eventually(lambda: status(server)["redundancy"] == "full", 180), server.admin("cluster", "status")
         shutil.rmtree(tmp_path / "a")
         shutil.rmtree(tmp_path / "d")
         assert read(server, "first", first) == first
         assert read(server, "second", second) == second
+        shutil.rmtree(tmp_path / "b")
+        assert eventually(lambda: status(server)["redundancy"] == "lost", 20)
+
+
+def test_status_and_fsck_follow_the_fragments_that_exist(tmp_path):
+    def summary() -> tuple[object, ...]:
+        found = status(server)
+        return found["redundancy"], found["data_disks_may_fail"], found["done_ms"]
+
+    with server_with(tmp_path, "a", "b", "c", "d") as server:
+        server.client().create_bucket(Bucket="bucket")
+        server.client().put_object(Bucket="bucket", Key="key", Body=os.urandom(70_000))
+        assert eventually(lambda: summary() == ("full", 2, None), 30)
+        found = status(server)
+        assert found["disks_may_fail"] == min(2, found["metadata"]["losses_survived"])
+        assert f"database      {tmp_path / 'data'}" in server.admin("status")
+        server.stop()
+        assert server.fsck().returncode == 0
+
+        flip(next((tmp_path / "c/segments").iterdir()), 2 * 4_096 + 5)
+        next((tmp_path / "d/segments").iterdir()).unlink()
+        checked = server.fsck()
+        kinds = sorted(line.split()[0] for line in checked.stdout.splitlines() if ": fragment " in line)
+        assert (checked.returncode, kinds) == (1, ["corrupt", "missing"]), checked.stdout + checked.stderr
+        assert "unreadable objects: 0" in checked.stdout
+
+        for segment in tmp_path.glob("?/segments/*"):
+            segment.unlink()
+        server.start()
+        assert eventually(lambda: summary() == ("lost", 0, None), 40)
+        assert "the redundancy of objects is lost" in server.admin_get("/ready")[1]
+        with pytest.raises(ClientError, match=r"ServiceUnavailable.*the data is lost"):
+            server.client(config=Config(retries={"total_max_attempts": 1})).get_object(Bucket="bucket", Key="key")
 
 
 def test_disks_mounted_at_each_others_paths_are_identified_by_id(tmp_path):

@@ -17,7 +17,7 @@ from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_applic
 from app.cli import main
 from app.cli.output import format_size
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
-from app.core.cluster.commands import FoundCluster, GroupsMoved, RegisterNode
+from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
 from app.core.placement.cluster_map import (
     DRAINING,
     DeviceReport,
@@ -159,7 +159,7 @@ def test_waiting_devices_are_added_and_the_cluster_is_healed_when_every_node_say
     assert (profile["redundancy"], profile["full"], profile["in_force"]) == ("3 copies", 30, True)
     shown = rig("status")
     assert "healed      yes" in shown
-    assert "redundancy  full; any 2 hosts may fail" in shown
+    assert "redundancy  full; no host may fail (object data alone survives the loss of 2)" in shown
     assert "6 in; 75 % of 6.0 TiB filled" in shown
 
 
@@ -383,7 +383,7 @@ def test_the_maps_are_told_in_full_and_only_root_is_answered(rig, monkeypatch):
     assert maps == {"3": [list(homes) for homes in rig.writer.state().placement.current.maps[3]]}
     assert rig("layout").splitlines()[3].split() == ["3", "0", ",".join(map(str, maps["3"][0])), "yes"]
     nodes = rig("nodes").splitlines()
-    assert nodes[1].split() == ["file-1", "file", "yes", "3", "10.0.0.1:8081", "rack-1", "0", "1,2", "0.1.0"]
+    assert nodes[1].split() == ["file-1", "file", "yes", "3", "10.0.0.1:8081", "rack-1", "0", "1,2", "0.1.0", "-"]
     monkeypatch.setenv("ZAPFS_ROOT_SECRET_KEY", "another-secret-of-nobody")
     assert "SignatureDoesNotMatch" in rig.refused("layout")
 
@@ -441,12 +441,17 @@ def test_the_status_says_since_when_and_until_when_the_redundancy_is_reduced(rig
         return rig.status.redundancy()
 
     full = told()
-    assert (full["level"], full["since_ms"], full["hosts_may_fail"]) == ("full", 0, 2)
+    assert (full["level"], full["since_ms"], full["data_hosts_may_fail"]) == ("full", 0, 2)
     rig.clock[0] = 10_000
     rig.heard.silence("file-3")
     rig.beat(1, RedundancyCounts(full=60, reduced=40))
     reduced = told()
-    assert (reduced["level"], reduced["since_ms"], reduced["hosts_may_fail"]) == ("reduced", 10_000, 1)
+    assert (reduced["level"], reduced["since_ms"], reduced["data_hosts_may_fail"]) == ("reduced", 10_000, 1)
+    rig.beat(1, RedundancyCounts(full=60, reduced=30))
+    assert (told()["restored_percent"], told()["done_ms"]) == (None, None), "nothing is restored to a host that is down"
+    rig.beat(3)
+    rig.beat(1, RedundancyCounts(full=60, reduced=40))
+    told()
     rig.clock[0] = 40_000
     rig.beat(1, RedundancyCounts(full=90, reduced=10))
     after = told()
@@ -454,8 +459,57 @@ def test_the_status_says_since_when_and_until_when_the_redundancy_is_reduced(rig
     assert (
         after["profiles"][0] | {"level": "reduced", "kept_as": "3 copies", "since_ms": 10_000} == after["profiles"][0]
     )
+    rig("repair", "--pause")
+    assert told()["done_ms"] is None
     rig.heard.silence("file-2")
+    rig.heard.silence("file-3")
     assert told()["level"] == "critical"
+    rig.heard.silence("file-1")
+    assert told()["level"] == "lost"
+
+
+@pytest.mark.parametrize(
+    ("ledger", "expected"),
+    [
+        (RedundancyCounts(full=9), ("full", 2, True)),
+        (RedundancyCounts(full=9, unswept=1), ("unknown", 0, False)),
+        (RedundancyCounts(reduced=1), ("reduced", 1, True)),  # as release 0.2.0 reports it
+        (RedundancyCounts(reduced=1, hosts_survived=2, disks_survived=2), ("reduced", 2, True)),  # only misplaced
+        (RedundancyCounts(critical=1), ("critical", 0, True)),
+        (RedundancyCounts(critical=1, unreadable=1), ("lost", 0, True)),
+    ],
+)
+def test_hosts_that_may_fail_follow_the_fragments_that_exist(rig, ledger, expected):
+    rig.register(1, 2, 3)
+    rig("add", "--waiting")
+    rig.settle()
+    rig.beat(2, ledger)
+    told = rig.status.redundancy()
+    assert (told["level"], told["data_hosts_may_fail"], told["may_fail_known"]) == expected
+
+
+@pytest.mark.parametrize(
+    ("managers", "replicas", "hosts", "risk"),
+    [
+        (3, 2, 2, ""),
+        (3, 1, 1, ""),
+        (3, 0, 0, "the database has no synchronous replica"),
+        (1, 2, 0, "there is only one"),
+    ],
+)
+def test_hosts_that_may_fail_include_the_database_and_the_managers(rig, managers, replicas, hosts, risk):
+    rig.register(1, 2, 3)
+    rig("add", "--waiting")
+    rig.settle()
+    for number in range(managers):
+        assert (
+            rig.writer.submit(PutManagerAddress(f"m{number}", f"manager-{number}", f"10.0.1.{number}:8050"))
+            == Outcome()
+        )
+    rig.heard.send_heartbeat(NodeReport("gateway-1", "metadata", 1, database="db:3306/z", database_replicas=replicas))
+    assert rig.json("status")["redundancy"]["hosts_may_fail"] == hosts
+    assert rig.status.gauges()["zapfs_host_losses_survived"][1] == hosts
+    assert (f"risk        {risk}" in rig("status")) == bool(risk)
 
 
 def test_a_host_that_a_new_leader_never_hears_of_counts_as_down(rig):

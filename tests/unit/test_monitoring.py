@@ -62,6 +62,15 @@ CASES: Mapping[str, Case] = {
     "ZapfsRedundancyCritical": Case(10, chunks("critical", 1, 20), chunks("critical", 0, 20)),
     "ZapfsRedundancyReduced": Case(360, chunks("reduced", 1, 400), chunks("reduced", 1, 350)),
     "ZapfsDatabaseNotCopied": Case(30, {"zapfs_database_copied": "0+0x40"}, {"zapfs_database_copied": "1+0x40"}),
+    "ZapfsObjectsLost while disks are down": Case(
+        2, {'zapfs_redundancy{level="lost"}': "1+0x9"}, {'zapfs_redundancy{level="lost"}': "0+0x9"}
+    ),
+    "ZapfsMetadataProblem": Case(5, {"zapfs_metadata_problems": "1+0x9"}, {"zapfs_metadata_problems": "0+0x9"}),
+    "ZapfsMetadataSingleCopy": Case(
+        60,
+        {"zapfs_metadata_losses_survived": "0+0x70", "zapfs_cluster_host_losses_survived": "2+0x70"},
+        {"zapfs_metadata_losses_survived": "0+0x70", "zapfs_cluster_host_losses_survived": "0+0x70"},
+    ),
     "ZapfsBackupOld": Case(
         15,
         {'zapfs_backup_age_seconds{instance="a"}': "7260+0x20", "zapfs_backup_interval_seconds": "3600+0x20"},

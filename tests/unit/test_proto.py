@@ -42,9 +42,10 @@ def test_a_report_comes_through_the_wire_with_every_field(up):
     report = NodeReport(
         "file-1", "file", 2**41, 7, "10.0.0.1:8081",
         (DeviceReport(3, "failing", 2**50, 2**49, 12, 4), DeviceReport(255, "up", 1, 0, 0)),
-        {"1": RedundancyCounts(1, 2, 3, 4, 5, 6), "2": RedundancyCounts()},
+        {"1": RedundancyCounts(1, 2, 3, 4, 5, 6, 7, 0, 1), "2": RedundancyCounts()},
         (HealingProgress("repair", 1, 2, 3, 4),),
         "https://10.0.0.1:8082", "https://10.0.0.1:8085", "-----BEGIN CERTIFICATE-----", True,
+        "no database", "db:3306/z", 2,
     )  # fmt: skip
     healths = [NodeHealth("file-1", up, 5, report), NodeHealth("gateway-1", up, 6)]
     messages = HealthMessages()

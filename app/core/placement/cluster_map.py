@@ -268,6 +268,10 @@ class RedundancyCounts:
     full: every fragment is at its home. reduced: readable, with fragments to spare. critical: exactly as many
     fragments as needed. lost: fewer. `unswept`: groups not compared since their last change. `verified_ms`: the
     oldest complete verification of a group's checksums, 0 when one was never verified.
+
+    `unreadable`: those of the critical blobs that have too few fragments on the devices that are up. `hosts_survived`,
+    `disks_survived`: the fewest failures that a blob which is not full survives. None without such a blob, and from
+    nodes of release 0.2.0 and earlier.
     """
 
     full: int = 0
@@ -276,6 +280,9 @@ class RedundancyCounts:
     lost: int = 0
     unswept: int = 0
     verified_ms: int = 0
+    unreadable: int = 0
+    hosts_survived: int | None = None
+    disks_survived: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,6 +303,9 @@ class NodeReport:
     `s3_url`, `admin_url`: where managers reach S3 and the admin API of a gateway; "" for file hosts, and for gateways
     of release 0.1.0. `certificate`: what both use, as PEM; "" without TLS.
     `directory`: the gateway gives users of an LDAP directory temporary credentials.
+
+    Gateways of release 0.2.0 and earlier send none of the following. `unready`: why the gateway cannot serve, "" if it
+    can. `database`: the address of its database. `database_replicas`: other hosts that have every acknowledged change.
     """
 
     node_id: str
@@ -310,6 +320,9 @@ class NodeReport:
     admin_url: str = ""
     certificate: str = ""
     directory: bool = False
+    unready: str = ""
+    database: str = ""
+    database_replicas: int = 0
 
 
 class NodeRelease(NamedTuple):

@@ -1,9 +1,9 @@
 """The consistency check: reads all data, and reports what is missing, corrupt, orphaned or inconsistent. Changes
 nothing.
 
-Every chunk must be readable, and its id must be the hash of its bytes. Every version must have its size; inline
-bytes must match their checksum or ETag. Encrypted objects are checked without their keys: length and hash of the
-encrypted bytes. See docs/internals/storage.md.
+Every chunk must be readable, its id must be the hash of its bytes, and each of its fragments must be intact.
+Every version must have its size; inline bytes must match their checksum or ETag. Encrypted objects are checked without
+their keys: length and hash of the encrypted bytes. See docs/internals/storage.md.
 """
 
 from collections.abc import Callable
@@ -19,6 +19,7 @@ from app.core.placement.cluster_map import chunk_id_for, profile_number_of
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
+from app.services.background.fragment_check import FragmentCheck
 from app.services.background.tier_check import TierCheck
 from app.services.context import ClockAndIds
 
@@ -38,7 +39,8 @@ class Finding:
 @dataclass(slots=True)
 class CheckReport:
     """The result. `unreadable`: objects that cannot be read completely. `orphaned`: blobs that nothing refers to,
-    which only take space until garbage collection deletes them."""
+    which only take space until garbage collection deletes them. `bad_fragments`: copies or fragments of readable chunks
+    that are damaged, missing or unreachable."""
 
     objects: int = 0
     object_bytes: int = 0
@@ -48,6 +50,7 @@ class CheckReport:
     orphaned: int = 0
     findings: list[Finding] = field(default_factory=list)
     findings_dropped: int = 0
+    bad_fragments: int = 0
 
 
 def stored_bytes(size: int, encrypted: bool) -> int:
@@ -74,6 +77,8 @@ class ConsistencyCheck:
         self._tiers = tiers or TierCheck(store, {}, None)
         self._report = CheckReport()
         self._bad: dict[ChunkId, str] = {}
+        self._fragments = FragmentCheck(chunks)
+        self._degraded: list[ReferencedBlob] = []  # checked again at the end: writes complete in the background
         self._blobs: set[BlobId] = set()
 
     def run(self) -> CheckReport:
@@ -87,6 +92,9 @@ class ConsistencyCheck:
         self._check_versions()
         self._progress(f"{self._report.objects} objects checked")
         self._report.unreadable += self._tiers.run(self._add_finding)
+        for row in self._degraded:
+            self._report_fragments(row)
+        self._fragments.report_devices(self._add_finding)
         self._check_usage()
         self._find_orphans()
         return self._report
@@ -115,6 +123,20 @@ class ConsistencyCheck:
             self._add_finding(
                 kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why or "its blob does not exist"
             )
+        elif self._fragments.problems(row):
+            if len(self._degraded) < limits.FINDINGS_MAX:
+                self._degraded.append(row)
+            else:
+                self._report_fragments(row)
+
+    def _report_fragments(self, row: ReferencedBlob) -> None:
+        problems = self._fragments.problems(row)
+        if not problems or not self._is_referenced_now(row.chunk_id, row.blob_id):
+            return
+        self._report.bad_fragments += len(problems)
+        for kind, why in problems:
+            if kind:
+                self._add_finding(kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why)
 
     def _read_chunk(self, row: ReferencedBlob) -> str:
         hashing = hasher("BLAKE3")

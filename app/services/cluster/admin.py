@@ -6,17 +6,19 @@ reported as healed only when there is no reason against it; the reasons are list
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, SetDeviceState
 from app.core.errors import CommandRefused
 from app.core.limits import HEARTBEAT_SECONDS_MAX, INLINE_BYTES_MAX, SCRUB_DAYS_MAX, TIB
+from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
     NO_COMPRESSION,
     OUT,
+    REPAIR,
     STANDARD,
     WAITING,
     Device,
@@ -36,9 +38,18 @@ from app.core.placement.group_assignment import (
     with_missing_maps,
 )
 from app.ports.cluster import Cluster, HeartbeatClient
-from app.services.cluster.redundancy_history import RedundancyHistory, level_of, waiting_of
+from app.services.cluster.metadata_status import MetadataStatus, metadata_of_cluster, metadata_of_server
+from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
+from app.services.cluster.redundancy_levels import (
+    Conditions,
+    Redundancy,
+    has_unreachable_group,
+    redundancy_of,
+    sum_ledgers,
+)
 from app.services.cluster.rollout import Releases, describe_mixed, node_releases, release_text
 from app.services.context import CommandSubmitter
+from app.services.healing.margins import Margin, smallest
 
 JsonObject = dict[str, Any]
 Labels = tuple[tuple[str, str], ...]
@@ -58,12 +69,16 @@ class ClusterStatus:
         now_ms: Callable[[], int],
         managers: Callable[[], Releases] = dict,
         history: RedundancyHistory | None = None,
+        copies: Callable[[], MetadataCopies] | None = None,
     ) -> None:
-        """`managers`: the releases of the managers, which send no heartbeats. `history`: fed by `observe`."""
+        """`managers`: the releases of the managers, which send no heartbeats. `history`: fed by `observe`.
+        `copies`: of the database of a single machine; None in a cluster."""
         self._cluster = cluster
         self._heartbeats = heartbeats
         self._now_ms = now_ms
         self._managers = managers
+        self._copies = copies
+        self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
         self._seen = (0, 0, 0)  # an epoch, when its status was first read here, and the groups pending then
         self._warned: tuple[Placement | None, list[str]] = None, []
@@ -77,14 +92,15 @@ class ClusterStatus:
         placement = state.placement
         reasons = list(_reasons_not_healed(placement, health))
         releases = node_releases(placement, health, self._managers())
-        mixed = describe_mixed(releases)
+        mixed, metadata = describe_mixed(releases), self.metadata()
         return {
             "cluster_id": state.cluster_id,
             "version": state.version,
             "epoch": placement.current.epoch,
             "healed": not reasons,
             "not_healed_because": reasons,
-            "warnings": [*self.warnings(), *([mixed] if mixed else [])],
+            "warnings": [*metadata.problems, *self.warnings(), *([mixed] if mixed else [])],
+            "metadata": metadata.as_json(),
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
             "formats": state.written_formats,
             "nodes": {node_id: _node_status(health.get(node_id)) for node_id in sorted({*placement.nodes, *health})},
@@ -99,49 +115,76 @@ class ClusterStatus:
         """Whether everything is known to be fully redundant."""
         return not any(_reasons_not_healed(self._cluster.state().placement, self._heartbeats.health()))
 
-    def observe(self, more: Mapping[str, tuple[str, int]] | None = None) -> None:
-        """Remember since when the redundancy is not full. To be called every few seconds. `more`: levels of other
-        subjects of the same history."""
+    def observe(self) -> None:
+        """Remember since when the redundancy is not full. To be called every few seconds."""
         nodes, health = self._cluster.state().placement.nodes, self._heartbeats.health()
         self._unheard = {one: self._unheard.get(one, self._now_ms()) for one in nodes.keys() - health.keys()}
-        found = {subject: (level, waiting) for subject, (level, waiting, _) in self._levels().items()}
-        self.history.observe({**found, **(more or {})})
+        self.history.observe({subject: (one.level, one.waiting) for subject, one in self._levels().items()})
+
+    def metadata(self) -> MetadataStatus:
+        """Where the database is, whether it works, and how many failures it and the control state survive."""
+        if self._copies is not None:
+            return metadata_of_server(self._copies())
+        return metadata_of_cluster(self._cluster.state(), self._heartbeats.health())
 
     def redundancy(self) -> JsonObject:
         """Of everything, and of each profile that has chunks or is in force: `level` (redundancy_history.py), since
-        when, how much is restored, when that is done; and how many more hosts or disks may fail at once."""
+        when, how much is restored, when that is done; and how many more hosts or disks may fail at once. These numbers
+        are 0 unless `may_fail_known`.
+
+        Those of everything include the metadata; `data_hosts_may_fail` and `data_disks_may_fail` do not."""
         placement, told = self._cluster.state().placement, {}
-        for subject, (level, waiting, spare) in self._levels().items():
-            progress = self.history.progress(subject, level, waiting)
-            told[subject] = {"level": level, **progress, "hosts_may_fail": spare[0], "disks_may_fail": spare[1]}
+        for subject, (level, waiting, margin) in self._levels().items():
+            hosts, disks = margin or (0, 0)
+            may_fail = {"hosts_may_fail": hosts, "disks_may_fail": disks, "may_fail_known": margin is not None}
+            told[subject] = {"level": level, **self.history.progress(subject, level, waiting), **may_fail}
         rows = [
             {"number": number, "storage_class": one.storage_class, "kept_as": redundancy_text(one), **told[str(number)]}
             for number, one in sorted(placement.profiles.items())
             if str(number) in told
         ]
-        return {**told[_EVERYTHING], "profiles": rows}
+        whole, survived = told[_EVERYTHING], self.metadata().losses_survived
+        for name in ("hosts_may_fail", "disks_may_fail"):
+            whole |= {f"data_{name}": whole[name], name: min(whole[name], survived)}
+        return {**whole, "profiles": rows}
 
-    def _levels(self) -> dict[str, tuple[str, int, tuple[int, int]]]:
-        """Level, what waits for work, and (hosts, disks) that may fail, by profile number and for everything."""
+    def _levels(self) -> dict[str, Redundancy]:
+        """By profile number, and for everything."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()
-        silent = {one for one, since_ms in self._unheard.items() if self._now_ms() - since_ms > _UNHEARD_MS_MAX}
-        down, healed = _down_devices(placement, health, silent - health.keys()), self.is_healed()
-        hosts_down = len({device.node_id for device in down})
-        in_hosts = len({device.node_id for device in placement.devices.values() if device.state == IN}) > 1
-        counts = {number: asdict(_sum_ledgers(placement, health, number)) for number in placement.profiles}
-        found = {}
-        for number, (hosts, disks) in self._losses_survived(placement).items():
-            each = counts[number]
-            if number not in placement.classes.values() and not any(each[name] for name in _REDUNDANCY):
+        conditions, healed = self._conditions(placement, health), self.is_healed()
+        down, found = {device.number for device in conditions.down}, {}
+        for number, layout in self._losses_survived(placement).items():
+            counts = _sum_ledgers(placement, health, number)
+            if number not in placement.classes.values() and not any(getattr(counts, name) for name in _REDUNDANCY):
                 continue
-            spare = max(0, hosts - hosts_down), max(0, disks - len(down))
-            settled = healed or not (each["unswept"] or placement.previous)
-            level = level_of(each, len(down), spare[0 if in_hosts else 1], settled=settled)
-            found[str(number)] = level, waiting_of(each), spare
-        total = {name: sum(each[name] for each in counts.values()) for name in _REDUNDANCY}
-        least = tuple(min((spare[at] for _, _, spare in found.values()), default=0) for at in (0, 1))
-        level = level_of(total, len(down), least[0 if in_hosts else 1], settled=healed)
-        return {**found, _EVERYTHING: (level, waiting_of(total), (least[0], least[1]))}
+            if any(getattr(counts, name) for name in _REDUNDANCY[:-1]):
+                self._stored.add(number)
+            elif healed:
+                self._stored.discard(number)
+            is_exceeded = number in self._stored and len(down) > layout[1]
+            if is_exceeded and has_unreachable_group(placement, placement.profiles[number], down):
+                counts = replace(counts, unreadable=max(1, counts.unreadable))
+            settled = healed or (conditions.reported and not (counts.unswept or placement.previous))
+            found[str(number)] = redundancy_of(counts, Margin(*layout), conditions, settled=settled)
+        level = min((one.level for one in found.values()), key=LEVELS.index, default=UNKNOWN)
+        margins = [one.margin for one in found.values()]
+        margin = smallest(margins) if None not in margins or (0, 0) in margins else None
+        waiting = sum(one.waiting for one in found.values() if (one.level == UNKNOWN) == (level == UNKNOWN))
+        level = UNKNOWN if level == FULL and not healed else level
+        return {**found, _EVERYTHING: Redundancy(level, 0 if level == LOST else waiting, margin)}
+
+    def _conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Conditions:
+        silent = {one for one, since_ms in self._unheard.items() if self._now_ms() - since_ms > _UNHEARD_MS_MAX}
+        down = _down_devices(placement, health, silent - health.keys())
+        inside = [device for device in placement.devices.values() if device.state == IN]
+        current = [one for one in _up_reports(placement, health) if one.epoch == placement.current.epoch]
+        heard = {device.number for device in down} | {each.number for one in current for each in one.devices}
+        return Conditions(
+            down,
+            reported=all(device.number in heard for device in inside),
+            by_hosts=len({device.node_id for device in inside}) > 1,
+            repairing=not placement.heal_settings(REPAIR).paused,
+        )
 
     def _losses_survived(self, placement: Placement) -> dict[int, tuple[int, int]]:
         """(hosts, disks) that may fail while all devices work, by profile. Cheap while the placement does not
@@ -168,6 +211,8 @@ class ClusterStatus:
         return {
             "zapfs_cluster_healed": ("1 when every chunk is known to be fully redundant.", float(summary["healed"])),
             **_profile_gauges(placement, summary["profiles"]),
+            **safety_gauges(summary["redundancy"]["level"], summary["metadata"]),
+            **({} if self._copies else _cluster_gauges(summary["redundancy"], health)),
             "zapfs_cluster_groups_to_move": (
                 "Placement groups moving to other devices.",
                 float(sum(map(len, placement.pending.values()))),
@@ -234,6 +279,7 @@ class ClusterStatus:
                     "epoch": None if report is None else report.epoch,
                     "devices": [d.number for d in placement.devices.values() if d.node_id == node_id],
                     "release": release_text(None if node_health is None else node_health.release),
+                    "unready": report.unready if report is not None and node_health and node_health.up else "",
                 }
             )
         return rows
@@ -375,6 +421,37 @@ def _profile_gauges(
     }
 
 
+def safety_gauges(level: str, metadata: JsonObject) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
+    """Metrics that every server and manager has. `metadata`: MetadataStatus.as_json."""
+    return {
+        "zapfs_redundancy": (
+            "1 for the level of redundancy that the status shows: full, unknown, reduced, critical, lost.",
+            {(("level", name),): float(name == level) for name in LEVELS},
+        ),
+        "zapfs_metadata_losses_survived": (
+            "Disks of a server, or hosts of a cluster, that can fail without losing the database or the control state.",
+            float(metadata["losses_survived"]),
+        ),
+        "zapfs_metadata_problems": (
+            "Problems of the database that the status shows, and reasons why gateways cannot serve.",
+            float(len(metadata["problems"])),
+        ),
+    }
+
+
+def _cluster_gauges(
+    redundancy: JsonObject, health: Mapping[str, NodeHealth]
+) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
+    unready = sum(bool(one.up and one.report and one.report.unready) for one in health.values())
+    return {
+        "zapfs_host_losses_survived": (
+            "Hosts that can fail at once without losing an object, the database or the control state; 0 while unknown.",
+            float(redundancy["hosts_may_fail"]),
+        ),
+        "zapfs_cluster_gateways_unready": ("Gateways that are up and cannot serve.", float(unready)),
+    }
+
+
 def _work_gauges(rows: list[JsonObject]) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
     texts = {
         "waiting": ("waiting", "Fragments waiting for healing, by kind."),
@@ -436,8 +513,7 @@ def _percent(part: int, total: int) -> int:
 def _sum_ledgers(placement: Placement, health: Mapping[str, NodeHealth], number: int) -> RedundancyCounts:
     """The blobs of profile `number` by redundancy, over all file hosts that are up."""
     counts = [report.ledger.get(str(number), RedundancyCounts()) for report in _up_reports(placement, health)]
-    sums = {field.name: sum(getattr(one, field.name) for one in counts) for field in fields(RedundancyCounts)}
-    return RedundancyCounts(**{**sums, "verified_ms": min((one.verified_ms for one in counts), default=0)})
+    return sum_ledgers(placement, placement.profiles[number], counts)
 
 
 def _reasons_not_healed(placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[str]:

@@ -1,55 +1,38 @@
 """How safe the objects of a single machine are: its disks, and the redundancy of everything on them."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
-from app.core.placement.cluster_map import DRAINING, IN, Placement
-from app.core.placement.group_assignment import disk_losses_survived
-from app.ports.cluster import Cluster
-from app.ports.storage import DEVICE_UP, DiskDirectories
+from app.core.placement.cluster_map import DRAINING, IN
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DiskDirectories
 from app.services.cluster.admin import ClusterStatus, JsonObject
-from app.services.cluster.redundancy_history import CRITICAL, FULL, LOST, level_of, waiting_of
-
-_ALL: Final = "disks"  # the subject of the history
+from app.services.cluster.metadata_status import MetadataStatus
+from app.services.cluster.redundancy_history import CRITICAL, FULL, LOST, UNKNOWN
 
 Gauges = Mapping[str, tuple[str, float]]
 
 
 class DiskStatus:
-    """Combines the layout with what the disks report. `observe` is called every few seconds."""
+    """The status of the layout's only node, with the paths of its disks."""
 
-    def __init__(self, cluster: Cluster, status: ClusterStatus, disks: DiskDirectories) -> None:
-        self._cluster = cluster
+    def __init__(self, status: ClusterStatus, disks: DiskDirectories) -> None:
         self._status = status
         self._disks = disks
-
-    def observe(self) -> None:
-        """Remember since when the redundancy is not full, and how much there was to restore at most."""
-        self._status.observe({_ALL: self._level()})
 
     def summary(self) -> JsonObject:
         """`redundancy`: full, reduced, critical (the next failure may lose objects), lost, or unknown while
         objects are compared or moved. `restored_percent`, `done_ms`: of the work that makes it full again, None while
-        that cannot be told. `disks_may_fail`: how many at once, whichever they are."""
-        level, waiting = self._level()
-        placement = self._cluster.state().placement
+        that cannot be told. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy."""
+        told = self._status.redundancy()
+        names = ("since_ms", "restored_percent", "done_ms", "disks_may_fail", "data_disks_may_fail", "may_fail_known")
         standard = next((one for one in self._status.profiles() if one["in_force"]), None)
         return {
-            "redundancy": level,
-            **self._status.history.progress(_ALL, level, waiting),
+            "redundancy": told["level"],
+            **{name: told[name] for name in names},
             "kept_as": "" if standard is None else standard["redundancy"],
-            "disks_may_fail": self._spare(placement),
+            "metadata": self._status.metadata().as_json(),
             "disks": self._rows(),
         }
-
-    def warning(self) -> str:
-        """One line for /ready while a disk is down or objects are at risk, "" otherwise."""
-        down = [row for row in self._rows() if row["state"] in (IN, DRAINING) and row["status"] != DEVICE_UP]
-        lines = [f"disk {row['path']} is {row['status']}{': ' + row['why'] if row['why'] else ''}" for row in down]
-        level, _ = self._level()
-        if level in (CRITICAL, LOST):
-            lines.append(f"the redundancy of objects is {level}")
-        return "; ".join(lines)
 
     def gauges(self) -> Gauges:
         """Name -> (help, value)."""
@@ -60,8 +43,8 @@ class DiskStatus:
                 float(sum(row["state"] == IN and row["status"] != DEVICE_UP for row in rows)),
             ),
             "zapfs_disk_losses_survived": (
-                "Disks that can fail at once without losing an object.",
-                float(self._spare(self._cluster.state().placement)),
+                "Disks that can fail at once without losing an object or the database; 0 while that is unknown.",
+                float(self._status.redundancy()["disks_may_fail"]),
             ),
         }
 
@@ -84,34 +67,32 @@ class DiskStatus:
             )
         return sorted(rows, key=lambda row: str(row["path"]))
 
-    def _level(self) -> tuple[str, int]:
-        """The redundancy of all objects, and the number of chunks and groups that wait for work."""
-        placement, profiles = self._cluster.state().placement, self._status.profiles()
-        counts = {name: sum(one[name] for one in profiles) for name in ("lost", "critical", "reduced", "unswept")}
-        down, spare = self._count_down(placement), self._spare(placement)
-        return level_of(counts, down, spare, settled=self._status.is_healed()), waiting_of(counts)
 
-    def _count_down(self, placement: Placement) -> int:
-        inside = [device for device in placement.devices.values() if device.state == IN]
-        return sum(self._disks.health(device.device_id).status != DEVICE_UP for device in inside)
-
-    def _spare(self, placement: Placement) -> int:
-        """How many more disks may fail, by the profiles that hold chunks and the disks that are down."""
-        used = {one["number"] for one in self._status.profiles() if one["in_force"] or one["full"] or one["reduced"]}
-        losses = [disk_losses_survived(placement, placement.profiles[number]) for number in used]
-        return max(0, min(losses, default=0) - self._count_down(placement))
-
-
-def single_disk_summary(path: str, total: int, free: int) -> dict[str, Any]:
-    """The summary of a server whose objects lie in its data directory, on one disk."""
-    row = {"path": path, "state": IN, "status": DEVICE_UP, "why": "", "bytes_total": total, "bytes_free": free}
-    filled = (total - free) * 100 // max(1, total)
+def single_disk_summary(row: JsonObject, metadata: MetadataStatus, lost_chunks: int) -> dict[str, Any]:
+    """The summary of a server whose objects lie in its data directory, on one disk. `row`: its `path`, `bytes_total`,
+    `bytes_free`, and `why` its chunks cannot be used now."""
+    filled = (row["bytes_total"] - row["bytes_free"]) * 100 // max(1, row["bytes_total"])
+    status = DEVICE_DOWN if row["why"] else DEVICE_UP
     return {
-        "redundancy": FULL,
+        "redundancy": LOST if lost_chunks else UNKNOWN if row["why"] else FULL,
         "since_ms": 0,
         "restored_percent": None,
         "done_ms": None,
         "kept_as": "1 copy",
         "disks_may_fail": 0,
-        "disks": [{**row, "filled_percent": filled, "errors": 0, "device_id": ""}],
+        "data_disks_may_fail": 0,
+        "may_fail_known": True,
+        "metadata": metadata.as_json(),
+        "disks": [{**row, "state": IN, "status": status, "filled_percent": filled, "errors": 0, "device_id": ""}],
     }
+
+
+def readiness_warning(summary: Mapping[str, Any]) -> str:
+    """One line for /ready while a disk is down, or objects or the database are at risk; "" otherwise."""
+    down = [row for row in summary["disks"] if row["state"] in (IN, DRAINING) and row["status"] != DEVICE_UP]
+    lines = [f"disk {row['path']} is {row['status']}{': ' + row['why'] if row['why'] else ''}" for row in down]
+    if summary["redundancy"] in (CRITICAL, LOST):
+        lines.append(f"the redundancy of objects is {summary['redundancy']}")
+    if summary["data_disks_may_fail"]:
+        lines += summary["metadata"]["single_points_of_failure"]
+    return "; ".join([*lines, *summary["metadata"]["problems"]])

@@ -12,6 +12,8 @@ REDUCED: Final = "reduced"
 CRITICAL: Final = "critical"
 LOST: Final = "lost"
 UNKNOWN: Final = "unknown"
+LEVELS: Final = (LOST, CRITICAL, REDUCED, UNKNOWN, FULL)
+"""The worst first."""
 
 JsonObject = dict[str, Any]
 Spells = dict[str, list[int]]
@@ -31,11 +33,6 @@ def level_of(counts: Mapping[str, int], down: int, spare: int, *, settled: bool)
     return FULL if settled else UNKNOWN
 
 
-def waiting_of(counts: Mapping[str, int]) -> int:
-    """What waits to be compared or restored."""
-    return sum(counts[name] for name in (LOST, CRITICAL, REDUCED, "unswept"))
-
-
 _PERCENT_MIN: Final = 5  # with less done, nobody can tell how long the rest takes
 
 
@@ -49,6 +46,7 @@ class RedundancyHistory:
         self._now_ms = now_ms
         self._spells: Spells = dict(spells or {})
         self._keep = keep
+        self._comparing: set[str] = set()  # subjects whose waiting work is groups, not chunks
 
     def observe(self, levels: Mapping[str, tuple[str, int]]) -> None:
         """`levels`: the level of every subject, and what waits for work. To be called every few seconds."""
@@ -58,7 +56,9 @@ class RedundancyHistory:
             if level != FULL:
                 now_ms = self._now_ms()
                 since_ms, most, most_ms = self._spells.get(subject, [now_ms, 0, now_ms])
-                spells[subject] = [since_ms, *((waiting, now_ms) if waiting >= most else (most, most_ms))]
+                restarts = waiting >= most or not waiting or (level == UNKNOWN) != (subject in self._comparing)
+                spells[subject] = [since_ms, *((waiting, now_ms) if restarts else (most, most_ms))]
+        self._comparing = {subject for subject, (level, _) in levels.items() if level == UNKNOWN}
         self._spells = spells
         if {subject: spell[0] for subject, spell in spells.items()} != before:
             self._keep(spells)
@@ -72,7 +72,13 @@ class RedundancyHistory:
             "restored_percent": None,
             "done_ms": None,
         }
-        if level == FULL or not waiting or not most or not since_ms:
+        if (
+            level == FULL
+            or not waiting
+            or not most
+            or not since_ms
+            or (level == UNKNOWN) != (subject in self._comparing)
+        ):
             return told
         done = max(0, most - waiting)
         told["restored_percent"] = done * 100 // most

@@ -24,6 +24,7 @@ from app.core.placement.cluster_map import (
 )
 from app.runtime.tasks import run_concurrently
 from app.services.healing.incomplete import IncompleteBlobs
+from app.services.healing.margins import Margin, assumed_margin, margin_of, smallest
 from app.services.healing.redundancy import (
     CRITICAL,
     FULL,
@@ -62,9 +63,15 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
 
 @dataclass(slots=True)
 class GroupCounts:
-    """The number of blobs of a group, by (profile number, redundancy level)."""
+    """The number of blobs of a group, by (profile number, redundancy level). `unreadable` and `margins`: by profile
+    number, as in RedundancyCounts."""
 
     blobs: dict[tuple[int, str], int] = field(default_factory=dict)
+    unreadable: Counter[int] = field(default_factory=Counter)
+    margins: dict[int, Margin | None] = field(default_factory=dict)
+
+    def add_margin(self, profile: int, margin: Margin) -> None:
+        self.margins[profile] = smallest((margin, self.margins.get(profile)))
 
     def add(self, profile: int, level: str, count: int = 1) -> None:
         self.blobs[profile, level] = self.blobs.get((profile, level), 0) + count
@@ -81,7 +88,8 @@ class GroupState:
 
     `since_ms`: when this process began to lead the group in the current epoch. `due_ms`: when to sweep it next. Both
     by TimeDeps.monotonic_ms. `signature`: of the last comparison, None before the first. `has_work`: a blob can be
-    repaired or must be checked again. `is_complete`: the group is complete in the epoch of `signature`."""
+    repaired or must be checked again. `is_complete`: the group is complete in the epoch of `signature`.
+    `recount_ms`: when blobs that were too young to count are old enough, in case repair is paused; 0 without any."""
 
     since_ms: int
     epoch: int
@@ -90,6 +98,7 @@ class GroupState:
     due_ms: int = 0
     has_work: bool = False
     is_complete: bool = False
+    recount_ms: int = 0
 
 
 class RedundancyReport:
@@ -151,18 +160,25 @@ class RedundancyReport:
                 unswept[key[0]] = unswept.get(key[0], 0) + 1
         known = Counter((profile_number_of(blob_id), level) for blob_id, level in damaged.items())
         return {
-            str(number): self._report(number, known, unswept.get(profile.width, 0), verified_ms)
+            str(number): self._report(view, number, known, unswept.get(profile.width, 0), verified_ms)
             for number, profile in view.placement.profiles.items()
         }
 
     def _report(
-        self, profile: int, known: Mapping[tuple[int, str], int], unswept: int, verified_ms: int
+        self, view: ClusterView, profile: int, known: Mapping[tuple[int, str], int], unswept: int, verified_ms: int
     ) -> RedundancyCounts:
         full, reduced, critical, lost = (
             _total(self.groups.values(), profile, level) + known.get((profile, level), 0)
             for level in (FULL, REDUCED, CRITICAL, LOST)
         )
-        return RedundancyCounts(full, reduced, critical, lost, unswept, verified_ms)
+        groups = [state.counts for state in self.groups.values()]
+        margins = [counts.margins.get(profile) for counts in groups]
+        margins += [
+            assumed_margin(view.placement, view.placement.profiles[n], level) for n, level in known if n == profile
+        ]
+        margin = smallest(margins) or (None, None)
+        unreadable = sum(counts.unreadable[profile] for counts in groups)
+        return RedundancyCounts(full, reduced, critical, lost, unswept, verified_ms, unreadable, *margin)
 
 
 def _total(states: Iterable[GroupState], profile: int, level: str) -> int:
@@ -176,9 +192,10 @@ ProfileAndBlob = tuple[Profile, FragmentLocations]
 @dataclass(slots=True)
 class WalkResult:
     """The result of a walk so far. `has_work`: a later walk may repair more. `is_complete`: nothing found so far
-    keeps the group from being complete."""
+    keeps the group from being complete. `has_young`: an incomplete blob was too young to count."""
 
     counts: GroupCounts = field(default_factory=GroupCounts)
+    has_young: bool = False
     has_work: bool = False
     is_complete: bool = True
 
@@ -261,6 +278,7 @@ class GroupSweeper:
         state = walk.state
         state.counts, state.has_work, state.is_complete = found.counts, found.has_work, found.is_complete
         state.signature = group_signature(walk.view, walk.key)
+        state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
         again_s = limits.HEAL_RETRY_SECONDS if walk.repairs and found.has_work else limits.HEAL_SWEEP_SECONDS
         state.due_ms = walk.at_ms + (0 if found.has_work and not walk.repairs else again_s * 1000)
 
@@ -306,6 +324,8 @@ class GroupSweeper:
                 found.counts.add(profile.number, FULL)
             elif not self._is_too_young(walk, blob, found):
                 short.append((profile, blob))
+            elif walk.is_moving() and blob.distinct_fragments >= profile.needed:  # its disk may have been replaced
+                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob))
         jobs: list[Callable[[], object]] = []
         if short:
             answered = self._ask_other_devices(walk, batch, [blob for _, blob in short])
@@ -319,7 +339,7 @@ class GroupSweeper:
         being complete while its writer may have used the previous epoch."""
         if not is_write_in_progress(blob.blob_id, walk.date_ms):
             return False
-        found.has_work = True
+        found.has_work = found.has_young = True
         unaware_s = limits.HEAL_EPOCH_SETTLE_SECONDS + limits.HEAL_WRITE_IN_PROGRESS_SECONDS
         if walk.at_ms < walk.state.since_ms + unaware_s * 1000:
             found.is_complete = False
@@ -364,6 +384,10 @@ class GroupSweeper:
             walk.state.counts.add(profile.number, after)
         if after != LOST or not is_abandoned_write(blob.blob_id, walk.date_ms):
             found.counts.add(profile.number, after)
+            if after != FULL:
+                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob))
+            if after == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
+                found.counts.unreadable[profile.number] += 1
         self._note_left(walk, pair, after, found)
         if walk.repairs and walk.is_moving():
             self._verify_moved(walk, pair, found)
@@ -526,7 +550,7 @@ def next_to_compare(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> 
     best: tuple[tuple[bool, int], GroupKey] | None = None
     for key, state in ledger.groups.items():
         current = ledger.is_current(view, key)
-        if current and (state.has_work or state.due_ms > at_ms):
+        if current and (state.has_work or state.due_ms > at_ms) and not 0 < state.recount_ms <= at_ms:
             continue
         rank = (current, state.due_ms), key
         best = rank if best is None or rank < best else best

@@ -26,12 +26,12 @@ class GrownChunkStore:
     The ids of older blobs do not say where they lie, so the former store is asked first."""
 
     def __init__(self, placed: ChunkStore, former: FormerChunks) -> None:
-        self._placed = placed
+        self.placed = placed
         self.former = former
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See ChunkStore."""
-        self._placed.put(name, data)
+        self.placed.put(name, data)
 
     def open(self, blob_id: BlobId, length: int = 0) -> ChunkReader:
         """See ChunkStore."""
@@ -45,7 +45,7 @@ class GrownChunkStore:
         """See ChunkStore."""
         in_former = self.former.has_many(blob_ids)
         deleted: dict[BlobId, bool] = {}
-        for store, wanted in ((self.former, True), (self._placed, False)):
+        for store, wanted in ((self.former, True), (self.placed, False)):
             chosen = [blob_id for blob_id, held in zip(blob_ids, in_former, strict=True) if held == wanted]
             if chosen:
                 deleted.update(zip(chosen, store.delete_many(chosen), strict=True))
@@ -53,20 +53,20 @@ class GrownChunkStore:
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
         """See ChunkStore."""
-        both = zip(self.former.footprints(blob_ids), self._placed.footprints(blob_ids), strict=True)
+        both = zip(self.former.footprints(blob_ids), self.placed.footprints(blob_ids), strict=True)
         return [former if former.stored_bytes else placed for former, placed in both]
 
     def names(self) -> Iterator[BlobName]:
         """See ChunkStore."""
-        return chain(self.former.names(), self._placed.names())
+        return chain(self.former.names(), self.placed.names())
 
     def maintain(self) -> int:
         """See ChunkStore."""
-        return self.former.maintain() + self._placed.maintain()
+        return self.former.maintain() + self.placed.maintain()
 
     def stats(self) -> ChunkStoreStats:
         """See ChunkStore. Free bytes are those of the disks, which take all new chunks."""
-        placed, former = self._placed.stats(), self.former.stats()
+        placed, former = self.placed.stats(), self.former.stats()
         return ChunkStoreStats(
             placed.blobs + former.blobs,
             placed.bytes_live + former.bytes_live,
@@ -77,12 +77,12 @@ class GrownChunkStore:
 
     def bytes_free(self) -> int:
         """See ChunkStore."""
-        return self._placed.bytes_free()
+        return self.placed.bytes_free()
 
     def close(self) -> None:
         """See ChunkStore."""
-        self._placed.close()
+        self.placed.close()
         self.former.close()
 
     def _store_of(self, blob_id: BlobId) -> ChunkStore:
-        return self.former if self.former.has_many([blob_id])[0] else self._placed
+        return self.former if self.former.has_many([blob_id])[0] else self.placed

@@ -45,7 +45,7 @@ class ClusterChunkStore:
     """app.ports.storage.ChunkStore over devices. One per worker process; closing it does not close the devices."""
 
     def __init__(self, deps: PlacementDeps) -> None:
-        self._deps = deps
+        self.deps = deps
         self._writer = FragmentWriter(deps)
         self._ahead = MemoryBudget(limits.READ_AHEAD_BYTES_MAX, wait_seconds_max=0)
         self._joined = ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
@@ -65,9 +65,9 @@ class ClusterChunkStore:
         every device of the cluster answered that it has nothing of the blob."""
         if not 0 < length <= limits.CHUNK_BYTES_MAX:
             raise ValueError(f"the length of a chunk is 1 to {limits.CHUNK_BYTES_MAX} bytes, not {length}")
-        placement = self._deps.placement()
+        placement = self.deps.placement()
         profile, _ = profile_and_homes(placement, blob_id)
-        sources = FragmentSources(self._deps, self._slow_devices, self._hedges, placement, profile, blob_id)
+        sources = FragmentSources(self.deps, self._slow_devices, self._hedges, placement, profile, blob_id)
         if profile.erasure:
             return ErasureCodedReader(sources, length, self._ahead, self._joined)
         return CopyReader(sources, length, self._ahead)
@@ -78,15 +78,15 @@ class ClusterChunkStore:
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
         """See ChunkStore."""
-        return delete_from_devices(self._deps, blob_ids)
+        return delete_from_devices(self.deps, blob_ids)
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
         """See ChunkStore."""
-        return footprints_on_devices(self._deps, blob_ids)
+        return footprints_on_devices(self.deps, blob_ids)
 
     def names(self) -> Iterator[BlobName]:
         """See ChunkStore."""
-        return names_on_devices(self._deps)
+        return names_on_devices(self.deps)
 
     def maintain(self) -> int:
         """0: each file host maintains its own devices."""
@@ -94,11 +94,11 @@ class ClusterChunkStore:
 
     def stats(self) -> ChunkStoreStats:
         """See ChunkStore. Counts fragments, and bytes as stored on the devices."""
-        return sum_device_stats(self._deps)
+        return sum_device_stats(self.deps)
 
     def bytes_free(self) -> int:
         """See ChunkStore. The sum over all devices, before redundancy, up to FREE_SPACE_POLL_SECONDS old."""
-        return self._free_space.bytes_free(self._deps.now_s())
+        return self._free_space.bytes_free(self.deps.now_s())
 
     def close(self) -> None:
         """Wait for writes in the background."""

@@ -75,16 +75,18 @@ def _show_cluster(visit: Visit) -> Response:
     redundancy = summary["redundancy"]
     hosts = [node for node in nodes if node["role"] == "file" and node["devices"]]
     alone = len({device["node_id"] for device in devices if device["state"] == "in"}) < 2
-    spare = ("disks", redundancy["disks_may_fail"]) if alone else ("hosts", redundancy["hosts_may_fail"])
     gateways = [node for node in nodes if node["role"] != "file"]
     level = redundancy["level"] if summary["devices"]["in"] else "empty"
-    if level == "full" and any(one["up"] is False and one["heard_s_ago"] < _GONE_SECONDS for one in gateways):
+    failing = any(one["unready"] or (one["up"] is False and one["heard_s_ago"] < _GONE_SECONDS) for one in gateways)
+    if level == "full" and failing:
         level = "gateway"
+    if level not in ("empty", "lost") and not summary["metadata"]["serving"]:
+        level = "not_serving"
     zones = _zones(hosts, devices)
     return visit.page(
         "machines/cluster.html",
         tabs=tabs(visit),
-        verdict=verdict(level, *spare),
+        verdict=verdict(level, "disks" if alone else "hosts", redundancy),
         redundancy=redundancy,
         summary=summary,
         zones=zones,
@@ -100,10 +102,11 @@ def _show_cluster(visit: Visit) -> Response:
 def _show_disks(visit: Visit) -> Response:
     told = visit.admin("GET", "/v1/disks")
     several = bool(told["disks"] and told["disks"][0]["device_id"])  # otherwise objects lie in the data directory
+    level = "database" if told["metadata"]["problems"] and told["redundancy"] != "lost" else told["redundancy"]
     return visit.page(
         "machines/disks.html",
         tabs=tabs(visit) if several else [],
-        verdict=verdict(told["redundancy"], "disks", told["disks_may_fail"]),
+        verdict=verdict(level, "disks", told),
         redundancy=told,
         disks=[{**disk, "kind": _disk_mood(disk)[0], "word": _disk_mood(disk)[1]} for disk in told["disks"]],
         several=several,
@@ -111,15 +114,22 @@ def _show_disks(visit: Visit) -> Response:
     )
 
 
-def verdict(level: str, unit: str, may_fail: int) -> Verdict:
-    """`unit`: hosts or disks. `may_fail`: how many of them at once."""
+def verdict(level: str, unit: str, redundancy: Row) -> Verdict:
+    """`unit`: hosts or disks. `redundancy`: says how many of them may fail at once."""
+    may_fail, data = redundancy[f"{unit}_may_fail"], redundancy[f"data_{unit}_may_fail"]
     if level == "full" and not may_fail:
-        level = "single"
-    kind = _MOOD.get(level, "warn")
-    if level in ("empty", "lost", "critical"):
-        return Verdict(kind, say(f"machines.verdict.{level}"), say(f"machines.verdict_more.{level}"))
+        level = "single_metadata" if data else "single"
+    kind = "bad" if level in ("not_serving", "database") else _MOOD.get(level, "warn")
+    title = say(f"machines.verdict.{level}")
+    if level in ("empty", "lost", "critical", "not_serving", "database"):
+        return Verdict(kind, title, say(f"machines.verdict_more.{level}"))
+    if not redundancy["may_fail_known"]:
+        return Verdict(kind, title, say("machines.may_fail.unknown"))
     count = {0: "none", 1: "one"}.get(may_fail, "many")
-    return Verdict(kind, say(f"machines.verdict.{level}"), say(f"machines.may_fail.{unit}_{count}", count=may_fail))
+    text = say(f"machines.may_fail.{unit}_{count}", count=may_fail)
+    if data > may_fail:
+        text += " " + say("machines.may_fail.metadata", count=data)
+    return Verdict(kind, title, text)
 
 
 def _zones(hosts: Iterable[Row], devices: Iterable[Row]) -> dict[str, list[Host]]:

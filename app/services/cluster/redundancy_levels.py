@@ -1,0 +1,77 @@
+"""The redundancy of stored chunks: the layout's, less what is down, and at most that of the fragments that exist."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import asdict, fields
+from typing import NamedTuple
+
+from app.core.placement.cluster_map import Device, Placement, Profile, RedundancyCounts
+from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN, level_of
+from app.services.healing.margins import Margin, assumed_margin, smallest
+
+
+class Redundancy(NamedTuple):
+    """`level`: see redundancy_history.py. `waiting`: the work whose progress can be shown, 0 for none. `margin`: None
+    while it is unknown."""
+
+    level: str
+    waiting: int
+    margin: Margin | None
+
+
+class Conditions(NamedTuple):
+    """`down`: devices that are in and do not work. `reported`: all others have reported on the current epoch.
+    `by_hosts`: more than one host is in. `repairing`: repair is not paused."""
+
+    down: Sequence[Device]
+    reported: bool
+    by_hosts: bool
+    repairing: bool
+
+
+def sum_ledgers(placement: Placement, profile: Profile, ledgers: Sequence[RedundancyCounts]) -> RedundancyCounts:
+    """The counts of a profile over several nodes."""
+    names = {field.name for field in fields(RedundancyCounts)} - {"hosts_survived", "disks_survived"}
+    sums = {name: sum(getattr(one, name) for one in ledgers) for name in names}
+    sums["verified_ms"] = min((one.verified_ms for one in ledgers), default=0)
+    hosts, disks = smallest(_reported_margin(placement, profile, one) for one in ledgers) or (None, None)
+    return RedundancyCounts(**sums, hosts_survived=hosts, disks_survived=disks)
+
+
+def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyCounts) -> Margin | None:
+    if ledger.lost or ledger.critical:
+        return Margin(0, 0)
+    if ledger.hosts_survived is not None and ledger.disks_survived is not None:
+        return Margin(ledger.hosts_survived, ledger.disks_survived)
+    return assumed_margin(placement, profile, REDUCED) if ledger.reduced else None
+
+
+def redundancy_of(counts: RedundancyCounts, layout: Margin, conditions: Conditions, *, settled: bool) -> Redundancy:
+    """`layout`: the margin of full chunks while all devices work. `settled`: nothing is compared or moved."""
+    down = conditions.down
+    margin = Margin(max(0, layout.hosts - len({one.node_id for one in down})), max(0, layout.disks - len(down)))
+    level = level_of(asdict(counts), len(down), margin.hosts if conditions.by_hosts else margin.disks, settled=settled)
+    if counts.unreadable:
+        level = LOST
+    if counts.hosts_survived is not None and counts.disks_survived is not None:
+        margin = Margin(min(margin.hosts, counts.hosts_survived), min(margin.disks, counts.disks_survived))
+    is_known = margin == (0, 0) or (conditions.reported and not counts.unswept)
+    return Redundancy(level, _waiting(level, counts, conditions), margin if is_known else None)
+
+
+def _waiting(level: str, counts: RedundancyCounts, conditions: Conditions) -> int:
+    """Groups to compare while nothing is known to be missing; otherwise chunks to restore, once all are counted and as
+    long as repair can complete them. It cannot while their home devices are down."""
+    if level == UNKNOWN:
+        return counts.unswept
+    can_finish = level in (REDUCED, CRITICAL) and conditions.repairing and not conditions.down and not counts.unswept
+    return counts.reduced + counts.critical if can_finish else 0
+
+
+def has_unreachable_group(placement: Placement, profile: Profile, down: Collection[int]) -> bool:
+    """Whether too few home devices of some placement group work to read its chunks. Sweeps cannot count a chunk of
+    which no working device has a fragment."""
+    return bool(down) and any(
+        sum(homes[index % len(homes)] not in down for index in range(profile.width)) < profile.needed
+        for homes in placement.current.maps.get(profile.width, ())
+        if homes
+    )
