@@ -40,6 +40,8 @@ _ABOUT: Final[Mapping[str, str]] = {
     "usage": "notes the size of each bucket for the history",
     "rollout": "agrees on new formats once every node has the new release",
     "backup": "makes scheduled backups of the control state",
+    "checkpoints": "starts scheduled metadata checkpoints",
+    "server backups": "starts scheduled backups of the whole server",
     "compare": "finds objects with missing copies or fragments",
     "repair": "makes missing copies and fragments again",
     "strays": "moves data to the devices where it belongs",

@@ -115,6 +115,52 @@ groups:
             Backups of accounts, policies, keys and layout fail. `zapfs admin backups` names the reason.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
+      - alert: ZapfsServerBackupFailing
+        expr: >-
+          zapfs_server_backup_failed > 0
+          or (zapfs_server_backup_age_seconds > 2 * zapfs_server_backup_interval_seconds
+          and zapfs_server_backup_interval_seconds > 0)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Scheduled backups of {{ $labels.instance }} fail or are overdue"
+          description: >-
+            `zapfs backup status` shows the reason.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsCheckpointOld
+        expr: >-
+          zapfs_checkpoint_age_seconds > 2 * zapfs_checkpoint_interval_seconds and zapfs_checkpoint_interval_seconds > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no recent metadata checkpoint"
+          description: >-
+            `zapfs checkpoint status` shows the reason.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsIntegrityCheckFailed
+        expr: >-
+          zapfs_database_integrity_failed > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The database of {{ $labels.instance }} failed its integrity check"
+          description: >-
+            No checkpoints or backups are made, and garbage collection is paused. /ready shows the damage.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsServerIsolated
+        expr: >-
+          zapfs_server_isolated > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} was restored from a backup and is still isolated"
+          description: >-
+            It makes no backups and does not replicate. If it replaces the original, run `zapfs backup promote`.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
       - alert: ZapfsDatabaseSuspect
         expr: max by (job) (zapfs_gc_too_many_orphans) > 0 or max by (job) (zapfs_gc_references_without_owner) > 0
         for: 1m

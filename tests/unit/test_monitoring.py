@@ -77,6 +77,21 @@ CASES: Mapping[str, Case] = {
         {'zapfs_backup_age_seconds{instance="a"}': "7140+0x20", 'zapfs_backup_age_seconds{instance="b"}': "1e99+0x20"}
         | {"zapfs_backup_interval_seconds": "3600+0x20"},
     ),
+    "ZapfsServerBackupFailing": Case(
+        30,
+        {"zapfs_server_backup_age_seconds": "7260+0x40", "zapfs_server_backup_interval_seconds": "3600+0x40"},
+        {"zapfs_server_backup_age_seconds": "1e99+0x40", "zapfs_server_backup_interval_seconds": "0+0x40"}
+        | {"zapfs_server_backup_failed": "1+0x20 0+0x20"},
+    ),
+    "ZapfsCheckpointOld": Case(
+        30,
+        {"zapfs_checkpoint_age_seconds": "7260+0x40", "zapfs_checkpoint_interval_seconds": "3600+0x40"},
+        {"zapfs_checkpoint_age_seconds": "1e99+0x40", "zapfs_checkpoint_interval_seconds": "0+0x40"},
+    ),
+    "ZapfsIntegrityCheckFailed": Case(
+        1, {"zapfs_database_integrity_failed": "1+0x9"}, {"zapfs_database_integrity_failed": "0+0x9"}
+    ),
+    "ZapfsServerIsolated": Case(60, {"zapfs_server_isolated": "1+0x70"}, {"zapfs_server_isolated": "1+0x50 0+0x20"}),
     "ZapfsDatabaseSuspect": Case(1, {"zapfs_gc_too_many_orphans": "1+0x9"}, {"zapfs_gc_too_many_orphans": "0+0x9"}),
     "ZapfsClockJumped": Case(1, {"zapfs_clock_jump_seconds": "400000+0x9"}, {"zapfs_clock_jump_seconds": "0+0x9"}),
     "ZapfsCollectionPaused": Case(360, {"zapfs_gc_paused": "1+0x400"}, {"zapfs_gc_paused": "1+0x350 0"}),
