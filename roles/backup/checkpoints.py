@@ -48,7 +48,7 @@ class Checkpoints:
         last = self.jobs.recent[0] if self.jobs.recent else None
         if self.jobs.running is not None or not interval_ms:
             return
-        if last is not None and last.error:
+        if last is not None and not last.result:
             is_due = not 0 <= now_ms() - last.finished_ms < min(interval_ms, limits.BACKUP_RETRY_SECONDS * 1000)
         else:
             is_due = not 0 <= now_ms() - self._last_ms() < interval_ms

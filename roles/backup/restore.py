@@ -24,6 +24,7 @@ from app.adapters.backup.chunk_map import ChunkMap, finish_database
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.snapshot import Snapshot, file_digest
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
+from app.adapters.storage.recovery import read_marker
 from app.config.settings import Settings
 from app.core import limits
 from app.core.backup.manifests import KEY_BYTES, BackupManifest
@@ -45,7 +46,7 @@ from app.ports.storage import BlobName, ChunkStore
 from app.runtime.durable_files import sync_directory
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATION_NOTE
-from roles import credentials, data_dir
+from roles import credentials, data_dir, stores
 from roles.backup import master_keys, offline
 from roles.backup.offline import ObjectList
 from roles.backup.server_backups import OWNER_NOTE
@@ -201,10 +202,10 @@ def _prepare_server(
         offline.write_control_state(work / "cluster", state)
         (work / "cluster").replace(directory.cluster)
         sync_directory(directory.root)
-    missing: list[str] = []
-    prepare_storage(settings, CLOCK_AND_IDS, missing.append)
-    for line in missing:
-        request.say(line)
+    prepare_storage(settings, CLOCK_AND_IDS, request.say)
+    for device in stores.host_devices(settings):
+        if read_marker(device) is None:
+            raise CannotStart(f"{device.root} has lost the data of the interrupted restore: mount its disk")
     _restore_profiles(settings, original.placement, request.say)
     return StateFileFollower(directory.cluster).state()
 
@@ -273,7 +274,7 @@ class _ChunkRestore:
     def run(self, blocks: BlockStore, request: RestoreRequest) -> None:
         """Afterwards the map has every chunk, as stored or as lost."""
         self._moved.forget_lost()
-        self._remove_unrecorded()
+        self._reconcile()
         blocks.catalog.want_nothing()
         blocks.catalog.want(entry.chunk_id[:KEY_BYTES] for entry in self._remaining())
         request.progress.begin("restoring object data", blocks.catalog.wanted_bytes())
@@ -287,11 +288,16 @@ class _ChunkRestore:
     def _remaining(self) -> Iterator[ChunkEntry]:
         return (entry for entry in self._snapshot.chunks() if self._moved.find(entry.chunk_id) is None)
 
-    def _remove_unrecorded(self) -> None:
-        """Delete what an interrupted run stored after its last commit. The devices were empty before that run."""
-        names = (name for name in self._chunks.names() if not self._moved.has_blob(name.chunk_id, name.blob_id))
+    def _reconcile(self) -> None:
+        """Delete what an interrupted run stored after its last commit; the devices were empty before that run. Raises
+        CannotStart unless everything that it recorded is still there."""
+        names, recorded = self._chunks.names(), 0
         while page := list(islice(names, limits.SWEEP_ROWS)):
-            self._chunks.delete_many([name.blob_id for name in page])
+            others = [name.blob_id for name in page if not self._moved.has_blob(name.chunk_id, name.blob_id)]
+            recorded += len(page) - len(others)
+            self._chunks.delete_many(others)
+        if recorded < self._moved.count_blobs():
+            raise CannotStart("data of the interrupted restore is gone: empty the data directory and the devices")
 
     def _store(self, found: Sequence[tuple[bytes, bytes]]) -> None:
         """Store the chunks of one pack, then record them."""

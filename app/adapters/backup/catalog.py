@@ -70,10 +70,13 @@ class Catalog:
         rows = self._db.execute(f"{_BLOCK}, p.path FROM block b JOIN pack p ON p.number = b.pack WHERE key = ?", (key,))
         return [(path, Block(*fields)) for *fields, path in rows]
 
-    def packs(self) -> Iterator[tuple[int, str]]:
+    def last_pack(self) -> int:
+        """The number of the pack that was added last."""
+        return int(self._db.execute("SELECT coalesce(max(number), 0) FROM pack").fetchone()[0])
+
+    def packs(self, after: int = 0) -> Iterator[tuple[int, str]]:
         """Number and path of the packs that are known when the iteration begins."""
-        ((last,),) = self._db.execute("SELECT coalesce(max(number), 0) FROM pack")
-        for number in range(1, last + 1):
+        for number in range(after + 1, self.last_pack() + 1):
             yield number, self._db.execute("SELECT path FROM pack WHERE number = ?", (number,)).fetchone()[0]
 
     def stored_bytes(self, pack: int) -> int:

@@ -88,6 +88,11 @@ class ChunkMap:
         row = self._db.execute("SELECT 1 FROM moved WHERE new = ? AND blob = ?", (chunk_id, blob_id)).fetchone()
         return row is not None
 
+    def count_blobs(self) -> int:
+        """The number of recorded blobs that should exist."""
+        query = "SELECT count(*) FROM (SELECT DISTINCT new FROM moved WHERE NOT lost)"
+        return int(self._db.execute(query).fetchone()[0])
+
     # --- blobs on the devices that the database does not refer to
 
     def add_unnamed(self, chunk_id: ChunkId, blob_id: BlobId) -> None:

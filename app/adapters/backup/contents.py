@@ -172,7 +172,7 @@ def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress
 
 def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[int, str, int]]) -> int:
     """Move the wanted blocks of these packs into new ones, and read those back before the old ones are deleted."""
-    known = max(number for number, _ in blocks.catalog.packs())
+    known = blocks.catalog.last_pack()
     emptied = []
     for number, path, unused in packs:
         wanted = blocks.catalog.wanted_in(number)
@@ -182,8 +182,8 @@ def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[in
                 blocks.put_copy(*(encode_block(data) if block.stored < block.length else (key, data, len(data))))
             emptied.append((path, unused))
     blocks.flush()
-    for number, path in blocks.catalog.packs():
-        if number > known and len(blocks.read_from(path, wanted := blocks.catalog.wanted_in(number))) != len(wanted):
+    for number, path in blocks.catalog.packs(after=known):
+        if len(blocks.read_from(path, wanted := blocks.catalog.wanted_in(number))) != len(wanted):
             blocks.record_damage()
             raise Corrupt(f"checksum mismatch after writing {path}; the packs that it should replace were kept")
     for path, _ in emptied:
