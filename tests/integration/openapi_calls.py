@@ -49,6 +49,7 @@ class Calls:
         self._token = made["token"]
         self._base = f"http://127.0.0.1:{server.admin_port}"
         _, self.document = ask(server, "GET", "/v1/openapi.json")
+        self._backups = server.data_dir.parent / "backups"
         self.statuses: Counter[int] = Counter()
         self.bad: list[str] = []
 
@@ -69,6 +70,8 @@ class Calls:
             seed(number)(bounds(one))()
 
     def _one(self, case: Case) -> None:
+        if isinstance(case.body, dict) and str(case.body.get("destination")).startswith("/"):
+            case.body["destination"] = str(self._backups)  # a generated path would be created on this machine
         response = case.call(base_url=self._base, headers={"Authorization": f"Bearer {self._token}"})
         self.statuses[response.status_code] += 1
         checks = _CHECKS if response.status_code in _EXPECTED else [*_CHECKS, not_a_server_error]
