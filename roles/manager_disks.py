@@ -115,14 +115,14 @@ def start(
         *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
     ]
-
-    def gauges() -> Readings:
-        copied = copies().losses_survived > 0
-        text = "1 while every change of the database is durable on a second disk too."
-        of_copy = {"zapfs_database_copied": (text, float(copied))}
-        return {**own.devices.gauges(), **status.gauges(), **shown.gauges(), **of_copy}
-
+    gauges = partial(_gauges, own, status, shown)
     return DiskParts(endpoints, gauges, lambda: readiness_warning(shown.summary()))
+
+
+def _gauges(own: "_OwnNode", status: ClusterStatus, shown: DiskStatus) -> Readings:
+    text = "1 while every change of the database is durable on a second disk too."
+    of_copy = {"zapfs_database_copied": (text, float(status.metadata().losses_survived > 0))}
+    return {**own.devices.gauges(), **status.gauges(), **shown.gauges(), **of_copy}
 
 
 def _reserve_log(settings: Settings) -> None:

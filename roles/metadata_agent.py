@@ -100,6 +100,10 @@ def build(config: InheritedConfig) -> Application:
             *live.s3_node_endpoints(running, cluster, store, opened.chunks, *parts),
         ],
     )
+    return _application(running, cluster, sealer, api)
+
+
+def _application(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, api: AdminApi) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     report = partial(running.log.failure, "operations request failed")
     flask = admin_application(authenticator, api, report, credentials.viewer_seal(sealer))

@@ -208,7 +208,7 @@ def open_storage(running: WorkerProcess, cluster: Cluster) -> ServerStorage:
     if not uses_disks(settings):
         own = OnlyDevice(stores.server_device(settings), running.offload)
         running.at_end(own.close)
-        running.run_every("index", limits.DEVICE_LOOK_SECONDS, own.look)
+        running.run_every("index", limits.DEVICE_LOOK_SECONDS, lambda: own.look(time.monotonic))
         return ServerStorage(own)
     disks = ServerDisks(settings, lambda: cluster.state().placement)
     disks.open_all(cluster.state().cluster_id)

@@ -4,6 +4,7 @@ import os
 import random
 import shutil
 import struct
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from app.adapters.storage.index import IndexEntry
 from app.adapters.storage.index_watch import IndexDamaged
 from app.core.errors import Corrupt
+from app.core.limits import INDEX_CHECK_SECONDS
 from tests.chunk_room import device_at, flip, name_of, opened, payload_of, read_all, recovered_blobs
 from tests.integration.processes import eventually
 from tests.integration.server import Server
@@ -79,8 +81,25 @@ def test_maintenance_keeps_records_that_the_index_has_lost(tmp_path, kept):
         with pytest.raises(Corrupt, match="being rebuilt"):
             [store.maintain() for _ in range(5)]
         with pytest.raises(IndexDamaged):
-            store.watch.look()
+            store.watch.look(time.monotonic)
     assert recovered_blobs(device)[1] == blobs_of(range(1, 45))
+
+
+def test_daily_check_finds_a_damaged_entry_while_the_device_is_open(tmp_path):
+    device, now = device_at(tmp_path), [1.0]
+    with opened(device) as store:
+        put(store, range(1, 20))
+        store.maintain()
+        for _ in range(2):  # the index is intact
+            store.watch.look(lambda: now[0])
+            store.watch.close()
+            now[0] += INDEX_CHECK_SECONDS
+        flip_an_entry(device.index / "data.mdb")
+        store.watch.look(lambda: now[0])
+        store.watch.close()
+        with pytest.raises(IndexDamaged, match="checksum"):
+            store.watch.look(lambda: now[0])
+    assert recovered_blobs(device)[0].rebuilt
 
 
 def test_entry_that_points_at_another_record_neither_reads_nor_deletes_it(tmp_path):

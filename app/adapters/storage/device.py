@@ -88,10 +88,10 @@ class SegmentDevice:
         """See DeviceStore."""
         return self._store.stats()
 
-    def watch_index(self) -> None:
+    def watch_index(self, clock: Callable[[], float]) -> None:
         """Raises IndexDamaged, and releases the directory then; see IndexWatch.look."""
         try:
-            self._store.watch.look()
+            self._store.watch.look(clock)
         except IndexDamaged:
             self._store.abandon()
             raise
@@ -277,7 +277,7 @@ class IsolatedDevice:
 
     def _watch_index(self, opened: SegmentDevice) -> None:
         try:
-            opened.watch_index()
+            opened.watch_index(self.clock)
         except IndexDamaged:
             self._opened = None
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors + 1)

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from time import monotonic
 from typing import Final
 
 import gevent
@@ -39,39 +38,34 @@ def _damaged(device: DeviceFiles, reason: str) -> IndexDamaged:
 
 
 class IndexWatch:
-    """One per open store. `clock`: monotonic seconds."""
+    """One per open store. `scrubs`: this process maintains the device, and verifies the index regularly."""
 
-    def __init__(
-        self, device: DeviceFiles, index: Index, offload: ThreadPool, clock: Callable[[], float] = monotonic
-    ) -> None:
+    def __init__(self, device: DeviceFiles, index: Index, offload: ThreadPool) -> None:
+        self.scrubs = False
         self._device = device
         self._index = index
         self._offload = offload
-        self._clock = clock
         self._file = os.stat(device.index / "data.mdb")
         self._transaction = 0
         self._rested_s = 0.0
-        self._scrub_s = clock() + INDEX_CHECK_SECONDS
+        self._scrub_s: float | None = None
         self._checking: gevent.Greenlet[..., None] | None = None
 
-    def look(self) -> None:
-        """To be called every second. Starts a check in the background when the index is suspect. Raises IndexDamaged,
-        DiskError."""
+    def look(self, clock: Callable[[], float]) -> None:
+        """To be called every second. Starts a check in the background when the index is suspect. `clock`: monotonic
+        seconds. Raises IndexDamaged, DiskError."""
         try:
             reason = self._offload.call(self._damage)
         except OSError as error:
             raise segments.store_error(error, f"checking {self._device.root}") from error
         if reason:
             raise _damaged(self._device, reason)
-        if self._index.is_suspect and not self._checking and self._clock() >= self._rested_s:
+        if self.scrubs and clock() >= (self._scrub_s or 0.0):
+            self._index.is_suspect |= self._scrub_s is not None
+            self._scrub_s = clock() + INDEX_CHECK_SECONDS
+        if self._index.is_suspect and not self._checking and clock() >= self._rested_s:
             self._index.is_suspect = False
-            self._checking = gevent.spawn(self._check)
-
-    def scrub_when_due(self) -> None:
-        """Called by the process that maintains the device."""
-        if self._clock() >= self._scrub_s:
-            self._scrub_s = self._clock() + INDEX_CHECK_SECONDS
-            self._index.is_suspect = True
+            self._checking = gevent.spawn(self._check, clock)
 
     def close(self) -> None:
         """Wait for a running check, which uses the index and the device's directory."""
@@ -98,8 +92,8 @@ class IndexWatch:
         seen, self._transaction = self._transaction, self._index.last_transaction()
         return "its file was overwritten" if self._transaction < seen else ""
 
-    def _check(self) -> None:
-        begun_s = self._clock()
+    def _check(self, clock: Callable[[], float]) -> None:
+        begun_s = clock()
         with suppress(StoreError, OSError):  # the next look finds the mark; a check that could not run proves nothing
             self._offload.call(check_index, self._device, self._index)
-        self._rested_s = self._clock() + max(INDEX_CHECK_REST_SECONDS_MIN, _REST_FACTOR * (self._clock() - begun_s))
+        self._rested_s = clock() + max(INDEX_CHECK_REST_SECONDS_MIN, _REST_FACTOR * (clock() - begun_s))

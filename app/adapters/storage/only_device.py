@@ -1,6 +1,6 @@
 """The chunk store of a server without disks of its own. It reopens its device when the index had to be rebuilt."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from app.adapters.storage import recovery
@@ -28,14 +28,14 @@ class OnlyDevice:
         except Unavailable as error:
             self.problem = str(error)
 
-    def look(self) -> None:
+    def look(self, clock: Callable[[], float]) -> None:
         """Close the device if its index is damaged, and open it again after the rebuild. Raises StoreError once for
-        each damage, for the log."""
+        each damage, for the log. `clock`: monotonic seconds."""
         if self._store is None:
             self._reopen()
             return
         try:
-            self._store.watch.look()
+            self._store.watch.look(clock)
         except IndexDamaged as error:
             store, self._store, self.problem = self._store, None, str(error)
             store.abandon()

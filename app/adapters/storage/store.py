@@ -156,7 +156,7 @@ class SegmentStore:
     def maintain(self) -> int:
         """See ChunkStore."""
         self._readers.drop_unlinked()
-        self.watch.scrub_when_due()
+        self.watch.scrubs = True
         return int(self._tasks.submit(self._maintenance.step))
 
     def stats(self) -> ChunkStoreStats:

@@ -37,6 +37,7 @@ from app.core.placement.group_assignment import (
     with_default_profile,
     with_missing_maps,
 )
+from app.core.placement.margins import Margin, smallest
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.services.cluster.metadata_status import MetadataStatus, metadata_of_cluster, metadata_of_server
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
@@ -49,7 +50,6 @@ from app.services.cluster.redundancy_levels import (
 )
 from app.services.cluster.rollout import Releases, describe_mixed, node_releases, release_text
 from app.services.context import CommandSubmitter
-from app.services.healing.margins import Margin, smallest
 
 JsonObject = dict[str, Any]
 Labels = tuple[tuple[str, str], ...]

@@ -5,8 +5,8 @@ from dataclasses import asdict, fields
 from typing import NamedTuple
 
 from app.core.placement.cluster_map import Device, Placement, Profile, RedundancyCounts
+from app.core.placement.margins import Margin, assumed_margin, smallest
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN, level_of
-from app.services.healing.margins import Margin, assumed_margin, smallest
 
 
 class Redundancy(NamedTuple):
@@ -42,7 +42,7 @@ def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyC
         return Margin(0, 0)
     if ledger.hosts_survived is not None and ledger.disks_survived is not None:
         return Margin(ledger.hosts_survived, ledger.disks_survived)
-    return assumed_margin(placement, profile, REDUCED) if ledger.reduced else None
+    return assumed_margin(placement, profile, reduced=True) if ledger.reduced else None
 
 
 def redundancy_of(counts: RedundancyCounts, layout: Margin, conditions: Conditions, *, settled: bool) -> Redundancy:

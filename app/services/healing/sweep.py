@@ -22,9 +22,9 @@ from app.core.placement.cluster_map import (
     group_range,
     profile_number_of,
 )
+from app.core.placement.margins import Margin, assumed_margin, margin_of, smallest
 from app.runtime.tasks import run_concurrently
 from app.services.healing.incomplete import IncompleteBlobs
-from app.services.healing.margins import Margin, assumed_margin, margin_of, smallest
 from app.services.healing.redundancy import (
     CRITICAL,
     FULL,
@@ -174,7 +174,9 @@ class RedundancyReport:
         groups = [state.counts for state in self.groups.values()]
         margins = [counts.margins.get(profile) for counts in groups]
         margins += [
-            assumed_margin(view.placement, view.placement.profiles[n], level) for n, level in known if n == profile
+            assumed_margin(view.placement, view.placement.profiles[n], reduced=level == REDUCED)
+            for n, level in known
+            if n == profile
         ]
         margin = smallest(margins) or (None, None)
         unreadable = sum(counts.unreadable[profile] for counts in groups)
@@ -325,7 +327,7 @@ class GroupSweeper:
             elif not self._is_too_young(walk, blob, found):
                 short.append((profile, blob))
             elif walk.is_moving() and blob.distinct_fragments >= profile.needed:  # its disk may have been replaced
-                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob))
+                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
         jobs: list[Callable[[], object]] = []
         if short:
             answered = self._ask_other_devices(walk, batch, [blob for _, blob in short])
@@ -385,7 +387,7 @@ class GroupSweeper:
         if after != LOST or not is_abandoned_write(blob.blob_id, walk.date_ms):
             found.counts.add(profile.number, after)
             if after != FULL:
-                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob))
+                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
             if after == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
                 found.counts.unreadable[profile.number] += 1
         self._note_left(walk, pair, after, found)

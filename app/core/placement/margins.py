@@ -1,12 +1,11 @@
 """How many failures a blob survives, by the fragments that exist instead of those that its profile calls for."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from itertools import accumulate
 from typing import NamedTuple
 
 from app.core.placement.cluster_map import IN, Placement, Profile
-from app.services.healing.redundancy import REDUCED, FragmentLocations
 
 
 class Margin(NamedTuple):
@@ -22,9 +21,9 @@ def smallest(margins: Iterable[Margin | None]) -> Margin | None:
     return Margin(min(one.hosts for one in known), min(one.disks for one in known)) if known else None
 
 
-def margin_of(placement: Placement, profile: Profile, blob: FragmentLocations) -> Margin:
-    """A lower bound: a fragment that is on several devices counts on one of them."""
-    disks = [min(devices) for devices in blob.where.values() if devices]
+def margin_of(placement: Placement, profile: Profile, where: Mapping[int, Collection[int]]) -> Margin:
+    """`where`: device numbers by fragment index. A lower bound: a fragment on several devices counts on one of them."""
+    disks = [min(devices) for devices in where.values() if devices]
     spare = len(disks) - profile.needed
 
     def survived(holders: Iterable[object]) -> int:
@@ -33,9 +32,9 @@ def margin_of(placement: Placement, profile: Profile, blob: FragmentLocations) -
     return Margin(survived(placement.devices[number].node_id for number in disks), survived(disks))
 
 
-def assumed_margin(placement: Placement, profile: Profile, level: str) -> Margin:
-    """A lower bound for a blob of which only the level is known. A reduced blob has one fragment to spare."""
-    if level != REDUCED:
+def assumed_margin(placement: Placement, profile: Profile, *, reduced: bool) -> Margin:
+    """A lower bound for a blob of which only the level is known. A reduced blob has a fragment to spare."""
+    if not reduced:
         return Margin(0, 0)
     hosts = [device.node_id for device in placement.devices.values() if device.state == IN]
     return Margin(int(len(set(hosts)) >= profile.width), int(len(hosts) >= profile.width))
