@@ -269,17 +269,8 @@ class MasterKeyRotation:
         )
 
     def unopenable_reason(self, state: ClusterState) -> str:
-        """The first secret or material of a state that cannot be decrypted with the known master keys, as text; ""
-        for none. Key services are not asked: a restore must not need them."""
-        try:
-            for secret in sealed_secrets(state):
-                self._seals.unseal(*secret)
-            for kms_key in state.kms_keys.values():
-                for version, sealed in _sealed_versions(kms_key):
-                    self._seals.open_material(kms_key.key_id, version, sealed)
-        except Corrupt as error:
-            return str(error)
-        return ""
+        """See the function of this name."""
+        return unopenable_reason(state, self._seals.unseal, self._seals.open_material)
 
     def _secrets_to_reseal(self) -> list["SealedSecret"]:
         present_id = self._seals.key_ids()[0]
@@ -327,6 +318,22 @@ class SealedSecret(NamedTuple):
 
     name: str
     sealed: bytes
+
+
+def unopenable_reason(
+    state: ClusterState, unseal: Callable[[str, bytes], str], open_material: Callable[[str, int, bytes], bytes]
+) -> str:
+    """The first secret or material of a state that these functions cannot decrypt, as text; "" for none. Key services
+    are not asked: a restore must not need them."""
+    try:
+        for secret in sealed_secrets(state):
+            unseal(*secret)
+        for kms_key in state.kms_keys.values():
+            for version, sealed in _sealed_versions(kms_key):
+                open_material(kms_key.key_id, version, sealed)
+    except Corrupt as error:
+        return str(error)
+    return ""
 
 
 def sealed_secrets(state: ClusterState) -> Iterator[SealedSecret]:

@@ -172,7 +172,7 @@ class StateCodec:
 
     def decode(self, document: bytes) -> ClusterState:
         """The state of a document. Raises Corrupt, LaterRelease."""
-        form, body = _verify_checksum(document)
+        form, body = verify_checksum(document)
         try:
             state = _decode_form_1(body) if form == b"1" else self._decode_body(body, has_placement=form != b"2")
         except (LookupError, TypeError, ValueError, AttributeError) as error:
@@ -262,7 +262,7 @@ def _add_checksum(form: bytes, body: bytes) -> bytes:
     return _MAGIC + form + b" " + blake3(body).hexdigest().encode() + b"\n" + body
 
 
-def _verify_checksum(document: bytes) -> tuple[bytes, bytes]:
+def verify_checksum(document: bytes) -> tuple[bytes, bytes]:
     """Format and body of a document. Raises Corrupt."""
     head, _, body = document.partition(b"\n")
     form, _, checksum = head.removeprefix(_MAGIC).partition(b" ")

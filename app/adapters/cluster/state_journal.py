@@ -161,6 +161,10 @@ class StateJournal:
         self.end = at
         self._acknowledge()
 
+    def is_at(self, path: Path) -> bool:
+        """Whether the open file is still the one at its path."""
+        return path.exists() and os.path.samestat(os.fstat(self._fd), path.stat())
+
     def _acknowledge(self) -> None:
         write_whole(self._fd, _END_FIELD.pack(self.end), len(_MAGIC))
 
@@ -349,6 +353,34 @@ class JournaledStateWriter:
     def replace(self, state: ClusterState) -> None:
         """Write a state that does not follow from the newest one. Durable on return. Raises Full, Unavailable."""
         self._write(state, breaks=True)
+
+    def rewrite(self) -> None:
+        """Write the newest state again, keeping nothing of the damaged files. Raises Full, Unavailable."""
+        assert self._state is not None
+        self._checksum = ""
+        self._write(self._state, breaks=False)
+
+    def signatures(self) -> tuple[FileSignature | None, FileSignature | None]:
+        """Of document and journal. Raises Unavailable."""
+        return file_signature(self._path), file_signature(journal_path(self._path))
+
+    def is_intact(self) -> bool:
+        """Whether the files still have the newest state, by their checksums. Raises Unavailable."""
+        try:
+            document = self._path.read_bytes()
+            state_file.verify_checksum(document)
+            lines = read_lines(journal_path(self._path)) if self._journal is not None else None
+            entries = [] if lines is None else lines.acknowledged_entries()
+        except (FileNotFoundError, Corrupt):
+            return False
+        except OSError as error:
+            raise Unavailable(f"{self._path}: {error.strerror}") from error
+        if state_file.document_checksum(document) != self._checksum:
+            return False
+        if self._journal is None:
+            return True
+        is_whole = lines is not None and HEADER_BYTES + lines.acknowledged == self._journal.end
+        return is_whole and bool(entries) and self._journal.is_at(journal_path(self._path))
 
     def close(self) -> None:
         """Write the newest state as a document if possible, since earlier releases read only that, and close."""
