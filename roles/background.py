@@ -147,7 +147,7 @@ def garbage_collector(
 
 
 def _clock_guard(settings: Settings, store: MetadataStore) -> ClockGuard:
-    boot = boot_id().hex()
+    boot = boot_id()
 
     def read_clock() -> ClockReading:
         return ClockReading(now_ms(), boot, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000)

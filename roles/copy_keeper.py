@@ -1,160 +1,88 @@
-"""The process that keeps a copy of the server's database, control state and secrets on a second disk.
+"""The process that maintains the standbys of a server with several disks.
 
-The front process starts it as `python -m roles.copy_keeper`, if the server has several disks. Commits copy themselves;
-this process begins a copy where there is none, and applies what was copied to it. It never uses SQLite for the
-database, because closing the file would drop SQLite's locks.
+The front process starts it as `python -m roles.copy_keeper`. Commits copy themselves; this process creates missing
+standbys, applies their logs, and verifies them.
 
-Manual: docs/internals/metadata.md, section "A second disk".
+Manual: docs/internals/standbys.md.
 """
 
 import os
-import shutil
 import signal
 import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import closing, suppress
-from dataclasses import replace
-from functools import partial
+from contextlib import closing
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
-from app.adapters.metadata.log_files import LogFiles
-from app.adapters.metadata.seeding import DATABASE_FOLDER, seed_copy
+from app.adapters.cluster.local import StateFileFollower
+from app.adapters.metadata.copy_check import describe_damage, verify_logs
+from app.adapters.metadata.log_files import DATABASE_FOLDER, LogFiles
+from app.adapters.metadata.page_scrub import PageScrub
 from app.adapters.server_copy import records
-from app.adapters.server_copy.files import CONTROL_STATE, ROOT, SECRETS, ServerFiles
-from app.adapters.server_copy.link import COMPLETE, CopyLink, Position, commits_stopped
-from app.core.errors import StoreError, Unavailable
+from app.adapters.server_copy.files import FOLDERS, ROOT, SECRETS
+from app.adapters.server_copy.link import COMPLETE, StandbyLink, commits_stopped, read_link
+from app.config.settings import Settings
+from app.core.errors import StoreError
 from app.core.limits import (
     COPY_AT_START_BYTES_MAX,
     COPY_BYTES_PER_SECOND,
     COPY_RETRY_SECONDS,
     COPY_STUCK_SECONDS_MAX,
-    MASTER_KEYS_LOOK_SECONDS,
+    SCRUB_PAGES_PER_SECOND,
 )
 from app.runtime import process
 from app.runtime.side_thread import SideCall, SideThread
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.log import Log
-from roles import data_dir, inherited_config, server_places
+from roles import data_dir, inherited_config, standbys
 from roles.data_dir import DataDir
 from roles.inherited_config import InheritedConfig
 from roles.process import now_ms
-from roles.server_places import Start
+from roles.standbys import Target
 
 _STEP_SECONDS: Final = 1.0
+_PLACEMENT_SECONDS: Final = 3.0  # between two checks of where the standbys belong
+_FILES_SECONDS: Final = 10.0  # at least, between two checks of the logs and small files of a standby
 
 
-def prepare_copy(start: Start, new_id: Callable[[], str], warn: Callable[[str], object]) -> None:
-    """At a start, before any process opens the database: make sure that the copy has what the start changed. Where
-    there is no copy, begin one, if that takes seconds. Does nothing for a server with one disk. Raises OSError,
-    StoreError."""
-    if not start.places:
+def prepare_standbys(settings: Settings, warn: Callable[[str], object], *, create: bool) -> None:
+    """At a start, before any process opens the database: give the standbys the small files that the start changed.
+    `create`: also create missing standbys, if that takes seconds. Raises OSError, StoreError."""
+    directory = DataDir(settings.data_dir)
+    if not read_link(directory.database).has_disks:
         return
-    directory = DataDir(start.directory)
-    server_places.register_places(start, new_id)
-    is_long = start.lost is not None or directory.database.stat().st_size > COPY_AT_START_BYTES_MAX
-    if _continue_copy(directory) or is_long:  # after a loss clients are waiting; the keeper begins the copy at once
+    with closing(standbys.server_files(settings, *FOLDERS)) as files:
+        files.copy_changes()
+    if not create or directory.database.stat().st_size > COPY_AT_START_BYTES_MAX:
         return
-    target = choose_target(directory)
-    if target is None:
-        warn("warning: no other disk is there: the database, accounts and keys are on one disk only")
-        return
-    try:
-        make_copy(directory, target, _throttle())
-    except (OSError, StoreError) as error:
-        warn(f"warning: the database could not be copied to {target.path}: {error}. The server tries again")
+    targets = standbys.choose_targets(directory, StateFileFollower(directory.cluster).state())
+    present = {standby.place for standby in read_link(directory.database).standbys}
+    if not targets and not present:
+        warn("warning: no other disk is available: the database, accounts and keys are on one disk only")
+    for target in (each for each in targets if each.place not in present):
+        try:
+            if kept := standbys.create_standby(settings, target, bool):
+                warn(_kept_notice(target, kept))
+        except (OSError, StoreError) as error:
+            warn(f"warning: no standby could be created in {target.path}: {error}. The server tries again")
 
 
-def _continue_copy(directory: DataDir) -> bool:
-    """Whether there is a complete copy, which has all small files then. Otherwise none is on record."""
-    with closing(CopyLink(directory.database, create=True)) as link:
-        position, found = link.read(), records.read_record(directory.root)
-        assert found is not None
-        copy = found.record.copy
-        if position.phase == COMPLETE and copy and position.target == str(found.record.path_of(copy)):
-            with closing(ServerFiles(directory.root, directory.database)) as files:
-                files.copy_changes()
-            return link.read().phase == COMPLETE
-        if copy:
-            records.change_record(directory.root, lambda record: replace(record, copy=""))
-        link.write(Position(attempt=position.attempt + 1))
-        return False
+def _kept_notice(target: Target, kept: Path) -> str:
+    return f"{target.path} had a database that is damaged or has other changes than this server's; it is kept in {kept}"
 
 
-class Target(NamedTuple):
-    """A place for a copy."""
+class _Job:
+    """Repeats a step in a side thread, which is left behind when a disk hangs."""
 
-    place: str
-    path: Path
-
-
-def choose_target(directory: DataDir, last: Path | None = None) -> Target | None:
-    """A place on another disk than the database, None when there is none. `last` is chosen last. Raises OSError,
-    StoreError."""
-    found = records.read_record(directory.root)
-    if found is None:
-        raise Unavailable(f"{directory.root / records.RECORD_FILE} is missing")
-    targets = [Target(*one) for one in server_places.copy_candidates(directory.root, found.record)]
-    return min(targets, key=lambda target: target.path == last, default=None)
-
-
-def make_copy(directory: DataDir, target: Target, throttle: Throttle) -> None:
-    """Make a complete copy in this place, instead of what it has. Raises OSError, StoreError."""
-    for folder in (CONTROL_STATE, SECRETS):
-        shutil.rmtree(target.path / folder, ignore_errors=True)
-        (target.path / folder).mkdir(mode=0o700)
-    seed_copy(directory.database, target.path, partial(_complete, directory, target), throttle.spend)
-
-
-def end_lost_copy(directory: DataDir, position: Position) -> bool:
-    """Give up the copy if its directory is gone, or is that of another disk; whether it is. Commits do not notice: the
-    files that they have open can still be written. Raises OSError, StoreError."""
-    found = None
-    with suppress(OSError):
-        found = records.read_record(Path(position.target))
-    own = records.read_record(directory.root)
-    if own is None or (found is not None and found.place == own.record.copy):
-        return False
-    with commits_stopped(directory.database), closing(CopyLink(directory.database)) as link:
-        if link.read().attempt == position.attempt:
-            records.end_copy(directory.root, link, link.read())
-    return True
-
-
-def _throttle() -> Throttle:
-    return Throttle(lambda: COPY_BYTES_PER_SECOND, time.monotonic, time.sleep)
-
-
-def _complete(directory: DataDir, target: Target) -> None:
-    """Copy the small files, and record that this copy is complete. Commits wait meanwhile. The record in the copy
-    itself comes last, and must be there: the other disks may all be lost."""
-    with closing(ServerFiles(directory.root, directory.database)) as files:
-        files.copy_to(target.path)
-    record = records.change_record(directory.root, lambda record: replace(record, copy=target.place))
-    try:
-        records.write_record(target.path, target.place, record)
-    except OSError:
-        records.change_record(directory.root, lambda record: replace(record, copy=""))
-        raise
-
-
-class CopyKeeper:
-    """One step after another in a side thread, which is left behind when a disk hangs."""
-
-    def __init__(self, config: InheritedConfig, log: Log) -> None:
-        self._directory = DataDir(config.settings.data_dir)
+    def __init__(self, step: Callable[[Throttle], None], log: Log) -> None:
+        self._step = step
         self._log = log
-        self._link = CopyLink(self._directory.database)
-        self._files = ServerFiles(self._directory.root, self._directory.database, (SECRETS, ROOT))
         self._thread = SideThread()
         self._call: SideCall[None] | None = None
-        self._throttle = _throttle()
+        self._throttle = Throttle(lambda: COPY_BYTES_PER_SECOND, time.monotonic, time.sleep)
         self._progress = (0.0, 0)
-        self._next_seeding = self._next_files = 0.0
-        self._last: Path | None = None
-        self._is_alone = False
 
     def look(self) -> None:
         """Called every second: begins the next step when the last one has ended, or hangs."""
@@ -167,45 +95,139 @@ class CopyKeeper:
                     self._progress = now, self._throttle.spent
                 if now - self._progress[0] < COPY_STUCK_SECONDS_MAX:
                     return
-                self._log.write("warning", "copy deferred", reason="a disk does not answer")
+                self._log.write("warning", "copy deferred", reason="a disk does not respond")
                 self._thread.close()
                 self._thread = SideThread()
             except (OSError, StoreError) as error:
                 self._log.write("warning", "copy deferred", reason=str(error))
-        self._throttle = _throttle()
+        self._throttle = Throttle(lambda: COPY_BYTES_PER_SECOND, time.monotonic, time.sleep)
         self._progress = now, 0
-        self._call = self._thread.begin(self._step, now, self._throttle)
+        self._call = self._thread.begin(self._step, self._throttle)
 
-    def _step(self, now: float, throttle: Throttle) -> None:
-        position = self._link.read()
-        if position.phase != COMPLETE:
-            if now >= self._next_seeding:
-                self._next_seeding = now + COPY_RETRY_SECONDS
-                self._seed(throttle)
-            return
-        if end_lost_copy(self._directory, position):
-            return
-        with closing(LogFiles(Path(position.target, DATABASE_FOLDER))) as logs:
+
+class StandbyUpkeep:
+    """Applies the logs of complete standbys, and ends those that are gone or damaged. Commits notice neither: the files
+    that they have open can still be written."""
+
+    def __init__(self, settings: Settings, log: Log) -> None:
+        self._settings = settings
+        self._directory = DataDir(settings.data_dir)
+        self._log = log
+        self._files = standbys.server_files(settings, SECRETS, ROOT)
+        self._next_page: dict[int, int] = {}
+        self._next_files: dict[int, float] = {}
+
+    def step(self, throttle: Throttle) -> None:
+        """One second's work. Raises OSError and StoreError when the disk of the database fails."""
+        for standby in read_link(self._directory.database).standbys:
+            if standby.phase != COMPLETE:
+                continue
+            try:
+                problem = self._maintain(standby, throttle)
+            except (OSError, StoreError) as error:
+                problem = f"cannot be used ({error})"
+            if problem:
+                standbys.end_standby(self._directory, standby.attempt)
+                reason = f"the standby in {standby.target} {problem}; a new one will be created"
+                self._log.write("error", "standby failed", reason=reason)
+        self._files.copy_changes()
+
+    def _maintain(self, standby: StandbyLink, throttle: Throttle) -> str:
+        target = Path(standby.target)
+        found = records.read_record(target)
+        if found is None or found.place != standby.place:
+            return "is gone"
+        with closing(LogFiles(target / DATABASE_FOLDER)) as logs:
+            if not logs.lock(wait=False):  # fsck is reading it
+                return ""
             for log in logs.finished():
-                if log.number < position.log:
+                if log.number < standby.log:
                     logs.apply(log, throttle.spend)
-        if now >= self._next_files:
-            self._next_files = now + MASTER_KEYS_LOOK_SECONDS
-            self._files.copy_changes()
+            if logs.finished():  # its pages may be half applied
+                return ""
+            return self._verify_pages(standby) or self._verify_files(standby)
 
-    def _seed(self, throttle: Throttle) -> None:
-        target = choose_target(self._directory, self._last)
-        if target is None:
-            if not self._is_alone:
-                self._log.write("warning", "no second disk", reason="the database is on one disk only")
-            self._is_alone = True
-            return
+    def _verify_pages(self, standby: StandbyLink) -> str:
+        with closing(PageScrub(DataDir(Path(standby.target)).database)) as scrub:
+            begin, pages = self._next_page.get(standby.attempt, 0), scrub.pages()
+            end = begin + SCRUB_PAGES_PER_SECOND
+            self._next_page[standby.attempt] = end if end < len(pages) else 0
+            scrub.learn(pages[begin:end])
+            return describe_damage(len(scrub.damaged(pages[begin:end])))
+
+    def _verify_files(self, standby: StandbyLink) -> str:
+        now, target = time.monotonic(), Path(standby.target)
+        if now < self._next_files.get(standby.attempt, 0):
+            return ""
+        self._next_files[standby.attempt] = now + max(_FILES_SECONDS, standby.frames / SCRUB_PAGES_PER_SECOND)
+        self._files.forget()
+        self._files.copy_changes()
+        if standbys.files_problem(self._settings, self._directory.root, target):
+            with commits_stopped(self._directory.database):  # the files may have been changing
+                if problem := standbys.files_problem(self._settings, self._directory.root, target):
+                    return problem
+        return verify_logs(self._directory.database, target)
+
+
+class StandbyPlacement:
+    """Creates missing standbys, then retires those that are no longer needed."""
+
+    def __init__(self, settings: Settings, log: Log) -> None:
+        self._settings = settings
+        self._directory = DataDir(settings.data_dir)
+        self._log = log
+        self._cluster = StateFileFollower(self._directory.cluster)
+        self._next = 0.0
+        self._tried: dict[Path, float] = {}
         self._is_alone = False
-        self._last = target.path
-        reason = f"no second disk has a complete copy of the database; copying it to {target.path}"
-        self._log.write("warning", "copy begins", reason=reason)
-        make_copy(self._directory, target, throttle)
-        self._log.write("info", "copy complete", reason=f"the database is copied to {target.path}")
+
+    def step(self, throttle: Throttle) -> None:
+        """Create at most one standby. Raises OSError, StoreError."""
+        now = time.monotonic()
+        if now < self._next:
+            return
+        self._next = now + _PLACEMENT_SECONDS
+        self._cluster.refresh()
+        present = {standby.place: standby for standby in read_link(self._directory.database).standbys}
+        in_use = {Path(standby.target) for standby in present.values() if standby.phase == COMPLETE}
+        failed = {path for path, when in self._tried.items() if now - when < COPY_RETRY_SECONDS} - in_use
+        targets = standbys.choose_targets(self._directory, self._cluster.state(), failed)
+        self._report_alone(is_alone=not targets and not present)
+        missing = [target for target in targets if target.path not in in_use]
+        if target := next((each for each in missing if each.path not in failed), None):
+            if target.place in present:  # its creation hangs
+                standbys.end_standby(self._directory, present[target.place].attempt)
+            self._create(target, throttle)
+        elif not missing and targets:
+            self._retire(
+                [each for each in present.values() if each.place not in {one.place for one in targets}], targets
+            )
+
+    def _report_alone(self, *, is_alone: bool) -> None:
+        if is_alone and not self._is_alone:
+            self._log.write("warning", "no second disk", reason="the database is on one disk only")
+        self._is_alone = is_alone
+
+    def _create(self, target: Target, throttle: Throttle) -> None:
+        self._log.write("warning", "copy begins", reason=f"creating a standby of the database in {target.path}")
+        self._tried[target.path] = time.monotonic() + COPY_STUCK_SECONDS_MAX  # in case it hangs
+        try:
+            kept = standbys.create_standby(self._settings, target, throttle.spend)
+        finally:
+            self._tried[target.path] = time.monotonic()
+        if kept:
+            self._log.write("warning", "database set aside", reason=_kept_notice(target, kept))
+        self._log.write("info", "copy complete", reason=f"the standby in {target.path} is current")
+        self._next = 0.0
+
+    def _retire(self, surplus: list[StandbyLink], targets: list[Target]) -> None:
+        """A standby stays while there are too few others, unless its disk is being removed."""
+        state = self._cluster.state()
+        for standby in surplus:
+            is_needed = len(targets) < standbys.standbys_wanted(state)
+            if not is_needed or not standbys.is_usable(self._directory, state, standby):
+                standbys.retire_standby(self._directory, standby.attempt, Path(standby.target))
+                self._log.write("info", "standby removed", reason=f"{standby.target} is no longer needed")
 
 
 def main(config: InheritedConfig) -> int:
@@ -217,10 +239,11 @@ def main(config: InheritedConfig) -> int:
     for number in (signal.SIGTERM, signal.SIGQUIT):
         signal.signal(number, lambda *_: ending.set())
     log = Log(config.settings.log_level, now_ms)
-    keeper = CopyKeeper(config, log)
+    jobs = [_Job(kind(config.settings, log).step, log) for kind in (StandbyUpkeep, StandbyPlacement)]
     log.write("info", "copy keeper started", role=config.role, pid=os.getpid())
     while not ending.wait(_STEP_SECONDS):
-        keeper.look()
+        for job in jobs:
+            job.look()
         log.flush()
     log.flush()
     return 0

@@ -5,7 +5,6 @@ generated. All secrets are generated here.
 """
 
 import base64
-import binascii
 import json
 import os
 import re
@@ -18,15 +17,17 @@ from functools import partial
 from pathlib import Path
 
 from app.adapters.cluster.local import StateFileFollower
-from app.adapters.kms.local import Sealer
+from app.adapters.kms.local import Sealer, key_id_of
 from app.adapters.server_copy.files import SECRETS
 from app.config.secret_files import read_secret_file
 from app.config.settings import Settings
+from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.limits import MASTER_KEYS_LOOK_SECONDS, MASTER_KEYS_MAX
 from app.ports.cluster import Cluster
 from app.services.auth.viewers import ViewerSeal
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
+from app.services.kms import unopenable_reason
 from roles import server_places
 from roles.data_dir import CannotStart, DataDir, InvalidSetting, write_durably
 from roles.process import WorkerProcess, now_ms
@@ -242,6 +243,7 @@ class MasterKeyWatcher:
             keys = _unique(
                 (*_read_master_keys(self._path), *self._running.config.settings.iam_master_keys_decrypt_only)
             )
+            self._require_keys_in_use(keys)
             self._copy()
             self._catch_up()
             changed = self._sealer.set_master_keys(keys)
@@ -251,13 +253,35 @@ class MasterKeyWatcher:
         if changed:
             self._running.log.write("info", "master keys changed", reason=", ".join(self._sealer.key_ids))
 
+    def _require_keys_in_use(self, keys: Sequence[bytes]) -> None:
+        """On one machine, raises ValueError if the file has lost a key that is still needed: a flipped bit gives
+        another valid key."""
+        settings = self._running.config.settings
+        if settings.cluster_secret or set(self._sealer.key_ids) <= set(map(key_id_of, keys)):
+            return
+        state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
+        reason = undecryptable(state, keys)
+        if reason and not unopenable_reason(state, self._sealer.unseal, self._sealer.open_material):
+            raise ValueError(f"with the keys in {self._path}, {reason}")
+
+
+def undecryptable(state: ClusterState, keys: Sequence[bytes]) -> str:
+    """The first secret of a control state that these master keys cannot decrypt, as text; "" for none."""
+    sealer = Sealer(keys[0], os.urandom, keys[1:])
+    return unopenable_reason(state, sealer.unseal, sealer.open_material)
+
 
 def _read_master_keys(path: Path) -> tuple[bytes, ...]:
     """The keys of a file. Raises FileNotFoundError and ValueError; the message never quotes a key."""
-    lines = [line.strip() for line in read_secret_file(path, private=True).splitlines() if line.strip()]
+    return parse_master_keys(read_secret_file(path, private=True), path)
+
+
+def parse_master_keys(text: str, path: Path) -> tuple[bytes, ...]:
+    """The keys in the text of a file. Raises ValueError; the message never quotes a key."""
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
     try:
         keys = tuple(base64.b64decode(line, validate=True) for line in lines)
-    except binascii.Error:
+    except ValueError:
         keys = ()
     if not keys or any(len(key) != 32 for key in keys):
         raise ValueError(f"{path} must have a master key of 32 bytes in base64 in each of its lines")

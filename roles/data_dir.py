@@ -134,6 +134,15 @@ def create_marker(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> 
     _write_marker(root, {"format": "zapfs", "cluster_id": cluster_id, "created_ms": now_ms, "owner": owner})
 
 
+def is_marker(data: bytes) -> bool:
+    """Whether these bytes are a marker of any release."""
+    try:
+        content = json.loads(data)
+        return content["format"] == "zapfs" and isinstance(content["version"], int)
+    except (ValueError, LookupError, TypeError):
+        return False
+
+
 def read_owner(root: Path) -> str | None:
     """The cluster node that a data directory belongs to, "" for `zapfs server`; None without a readable marker."""
     try:

@@ -53,9 +53,7 @@ def build(config: InheritedConfig) -> Application:
     settings, directory = config.settings, DataDir(config.settings.data_dir)
     running = WorkerProcess(config, _THREADS)
     sealer = credentials.build_sealer(running)
-    cluster = StateFileWriter(directory.cluster, running.offload.call, copy=copied_files(settings, CONTROL_STATE))
-    running.at_end(cluster.close)
-    control_plane.serve_commands(running, cluster)
+    cluster = _open_control_state(running)
     store = stores.open_metadata(settings)
     running.at_end(store.close)
     storage = server_disks.open_storage(running, cluster)
@@ -118,6 +116,22 @@ def _collect_garbage(
     running.run_every_until_idle("gc", settings.gc_interval_s, lambda: gc.run().more)
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     return gc
+
+
+def _open_control_state(running: WorkerProcess) -> StateFileWriter:
+    settings = running.config.settings
+    copy = copied_files(settings, CONTROL_STATE)
+    cluster = StateFileWriter(DataDir(settings.data_dir).cluster, running.offload.call, copy=copy)
+    running.at_end(cluster.close)
+    running.run_every("state files", limits.STATE_FILES_LOOK_SECONDS, partial(_repair_state_files, running, cluster))
+    control_plane.serve_commands(running, cluster)
+    return cluster
+
+
+def _repair_state_files(running: WorkerProcess, cluster: StateFileWriter) -> None:
+    if cluster.repair():
+        reason = "the files of the control state were damaged, deleted or replaced; they were written again from memory"
+        running.log.write("error", "control state repaired", reason=reason)
 
 
 def _owns_buckets(store: MetadataStore, owner: str) -> bool:

@@ -1,212 +1,318 @@
-"""Where the database of a `zapfs server` with several disks is, and where its copy goes.
+"""The places of a `zapfs server`: the directories that may have its database, a standby or a witness.
 
-The places are the configured data directory and `server` in each device. One of them has the database and is the data
-directory of this run; another one, on another disk, is the copy directory.
+They are the configured data directory and the folder `server` of each device. A place is identified by the id in its
+record, not by its path.
 
-Manual: docs/internals/metadata.md, section "A second disk".
+Manual: docs/internals/standbys.md.
 """
 
 import os
-import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from app.adapters.metadata.log_files import LogFiles
 from app.adapters.server_copy import records
 from app.adapters.server_copy.files import ServerFiles
-from app.adapters.server_copy.link import CopyLink
 from app.adapters.server_copy.records import FoundRecord, Place, ServerRecord
+from app.adapters.server_copy.witness import Evidence, copy_evidence, read_evidence
 from app.config.settings import Settings
-from app.core.errors import Corrupt
+from app.core.errors import Corrupt, LaterRelease
 from app.core.limits import PLACE_SECONDS_MAX
-from app.runtime.side_thread import call_within
+from app.core.lineage import Witness, expected_id
+from app.runtime.side_thread import SideThread, call_within
 from roles.data_dir import CannotStart, DataDir, InvalidSetting
 
 FOLDER: Final = "server"
 """Of a device, beside its segments."""
+_DEVICE_MARKER: Final = "device.json"
 
 
-def places_of(settings: Settings) -> tuple[Path, ...]:
-    """Every directory that may have the database or a copy, the configured data directory first. Without `devices`
-    those on record count; () for a server that never had any. Raises CannotStart."""
-    data_dir = settings.data_dir.absolute()
-    if settings.devices:
-        return data_dir, *(Path(device, FOLDER).absolute() for device in settings.devices)
-    recorded = [Path(one.path) for found in _found_records([data_dir]).values() for one in found.record.places.values()]
-    return (data_dir, *(path for path in recorded if path != data_dir)) if recorded else ()
+class _Found(NamedTuple):
+    """What a place has. `is_damaged`: it has a record that cannot be read."""
+
+    record: FoundRecord | None
+    evidence: Evidence
+    is_damaged: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
-    """`directory`: the data directory of this run. `lost`: the one that had the database, if this run goes on from its
-    copy. `places`: see `places_of`. `record`: the newest one, None for a server that has none yet."""
+class Survey:
+    """- `configured`: the places of the settings, the data directory first.
+    - `record`: the newest one, with the paths at which the places are now; None for a server that has none.
+    - `present`: the path of each place that responds and belongs to this server, by id.
+    - `evidence`: the witness files, by directory.
+    - `original`: for a copy of a server that still exists, a directory of the original.
+    """
 
-    directory: Path
-    places: tuple[Path, ...] = ()
-    record: ServerRecord | None = None
-    lost: Path | None = None
+    configured: tuple[Path, ...]
+    record: ServerRecord | None
+    present: Mapping[str, Path]
+    evidence: Mapping[Path, Evidence]
+    original: Path | None = None
+
+    @property
+    def witnesses(self) -> list[Witness]:
+        """Of the database."""
+        return [each.database for each in self.evidence.values() if each.database]
+
+    @property
+    def primary(self) -> Path:
+        """The directory that last had the database. It may be gone."""
+        return self.configured[0] if self.record is None else self.record.path_of(self.record.database)
+
+    @property
+    def copies(self) -> list[Path]:
+        """Those of the primary and the complete standbys that are present, the primary first."""
+        if self.record is None:
+            return [self.primary]
+        return [self.present[each] for each in (self.record.database, *self.record.standbys) if each in self.present]
+
+    def place_at(self, path: Path) -> str:
+        """The id of a present place, else ""."""
+        return next((place for place, found in self.present.items() if found == path), "")
 
 
-def find_database(places: tuple[Path, ...], without: Path | None = None) -> Start:
-    """The place of the newest database. Changes nothing. Raises CannotStart when it is not there and has no complete
-    copy.
+def survey_places(settings: Settings, without: Path | None = None, *, is_accepting: bool = False) -> Survey:
+    """Read the records and witnesses. Changes nothing. Disks that fail or do not respond in time are left out, and so
+    is `without`. `is_accepting`: the data directory may have any database. Raises CannotStart."""
+    data_dir = settings.data_dir.absolute()
+    configured = tuple(dict.fromkeys((data_dir, *(Path(device, FOLDER).absolute() for device in settings.devices))))
+    found = _read_places(path for path in (*configured, DataDir(data_dir).device) if path != without)
+    record = _newest_record(found)
+    if record is None:
+        if damaged := next((path for path, each in found.items() if each.is_damaged and not is_accepting), None):
+            raise InvalidSetting(
+                f"{damaged / records.RECORD_FILE} is damaged, and no other disk of this server has a valid one. Name "
+                "all disks in `devices`, or run `zapfs database accept`"
+            )
+        return Survey(configured, None, {}, {path: each.evidence for path, each in found.items()})
+    original = _find_original(settings, record, _identify(record, found))
+    if original is None:  # devices that were added by a command are not in the settings
+        known = _identify(record, found)
+        others = (Path(one.path) for place, one in record.places.items() if place not in known)
+        found |= _read_places(path for path in others if path not in configured and path != without)
+        record = _newest_record(found) or record
+    present = _identify(record, found)
+    if not is_accepting:
+        _require_own_data_dir(configured, record, found, present)
+    moved = {place: _place(path, data_dir) for place, path in present.items()}
+    kept = {place: one for place, one in record.places.items() if place not in moved or moved[place].path == one.path}
+    record = replace(record, places={place: kept.get(place) or moved[place] for place in {**record.places, **moved}})
+    return Survey(configured, record, present, {path: each.evidence for path, each in found.items()}, original)
 
-    Disks that fail or do not answer in time count as lost, and so does the one of `without`."""
-    answers = _read_records([path for path in places if path != without])
-    found = {path: each for path, each in answers.items() if each is not None}
-    if not found:
-        return Start(places[0], places)
-    if answers.get(places[0], ...) is None and DataDir(places[0]).database.exists():
-        other = next(iter(found))
-        raise InvalidSetting(f"{places[0]} has a database, and {other} is of another server: name the right one")
-    servers = {each.record.server: path for path, each in found.items()}
-    if len(servers) > 1:
-        raise InvalidSetting(f"{' and '.join(map(str, servers.values()))} belong to different servers")
-    record = max((each.record for each in found.values()), key=lambda one: one.number)
+
+def _read_places(paths: Iterable[Path]) -> dict[Path, _Found]:
+    """Of those that respond. Raises CannotStart."""
+    threads = {path: SideThread() for path in paths}
+    calls = {path: thread.begin(_read_place, path) for path, thread in threads.items()}
+    found = {}
+    for path, call in calls.items():
+        threads[path].close()
+        try:
+            found[path] = call.wait(PLACE_SECONDS_MAX)
+        except OSError:
+            continue
+        except LaterRelease as error:
+            raise InvalidSetting(f"{error}. Start that release") from error
+    return found
+
+
+def _read_place(path: Path) -> _Found:
+    evidence = read_evidence(path)
+    try:
+        return _Found(records.read_record(path), evidence)
+    except LaterRelease:
+        raise
+    except Corrupt:
+        return _Found(None, evidence, is_damaged=True)
+
+
+def _newest_record(found: Mapping[Path, _Found]) -> ServerRecord | None:
+    """Of the server that most places name, preferring places that are where their record says."""
+    own = [(path, each.record) for path, each in found.items() if each.record]
+    votes: Counter[str] = Counter()
+    for path, one in own:
+        votes[one.record.server] += 1 + (one.record.places.get(one.place, Place("", False)).path == str(path))
+    server = max(votes, key=votes.__getitem__, default="")
+    return max((one.record for _, one in own if one.record.server == server), key=lambda one: one.number, default=None)
+
+
+def _identify(record: ServerRecord, found: Mapping[Path, _Found]) -> dict[str, Path]:
+    """The places of this server by id. One whose record is lost or wrong is recognised by its path and its witness.
+    Raises CannotStart for a place of another server."""
+    own = {path: each.record for path, each in found.items() if each.record}
+    present = {one.place: path for path, one in reversed(own.items()) if one.record.server == record.server}
+    database = expected_id(witness for path in present.values() if (witness := found[path].evidence.database))
+    by_path = {Path(one.path): place for place, one in record.places.items() if place not in present}
     for path, each in found.items():
-        newest = each.place == record.database and each.record.number == record.number
-        if newest and DataDir(path).database.exists():
-            return Start(path, places, record)
-    lost = record.path_of(record.database)
-    if lost != without and lost not in found and _found_records([lost]):
-        raise InvalidSetting(f"the database of these devices is in {lost}: name it as data_dir")
-    copies = [(each.record.number, path) for path, each in found.items() if record.copy and each.place == record.copy]
-    if not copies:
-        where = f"its copy in {record.path_of(record.copy)} is not there either" if record.copy else "it had no copy"
-        raise CannotStart(
-            f"the database of this server, in {lost}, is gone, and {where}. Bring one of their disks back, then start "
-            "again. To begin an empty server instead, remove the folder `server` from every device"
+        if path in present.values():
+            continue
+        witness = each.evidence.database
+        is_ours = witness.database_id == database if witness else each.is_damaged
+        if is_ours and path in by_path:
+            present[by_path[path]] = path
+        elif not is_ours and path in own and own[path].record.server != record.server:
+            raise InvalidSetting(f"{next(iter(present.values()))} and {path} belong to different servers")
+    return present
+
+
+def _find_original(settings: Settings, record: ServerRecord, present: Mapping[str, Path]) -> Path | None:
+    """A directory of the server that this one was copied from, if that still exists. Raises CannotStart if this copy
+    would use disks of the original."""
+    recorded = {place: record.path_of(place) for place in present.keys() & record.places.keys()}
+    moved = {place: path for place, path in recorded.items() if path.resolve() != present[place].resolve()}
+    for path, each in _read_places(moved.values()).items():
+        place = each.record.place if each.record else ""
+        if moved.get(place) == path and not _is_same(path, present[place]):
+            if settings.devices and moved.keys() == recorded.keys():
+                return path
+            raise InvalidSetting(
+                f"{present[place]} is a copy of {path} and would share disks with it. To start a copy, copy all disks "
+                f"too and name them in `devices`. If this directory replaces {path}, rename or remove that one"
+            )
+    return None
+
+
+def _is_same(one: Path, other: Path) -> bool:
+    with suppress(OSError):
+        return one.samefile(other)
+    return False
+
+
+def _require_own_data_dir(
+    configured: tuple[Path, ...], record: ServerRecord, found: Mapping[Path, _Found], present: Mapping[str, Path]
+) -> None:
+    """Raises CannotStart if the configured data directory was mistaken."""
+    data_dir = configured[0]
+    if data_dir not in found or data_dir in present.values():
+        return
+    if DataDir(data_dir).database.exists():
+        other = next(iter(present.values()))
+        raise InvalidSetting(
+            f"{data_dir} has a database, and {other} is of another server: name the right directories. To use this "
+            "database with these disks, run `zapfs database accept`"
         )
-    return Start(max(copies)[1], places, record, lost)
+    primary = present.get(record.database)
+    if primary is not None and primary not in configured and not record.places[record.database].is_device:
+        raise InvalidSetting(f"the database of these devices is in {primary}: name it as data_dir")
 
 
 def with_database(settings: Settings) -> Settings:
     """For commands beside the server: `data_dir` is where the database is now. Raises CannotStart when that is lost."""
-    places = places_of(settings)
-    if not places:
+    survey = survey_places(settings)
+    if survey.original is not None:
+        raise CannotStart(f"{settings.data_dir} is a copy of {survey.original}: start `zapfs server` on it once first")
+    if survey.record is None:
         return settings
-    start = find_database(places)
-    if start.lost is not None:
-        raise CannotStart(f"data directory {start.lost} is gone. Start the server: it goes on from {start.directory}")
-    return replace(settings, data_dir=start.directory)
+    if survey.primary not in survey.copies:
+        step = f"Start the server: it fails over to {survey.copies[0]}" if survey.copies else "It has no standby"
+        raise CannotStart(f"data directory {survey.primary} is gone. {step}")
+    return replace(settings, data_dir=survey.primary)
 
 
-def _found_records(paths: list[Path]) -> dict[Path, FoundRecord]:
-    return {path: found for path, found in _read_records(paths).items() if found is not None}
+def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: Callable[[], str]) -> None:
+    """Record that `directory` has the database, and which standbys are complete. No process of the server may run.
+    Does nothing for a server that never had devices. Raises OSError.
 
-
-def _read_records(paths: list[Path]) -> dict[Path, FoundRecord | None]:
-    """Of disks that answer; None where there is no record. Raises CannotStart."""
-    found = {}
-    for path in paths:
-        with suppress(OSError):
-            try:
-                found[path] = call_within(PLACE_SECONDS_MAX, records.read_record, path)
-            except Corrupt as error:
-                raise CannotStart(f"{error}; remove the file if the other disks of this server are there") from error
-    return found
-
-
-def take_over(start: Start, say: Callable[[str], object]) -> None:
-    """Make the copy the database of this server, if the database is lost; `say` gets a line about it. The caller has
-    the lock of the directory. Raises OSError, Corrupt and sqlite3.Error.
-
-    The other places learn it before the copy changes, so that the lost disk is not taken for the newest when it
-    returns. A start that was interrupted in between is continued by the next one.
-    """
-    logs = DataDir(start.directory).database.parent
-    if start.lost is not None:
-        assert start.record is not None
-        changed = max(path.stat().st_mtime for path in logs.iterdir())
-        place = start.record.copy
-        record = replace(start.record, number=start.record.number + 1, database=place, copy="")
-        records.write_record(start.directory, place, record)
-        records.spread_record(place, record)
-        when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(changed))
-        say(f"data directory {start.lost} is gone; going on from {start.directory}, last change {when}")
-    if start.places and logs.exists():
-        with closing(LogFiles(logs)) as files:
-            files.settle()
-        with suppress(FileNotFoundError), closing(CopyLink(DataDir(start.directory).database)) as link:
-            link.write(link.read()._replace(is_broken=False))
-
-
-def register_places(start: Start, new_id: Callable[[], str]) -> None:
-    """Note the places of this run's settings. Raises OSError, Corrupt.
-
-    A copy in a place that is no longer in the settings is given up.
-    """
-    directory = start.directory
-    found = _found_records(list(start.places))
-    own = found.get(directory.absolute())
-    ids = {path: each.place for path, each in found.items()}
-    if own is None:
-        place = new_id()
-        record = ServerRecord(new_id(), 0, place, "", {})
-    else:
-        place, record = own.place, own.record
-    ids[directory.absolute()] = place
-    known = {one.path: name for name, one in record.places.items()}
-    places = {}
-    for path in start.places:
-        name = ids.get(path) or known.get(str(path)) or new_id()
-        old = record.places.get(name)
-        places[name] = Place(str(path), _is_mounted(path) if old is None else old.is_mounted)
-    if own is not None and places == record.places:
+    A copy of a server forgets the places of the original."""
+    if survey.record is None and len(survey.configured) == 1:
         return
-    copy = record.copy if record.copy in places else ""
-    record = replace(record, number=record.number + 1, places=places, copy=copy)
-    records.write_record(directory, place, record)
-    for name, one in places.items():
-        if Path(one.path) not in ids:
+    old = survey.record or ServerRecord(new_id(), 0, "", (), {})
+    taken = {str(path) for path in survey.present.values()}
+    places = {
+        place: one
+        for place, one in old.places.items()
+        if place in survey.present or (survey.original is None and one.path not in taken and _is_named(one, survey))
+    }
+    for path in (directory, *survey.configured):
+        if all(one.path != str(path) for one in places.values()):
+            places[new_id()] = _place(path, survey.configured[0])
+    ids = {Path(one.path): place for place, one in places.items()}
+    record = ServerRecord(old.server, old.number, ids[directory], tuple(ids[path] for path in standbys), places)
+    if _own_record(directory) != FoundRecord(ids[directory], record):
+        record = replace(record, number=record.number + 1)
+        records.write_record(directory, ids[directory], record)
+    for place, path in survey.present.items():
+        if path != directory:
             with suppress(OSError):
-                call_within(PLACE_SECONDS_MAX, _claim_place, name, one, record)
-    records.spread_record(place, record)
+                call_within(PLACE_SECONDS_MAX, _write_if_different, path, FoundRecord(place, record))
 
 
-def _claim_place(name: str, place: Place, record: ServerRecord) -> None:
-    """Begin a place that has no record, if its disk and the directory above it are there. Raises OSError."""
-    path = Path(place.path)
-    if _is_mounted(path) == place.is_mounted:
-        path.mkdir(exist_ok=True, mode=0o700)
-        records.write_record(path, name, record)
+def _is_named(place: Place, survey: Survey) -> bool:
+    """False for a former data directory."""
+    return place.is_device or Path(place.path) == survey.configured[0]
 
 
-def _disk(path: Path) -> int:
-    """The file system of a directory that may not be there yet. Raises OSError."""
+def _own_record(path: Path) -> FoundRecord | None:
+    try:
+        return records.read_record(path)
+    except Corrupt:
+        return None
+
+
+def _write_if_different(path: Path, found: FoundRecord) -> None:
+    if _own_record(path) != found:
+        records.write_record(path, found.place, found.record)
+
+
+def add_places(directory: Path, paths: Iterable[Path], new_id: Callable[[], str]) -> ServerRecord:
+    """Record those of these places of devices that are new. The caller holds the commit lock. Raises OSError,
+    Corrupt."""
+
+    def add(record: ServerRecord) -> ServerRecord:
+        new = set(paths) - {Path(one.path) for one in record.places.values()}
+        return replace(record, places={**record.places, **{new_id(): _place(path) for path in sorted(new)}})
+
+    return records.change_record(directory, add)
+
+
+def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
+    """Whether a place has this server's record. It gets one if its disk is there and nothing shows that the directory
+    is another server's. Raises OSError."""
+    path, found = record.path_of(place), _read_place(record.path_of(place))
+    if found.record is not None and found.record.record.server == record.server:
+        return found.record.place == place
+    witness = found.evidence.database
+    is_blank = found.record is None and not DataDir(path).database.exists()
+    if not (witness.database_id == database_id if witness else is_blank):
+        return False
+    if _is_mounted(path) != record.places[place].is_mounted:
+        return False
+    if record.places[place].is_device and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point
+        return False
+    path.mkdir(exist_ok=True, mode=0o700)
+    records.write_record(path, place, record)
+    return True
+
+
+def publish_evidence(place: str, record: ServerRecord, evidence: Evidence) -> None:
+    """Write the evidence to a place, if it is this server's. Raises OSError, Corrupt."""
+    path, witness = record.path_of(place), evidence.database
+    if witness is not None and claim_place(place, record, witness.database_id):
+        copy_evidence(path, evidence)
+
+
+def _place(path: Path, data_dir: Path | None = None) -> Place:
+    return Place(str(path), _is_mounted(path), is_device=path != data_dir)
+
+
+def file_system(path: Path) -> int:
+    """The file system of a directory that may not exist yet. Raises OSError."""
     return next(each.stat().st_dev for each in (path, *path.parents) if each.exists())
 
 
 def _is_mounted(path: Path) -> bool:
     try:
-        return call_within(PLACE_SECONDS_MAX, _disk, path) != os.stat("/").st_dev
+        return call_within(PLACE_SECONDS_MAX, file_system, path) != os.stat("/").st_dev
     except OSError:
         return True
 
 
-def copy_candidates(directory: Path, record: ServerRecord) -> Iterator[tuple[str, Path]]:
-    """Places on other disks than the database, the configured data directory first. Those without their disk are left
-    out. Raises OSError."""
-    disk = _disk(directory)
-    for name, place in record.places.items():
-        path = Path(place.path)
-        if name == record.database:
-            continue
-        with suppress(OSError, Corrupt):
-            found = call_within(PLACE_SECONDS_MAX, records.read_record, path)
-            if found is None:
-                call_within(PLACE_SECONDS_MAX, _claim_place, name, place, replace(record, number=0))
-                found = call_within(PLACE_SECONDS_MAX, records.read_record, path)
-            if found is not None and found.place == name and call_within(PLACE_SECONDS_MAX, _disk, path) != disk:
-                call_within(PLACE_SECONDS_MAX, records.write_record, path, name, found.record)  # a disk may only read
-                yield name, path
-
-
-def copied_files(settings: Settings, *folders: str) -> Callable[[], object]:
-    """A function that copies changed files of these folders to the copy directory, if this server has one."""
+def copied_files(settings: Settings, *folders: str) -> Callable[..., object]:
+    """ServerFiles.copy_changes for these folders; a function that does nothing where no `zapfs server` runs."""
     directory = DataDir(settings.data_dir)
     try:
         return ServerFiles(directory.root, directory.database, folders).copy_changes

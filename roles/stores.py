@@ -1,6 +1,5 @@
 """Opens the metadata database and the devices of this machine."""
 
-import os
 import time
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
@@ -9,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from app.adapters.metadata import sqlite
+from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.store import SqliteStore, SqlStore
-from app.adapters.server_copy.link import link_path
 from app.adapters.storage import recovery
 from app.adapters.storage.device import IsolatedDevice
 from app.adapters.storage.remote_device import NodeIdentity
@@ -48,7 +47,7 @@ def migrate_metadata(settings: Settings) -> None:
     """Before a start: update the schema of the SQLite database. A shared database is only checked; `zapfs migrate`
     updates it. Raises MigrationError, StoreError, sqlite3.Error."""
     if not settings.metadata_url:
-        _migrate_own(DataDir(settings.data_dir).database)
+        migrate_sqlite(DataDir(settings.data_dir).database)
         return
     with _shared_database(settings) as cursor:
         run.require_current(cursor)
@@ -57,7 +56,7 @@ def migrate_metadata(settings: Settings) -> None:
 def migrate_database(settings: Settings) -> int:
     """Update the schema of the database; returns the number of its last migration. Raises as migrate_metadata."""
     if not settings.metadata_url:
-        return _migrate_own(DataDir(settings.data_dir).database)
+        return migrate_sqlite(DataDir(settings.data_dir).database)
     with _shared_database(settings) as cursor:
         return run.migrate_mysql(cursor)
 
@@ -69,14 +68,6 @@ def _shared_database(settings: Settings) -> AbstractContextManager[Any]:
     return mysql.cursor(mysql.parse_mysql_url(settings.metadata_url))
 
 
-def _migrate_own(database: Path) -> int:
-    """Update an SQLite database, and its copy on a second disk if there is one."""
-    if not os.path.exists(link_path(database)):
-        return migrate_sqlite(database)
-    with sqlite.copying(str(database)):
-        return migrate_sqlite(database)
-
-
 def open_metadata(settings: Settings) -> SqlStore:
     """The database of `metadata_url`, or the SQLite database of the data directory. Raises StoreError."""
     if settings.metadata_url:
@@ -84,6 +75,14 @@ def open_metadata(settings: Settings) -> SqlStore:
 
         return MysqlStore(settings.metadata_url, settings.metadata_connections)
     return SqliteStore(DataDir(settings.data_dir).database)
+
+
+def read_metadata(settings: Settings, *, is_in_use: bool) -> SqlStore:
+    """As `open_metadata`, for a check: an SQLite database and its log are never changed. Raises StoreError."""
+    if settings.metadata_url:
+        return open_metadata(settings)
+    path = DataDir(settings.data_dir).database
+    return SqlStore(sqlite.ReadOnlyDatabase(str(path), is_in_use=is_in_use), BucketCache(f"{path}.namespace"))
 
 
 def open_chunks(settings: Settings, offload: ThreadPool) -> SegmentStore:

@@ -100,6 +100,10 @@ def _administer(given: argparse.Namespace, settings: Settings) -> int:
         from app.cli.backup import command
 
         return command.run(given, settings)
+    if given.command == "database":
+        from app.cli import database_commands
+
+        return database_commands.run(given, settings)
     from app.cli import admin
 
     return admin.run(given, settings)
@@ -191,6 +195,7 @@ def build_parser() -> argparse.ArgumentParser:
     _add_settings(migrate, ["data_dir"])
     fsck = commands.add_parser("fsck", help="read all objects back and report what is missing, damaged or orphaned")
     _add_settings(fsck, ["data_dir"])
+    _add_database(commands)
     health = commands.add_parser("health", help="ask whether the server of a data directory is ready")
     health.add_argument("--live", action="store_true", help="ask only whether its processes answer")
     _add_settings(health, ["data_dir"])
@@ -204,6 +209,26 @@ def build_parser() -> argparse.ArgumentParser:
     completion.add_argument("shell", choices=_SHELLS, help="the shell to complete in")
     commands.add_parser("man", help="show the manual page; into a file or pipe, print its source")
     return top
+
+
+def _add_database(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    database = commands.add_parser("database", help="check the database of a server, or accept another one")
+    verbs = database.add_subparsers(dest="verb", required=True, metavar="VERB")
+    status = verbs.add_parser("status", help="verify the database, its standbys and the state files; changes nothing")
+    accept = verbs.add_parser(
+        "accept",
+        help="let a stopped server start with an older or different database",
+        description="Let a stopped server start with a database that it refuses. Changes that this database lacks are "
+        "lost to clients. Nothing is deleted: other copies are set aside, and garbage collection is paused.",
+    )
+    which = accept.add_mutually_exclusive_group()
+    which.add_argument(
+        "--from", dest="source", type=Path, metavar="DIR", help="use the copy in this standby or set-aside directory"
+    )
+    which.add_argument("--empty", action="store_true", help="begin with an empty database; accounts are kept")
+    accept.add_argument("--force", action="store_true", help="accept a database that fails SQLite's integrity check")
+    for verb in (status, accept):
+        _add_settings(verb, ["data_dir", "devices"])
 
 
 def _add_role(commands: "argparse._SubParsersAction[_Parser]", role: str) -> None:

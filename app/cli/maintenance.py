@@ -8,13 +8,11 @@ import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from pathlib import Path
 
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
-from app.adapters.metadata.copy_check import compare_copy
-from app.adapters.server_copy.link import link_path
 from app.adapters.storage.remote_device import DeviceDirectory
+from app.cli.database_commands import migrate_server, print_checks
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.core.errors import StoreError
@@ -27,55 +25,55 @@ from app.services.background.tier_check import TierCheck
 from app.services.placement.store import ClusterChunkStore
 from migrations.run import MigrationError
 from roles import cluster_stores, credentials, gateway_database, server_disks, server_places, stores
-from roles.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir
+from roles.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
+from roles.database_check import check_database, check_server
 from roles.disk_preparation import recover_storage
 from roles.process import CLOCK_AND_IDS
 from roles.remotes import remote_clients
 from roles.server_disks import ServerDisks, uses_disks
+from roles.server_places import Survey
 
 _THREADS = 2
 
 
 def fsck(settings: Settings) -> int:
-    """Returns 0 if every object and fragment can be read, 1 if not or if the check failed."""
+    """Returns 0 if the database is intact and every object and fragment can be read, else 1."""
     try:
+        survey = server_places.survey_places(settings)
         settings = server_places.with_database(settings)
         act_as_owner(settings.data_dir / MARKER)
         with inspect_data_dir(settings.data_dir) as alone:
+            has_problem = _check_database(settings, survey, is_running=not alone)
             if alone and not settings.cluster_secret:
                 recover_storage(settings)  # after a crash the index may be older than the segments
-            refusal = gateway_database.refusal_reason(settings) if settings.cluster_secret else ""
-            if refusal:
-                print_error(refusal)
-            report = _run_check(settings)
-            differs = _compare_copy(DataDir(settings.data_dir).database)
+            report = _run_check(settings, is_running=not alone)
     except (CannotStart, StoreError) as error:
         print_error(str(error))
         return 1
     except (OSError, sqlite3.Error) as error:
         print_error(f"{settings.data_dir}: {error}")
         return 1
-    return _print_report(report) or int(differs or bool(refusal))
+    return _print_report(report) or int(has_problem)
 
 
-def _compare_copy(database: Path) -> bool:
-    """Compare the copy of the database on a second disk, if there should be one; whether it differs. Called after the
-    store is closed, which leaves nothing in SQLite's log unless a server runs. Raises OSError, StoreError."""
-    if not Path(link_path(database)).exists():
-        return False
-    found = compare_copy(database)
-    if found is None:
-        print_line("the database has no complete copy on a second disk")
-    elif found.different:
-        print_line(f"the copy of the database in {found.target} differs in {found.different} pages: it is made anew")
-    else:
-        print_line(f"the copy of the database in {found.target} is complete")
-    return found is not None and bool(found.different)
+def _check_database(settings: Settings, survey: Survey, *, is_running: bool) -> bool:
+    """Print the state of the database; returns whether it has a problem. Raises StoreError, OSError, CannotStart."""
+    if not settings.cluster_secret and not settings.metadata_url:
+        return print_checks(check_server(settings, survey, is_running=is_running), print_error)
+    if settings.cluster_secret and not settings.node_id:
+        raise CannotStart("node_id is needed: use the settings of a gateway")
+    database = DataDir(settings.data_dir).database
+    if not settings.metadata_url and print_checks(check_database(database, None, is_running=is_running)[:1], bool):
+        return True
+    refusal = gateway_database.refusal_reason(settings) if settings.cluster_secret else ""
+    if refusal:
+        print_error(refusal)
+    return bool(refusal)
 
 
-def _run_check(settings: Settings) -> CheckReport:
+def _run_check(settings: Settings, *, is_running: bool) -> CheckReport:
     offload = ThreadPool(_THREADS)
-    store = stores.open_metadata(settings)
+    store = stores.read_metadata(settings, is_in_use=is_running)
     try:
         with _open_chunks(settings, offload) as chunks:
             tiers = _tier_check(settings, store)
@@ -114,8 +112,6 @@ def _open_chunks(settings: Settings, offload: ThreadPool) -> Iterator[ChunkStore
 
 def _open_cluster_chunks(settings: Settings, offload: ThreadPool) -> ClusterChunkStore:
     """The chunk store over the file hosts, with the layout that the gateway knew last."""
-    if not settings.node_id:
-        raise CannotStart("node_id is needed: use the settings of a gateway")
     state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
     hosts = DeviceDirectory(lambda: state.placement, stores.node_identity(settings), offload)
     return cluster_stores.open_chunk_store(hosts, lambda: state.placement, stores.repair_queue(settings), offload)
@@ -146,11 +142,14 @@ def migrate(settings: Settings, *, new_database: bool = False) -> int:
     """Returns 0 if the database is up to date now, 1 with a line on stderr if not. `new_database`: create the tables
     although the store has had a database."""
     try:
-        settings = server_places.with_database(settings)
-        act_as_owner(settings.data_dir / MARKER)
-        if not new_database:
-            gateway_database.refuse_empty_database(settings, "--new-database")
-        number = stores.migrate_database(settings)
+        in_use = server_places.with_database(settings)
+        act_as_owner(in_use.data_dir / MARKER)
+        if read_owner(in_use.data_dir) == "" and not settings.metadata_url and not settings.cluster_secret:
+            number = migrate_server(settings)
+        else:
+            if not new_database:
+                gateway_database.refuse_empty_database(settings, "--new-database")
+            number = stores.migrate_database(settings)
     except (CannotStart, MigrationError, StoreError) as error:
         print_error(str(error))
         return 1

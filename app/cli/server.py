@@ -5,12 +5,17 @@ import socket
 import sqlite3
 import sys
 import time
+from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
+from pathlib import Path
+from typing import Final
 
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.adapters.kms.local import Sealer
+from app.adapters.server_copy.link import read_link
 from app.cli import disk_checks
 from app.cli import supervisor as cli_supervisor
 from app.cli.database_watch import DatabaseWatch
@@ -30,18 +35,23 @@ from roles import (
     copy_keeper,
     credentials,
     data_dir,
+    database_run,
     inherited_config,
     server_address,
-    server_places,
     stores,
     tls,
 )
 from roles.credentials import RootCredentials
 from roles.data_dir import CannotStart, DataDir
+from roles.database_choice import Start, choose_database
+from roles.database_scrub import DatabaseScrub
 from roles.disk_preparation import prepare_storage
 from roles.inherited_config import InheritedConfig
 from roles.notification_targets import check_targets
-from roles.server_places import Start
+from roles.server_places import Survey
+
+_RESTARTS_MAX: Final = 5  # on another copy of the database; then the server ends
+_RESTARTS_SECONDS: Final = 300.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,52 +74,97 @@ def run(settings: Settings) -> int:
 
 
 def _serve(settings: Settings) -> int:
-    """Serve from the disk with the database; when it is lost, go on from the copy on another one."""
-    places, sockets = server_places.places_of(settings), Sockets()
-    start = server_places.find_database(places) if places else Start(settings.data_dir)
+    """Serve from the best copy of the database. When that is lost or damaged, start again on another one."""
+    warn_about_certificates(settings)
+    check_targets(settings)
+    sockets, failed, restarts = Sockets(), None, deque[float](maxlen=_RESTARTS_MAX)
+    if settings.metadata_url:
+        return _serve_with_sql_server(settings, sockets)
     while True:
-        code, watch = _serve_from(start, replace(settings, data_dir=start.directory), sockets)
-        if watch is None or watch.next_start is None:
+        with service_manager.long_step("checking the data directory"):
+            start, prepared = _choose_and_prepare(settings, failed, sockets)
+        code, watch = _serve_from(start, prepared, sockets)
+        if not watch.restarts:
             return code
-        start = watch.next_start
+        restarts.append(time.monotonic())
+        if len(restarts) == _RESTARTS_MAX and restarts[-1] - restarts[0] < _RESTARTS_SECONDS:
+            raise CannotStart(f"the database failed {_RESTARTS_MAX} times in a row; check the disks and the memory")
+        failed = watch.failed
 
 
-def _serve_from(start: Start, settings: Settings, sockets: "Sockets") -> tuple[int, DatabaseWatch | None]:
+def _serve_with_sql_server(settings: Settings, sockets: "Sockets") -> int:
+    """The database is not in the data directory, and has no standbys there."""
+    root = settings.data_dir
     with service_manager.long_step("checking the data directory"):
-        prepared = _prepare_start(settings, start, sockets)
+        lock = data_dir.claim(root, os.urandom(16).hex(), _now_ms())
+        prepared = _prepare_start(settings, Start(Survey((root,), None, {}, {}), root, lock, None), sockets)
+    return _supervise(prepared, sockets, partial(data_dir.why_lost, root, lock))[0]
+
+
+def _choose_and_prepare(settings: Settings, failed: Path | None, sockets: "Sockets") -> tuple[Start, PreparedServer]:
+    """A start that has created a standby in the configured data directory begins again, to serve from there."""
+    start = choose_database(settings, failed)
+    prepared = _prepare_start(replace(settings, data_dir=start.directory), start, sockets, is_failover=bool(failed))
+    home = str(start.survey.configured[0])
+    if failed or all(standby.target != home for standby in read_link(prepared.directory.database).standbys):
+        return start, prepared
+    for listener in (prepared.s3, prepared.admin):
+        listener.close()
+    os.close(start.lock)
+    start = choose_database(settings)
+    again = _prepare_start(replace(settings, data_dir=start.directory), start, sockets)
+    return start, replace(again, root=prepared.root) if prepared.root.generated_now else again
+
+
+def _serve_from(start: Start, prepared: PreparedServer, sockets: "Sockets") -> tuple[int, DatabaseWatch]:
+    watch = DatabaseWatch(start, prepared.settings)
+    code, was_stopped = _supervise(prepared, sockets, watch.why_lost, watch.scrub)
+    if code:
+        watch.scrub.halt()
+        watch.look_again()
+    watch.close(is_clean=not code)
+    watch.restarts &= not was_stopped
+    return code, watch
+
+
+def _supervise(
+    prepared: PreparedServer, sockets: "Sockets", why_lost: Callable[[], str], scrub: DatabaseScrub | None = None
+) -> tuple[int, bool]:
+    """Run the children to their end; returns the exit code, and whether a signal asked for the stop."""
+    settings = prepared.settings
     if prepared.root.generated_now:  # printed before anything else can fail: they are printed only once
         cli_supervisor.print_root_credentials(prepared.root)
     probes = [
         Probe(local_address(prepared.admin), "/ready", tls.is_encrypted(settings, tls.ADMIN)),
         Probe(local_address(prepared.s3), encrypted=tls.is_encrypted(settings, tls.S3)),
     ]
-    watch = DatabaseWatch(start.places, prepared.directory, prepared.lock) if start.places else None
-    lost = partial(data_dir.why_lost, prepared.directory.root, prepared.lock) if watch is None else watch.why_lost
-    supervisor = cli_supervisor.Supervisor(_children(prepared, start), settings.shutdown_timeout_s, lost=lost)
+    supervisor = cli_supervisor.Supervisor(_children(prepared), settings.shutdown_timeout_s, lost=why_lost)
     supervisor.at_stop = sockets.close
-    code = supervisor.run(probes, lambda: _announce(prepared))
-    if watch is not None:
-        if code:
-            watch.look_again()
-        watch.close()
-    return code, watch
+    if scrub is not None:
+        supervisor.before_drain = scrub.stop
+
+    def on_ready() -> None:
+        if scrub is not None:
+            scrub.start()
+        _announce(prepared)
+
+    return supervisor.run(probes, on_ready), supervisor.was_stopped
 
 
 class Sockets:
-    """The listening sockets. With several disks they stay open in this process, so that connections wait while the
-    server starts again on another disk."""
+    """The listening sockets. They stay open in this process, so that connections wait while the server starts again
+    on another copy of its database."""
 
     def __init__(self) -> None:
         self._kept: list[socket.socket] = []
 
-    def open(self, settings: Settings, *, keep: bool) -> list[socket.socket]:
+    def open(self, settings: Settings) -> list[socket.socket]:
         """The sockets of S3 and of the admin API, for one run. Raises CannotStart."""
         if self._kept:
             return [kept.dup() for kept in self._kept]
         binds = {"S3": settings.s3_bind, "admin": settings.admin_bind}
         opened = open_listeners(binds, settings.backlog, os.environ)
-        if keep:
-            self._kept = [each.dup() for each in opened]
+        self._kept = [each.dup() for each in opened]
         return opened
 
     def close(self) -> None:
@@ -118,16 +173,14 @@ class Sockets:
             self._kept.pop().close()
 
 
-def _prepare_start(settings: Settings, start: Start, sockets: Sockets) -> PreparedServer:
-    """Check and open everything; the most likely mistakes come first. Raises CannotStart."""
-    warn_about_certificates(settings)
-    check_targets(settings)
+def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_failover: bool = False) -> PreparedServer:
+    """Check and open everything. During a failover clients are waiting, so new standbys are created afterwards. Raises
+    CannotStart."""
     directory = DataDir(settings.data_dir)
-    lock = data_dir.claim(directory.root, os.urandom(16).hex(), _now_ms())
-    s3, admin = sockets.open(settings, keep=bool(start.places))
+    s3, admin = sockets.open(settings)
     data_dir.create_directories(directory)
     try:
-        server_places.take_over(start, print_line)
+        database_run.take_over(start, settings, print_line)
         sealed = (directory.cluster / STATE_FILE).exists() or (directory.secrets / credentials.ROOT_FILE).exists()
         keys = credentials.master_keys(settings, directory, create=not sealed and settings.restore_from is None)
         sealer = Sealer(keys[0], os.urandom, keys[1:])
@@ -135,9 +188,14 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets) -> Prepar
         if not directory.database.exists():
             control_plane.check_seed(settings, sealer, sources)
         root = control_plane.prepare_control_state(directory, sealer, sources, settings, print_line)
-        stores.migrate_metadata(settings)
+        if settings.metadata_url:
+            stores.migrate_metadata(settings)
+        else:
+            database_run.begin_run(start, print_error)
         prepare_storage(settings, sources, print_error)
-        copy_keeper.prepare_copy(start, lambda: os.urandom(16).hex(), print_error)
+        if not settings.metadata_url:
+            database_run.write_witnesses(directory.root)
+            copy_keeper.prepare_standbys(settings, print_error, create=not is_failover)
     except (StoreError, MigrationError) as error:
         raise cli_supervisor.refusal_for(error) from error
     except (OSError, sqlite3.Error) as error:
@@ -148,12 +206,12 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets) -> Prepar
     write_health_url(directory.root, tls.scheme(settings, tls.ADMIN), local_address(admin))
     disk_checks.warn_about_disks([directory.root], settings.disk_reserve_bytes)
     ports = (s3.getsockname()[1], admin.getsockname()[1])
-    return PreparedServer(settings, directory, lock, s3, admin, ports, keys, root)
+    return PreparedServer(settings, directory, start.lock, s3, admin, ports, keys, root)
 
 
-def _children(prepared: PreparedServer, start: Start) -> list[cli_supervisor.ChildProcess]:
+def _children(prepared: PreparedServer) -> list[cli_supervisor.ChildProcess]:
     """The gunicorn masters of S3 and of the admin API, in the order of their start; with several disks also the process
-    that keeps the copy of the database."""
+    that maintains the standbys."""
     children = [
         cli_supervisor.prepare_child(
             InheritedConfig(
@@ -165,7 +223,7 @@ def _children(prepared: PreparedServer, start: Start) -> list[cli_supervisor.Chi
         )
         for role, listener in ((inherited_config.SERVER_S3, prepared.s3), (inherited_config.MANAGER, prepared.admin))
     ]
-    if start.places:
+    if not prepared.settings.metadata_url and read_link(prepared.directory.database).has_disks:
         config = InheritedConfig(inherited_config.COPY_KEEPER, prepared.settings, (), -1, os.getpid(), *prepared.ports)
         children.append(cli_supervisor.prepare_child(config, None, prepared.lock, prepared.directory.metrics))
         children[-1].arguments = ("-m", "roles.copy_keeper")

@@ -100,6 +100,8 @@ class Supervisor:
         self._why_lost = lost
         self.at_stop: Callable[[], object] = bool
         """Called when a signal asks for a stop, before the children drain."""
+        self.before_drain: Callable[[], object] = bool
+        """Called before the children drain, for any reason."""
         self._stops = 0
         self._watchdog = Watchdog(service_manager.watchdog_seconds(os.environ))
         self._wake_r, self._wake_w = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -127,6 +129,11 @@ class Supervisor:
         self._signal(signal.SIGKILL)
         _reap_all(patience)
         return code
+
+    @property
+    def was_stopped(self) -> bool:
+        """Whether a signal has asked for a stop."""
+        return bool(self._stops)
 
     def _stop_asked(self, *_: object) -> None:
         self._stops += 1
@@ -196,6 +203,7 @@ class Supervisor:
         asked = self._stops
         if asked:
             self.at_stop()
+        self.before_drain()
         self._check_directories()
         allowed = self._drain_seconds + _DRAIN_MARGIN_SECONDS
         service_manager.notify("STOPPING=1", *(["STATUS=finishing running requests"] if asked else []))

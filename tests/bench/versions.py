@@ -1,6 +1,9 @@
 """Today's server beside that of an earlier commit, measured in turn.
 
     python -m tests.bench.versions [--commit 4eb2e79] [--rounds 7] [--seconds 0.8] [--only "GET 4 KiB"] [--workers 2]
+                                   [--disks /disks/a,/disks/b,/disks/c,/disks/d]
+
+With `--disks` each server has a device on each of these file systems, and with them the standbys of its database.
 
 CPU is that of all processes of a server for one request. Ratios are of today's version to the earlier one. The last
 column compares the speed's ratio with that in docs/benchmarks.md, which has the table of an earlier run.
@@ -9,6 +12,7 @@ column compares the speed's ratio with that in docs/benchmarks.md, which has the
 import argparse
 import tempfile
 from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 
 from tests.bench.machine import load_average, processor
@@ -42,6 +46,11 @@ def table(found: Iterator[tuple[str, list[Found]]], kept: Mapping[str, float]) -
         )
 
 
+def devices(disks: list[Path], name: str) -> list[str]:
+    """The arguments of a server with a device on each disk."""
+    return ["--devices", ",".join(str(disk / name) for disk in disks)] if disks else []
+
+
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -50,13 +59,19 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.8)
     parser.add_argument("--workers", type=int, default=2)
     parser.add_argument("--only", action="append", choices=[*STEPS], help="can be repeated")
+    parser.add_argument("--disks", default="", help="directories on different file systems, separated by commas")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
-        root = Path(directory)
+    with ExitStack() as made:
+        root, *disks = (
+            Path(made.enter_context(tempfile.TemporaryDirectory(dir=parent)))
+            for parent in ("/var/tmp", *filter(None, options.disks.split(",")))
+        )
         (root / "program").mkdir()
         program = unpack(options.commit, root / "program")
-        old = Server(root / "old", workers=options.workers, credentials=KEYS, zapfs=program)
-        new = Server(root / "new", workers=options.workers, credentials=KEYS)
+        old = Server(
+            root / "old", workers=options.workers, credentials=KEYS, zapfs=program, arguments=devices(disks, "old")
+        )
+        new = Server(root / "new", workers=options.workers, credentials=KEYS, arguments=devices(disks, "new"))
         with old, new:
             versions = [Side(server, options.seconds) for server in (old, new)]
             print(f"{processor()}, load {load_average()}, {options.workers} workers, before: {options.commit}")

@@ -33,7 +33,7 @@ def put(client, key: str) -> None:
             time.sleep(0.2)
 
 
-def test_a_server_goes_on_without_the_disk_of_its_database(second: Path) -> None:
+def test_a_server_fails_over_when_the_disk_of_its_database_is_lost(second: Path) -> None:
     with temporary_directory() as home:
         server = Server(home / "data", workers=1, dev=True, arguments=["--devices", f"{second}/b,{second}/c"])
         with server:
@@ -47,7 +47,7 @@ def test_a_server_goes_on_without_the_disk_of_its_database(second: Path) -> None
             (home / "data").rename(home / "lost")
             put(client, "after-0")  # perhaps before the server notices
             deadline = time.monotonic() + GO_ON_SECONDS_MAX
-            while f"going on from {second}/b/server" not in server.log_path.read_text():
+            while f"failing over to the standby in {second}/b/server" not in server.log_path.read_text():
                 assert time.monotonic() < deadline
                 time.sleep(0.1)
             for number in range(1, 20):

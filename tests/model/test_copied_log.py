@@ -1,10 +1,9 @@
-"""A database's copy on a second disk has every acknowledged change, whenever processes are killed.
+"""Each standby has every acknowledged change, and the page checksums stay right, whenever processes are killed.
 
-Two processes write. They are killed at any moment, the machine "restarts", SQLite's log starts over again and again,
-and finished logs are applied. Then the first disk is lost.
+Two processes write. They are killed at any moment, the server or the machine restarts, SQLite's log restarts again and
+again, and finished logs are applied. Then the first disk is lost.
 """
 
-import errno
 import multiprocessing
 import os
 import random
@@ -23,13 +22,15 @@ import gevent
 import pytest
 
 from app.adapters.metadata import log_copy, sqlite
+from app.adapters.metadata.copy_check import verify_database
+from app.adapters.metadata.inspection import inspect_database
 from app.adapters.metadata.log_copy import LogCopy
 from app.adapters.metadata.log_files import DATABASE, LogFiles
-from app.adapters.metadata.seeding import seed_copy
+from app.adapters.metadata.page_sums import PageSums
 from app.adapters.metadata.store import SqliteStore
-from app.adapters.server_copy.link import COMPLETE, CopyLink
-from app.core.errors import OutcomeUnknown, Unavailable
-from migrations.run import migrate_sqlite
+from app.adapters.server_copy.link import COMPLETE, CopyLink, read_link
+from app.adapters.server_copy.witness import read_evidence
+from tests.stopped_server import Machine
 
 CLIENTS = 3
 ROUNDS = 4
@@ -40,7 +41,7 @@ def write(database: Path, journal: Path, first: dict[int, int], seed: int) -> No
     """A writer process: each client writes notes one after another, and notes each that was acknowledged."""
     sqlite.WAL_CHECKPOINT_COMMITS, sqlite.WAL_BYTES_MAX = 8, 1 << 18  # type: ignore[misc]
     chance = random.Random(seed)
-    for kind, name in ((LogCopy, "ship"), (CopyLink, "write")):
+    for kind, name in ((LogCopy, "ship"), (LogCopy, "_copy"), (CopyLink, "write")):
         setattr(kind, name, killing(getattr(kind, name), chance))
     acknowledged = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     store = SqliteStore(database)
@@ -64,7 +65,7 @@ def killing(function: Callable[..., object], chance: random.Random) -> Callable[
     """The process is killed before some of the calls: where a commit is on one disk only, or not noted yet."""
 
     def call(*arguments: object) -> object:
-        if chance.random() < 0.01:
+        if chance.random() < 0.007:
             os.kill(os.getpid(), signal.SIGKILL)
         return function(*arguments)
 
@@ -74,15 +75,12 @@ def killing(function: Callable[..., object], chance: random.Random) -> Callable[
 class World:
     """A database with a copy, and its writers."""
 
-    def __init__(self, root: Path, seed: int) -> None:
+    def __init__(self, root: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         self.chance = random.Random(seed)
-        self.root, self.copy, self.journal = root, root / "second", root / "acknowledged"
-        self.database = root / "first" / "metadata" / DATABASE
-        self.database.parent.mkdir(parents=True)
+        self.machine = Machine(root, monkeypatch, "abcd")
+        self.machine.start()
+        self.root, self.journal, self.database = root, root / "acknowledged", self.machine.directory.database
         self.journal.touch()
-        migrate_sqlite(self.database)
-        CopyLink(self.database, create=True).close()
-        seed_copy(self.database, self.copy, bool, bool)
         self.context = multiprocessing.get_context("spawn")
 
     def acknowledged(self) -> Counter[int]:
@@ -108,6 +106,7 @@ class World:
             assert time.monotonic() < deadline
             if self.chance.random() < 0.1:
                 self.apply()
+                assert verify_database(self.database) == ""
             time.sleep(0.01)
         for writer in writers:
             writer.kill() if self.chance.random() < 0.7 else writer.terminate()
@@ -118,24 +117,29 @@ class World:
             assert writer.exitcode in (0, -signal.SIGKILL, -signal.SIGTERM)
 
     def apply(self) -> None:
-        with closing(CopyLink(self.database)) as link, closing(LogFiles(self.copy / "metadata")) as files:
-            position = link.read()
-            assert position.phase == COMPLETE
-            for log in files.finished():
-                if log.number < position.log:
-                    files.apply(log)
+        standbys = read_link(self.database).standbys
+        assert [standby.phase for standby in standbys] == [COMPLETE] * 2
+        for standby in standbys:
+            with closing(LogFiles(Path(standby.target, "metadata"))) as files:
+                for log in files.finished():
+                    if log.number < standby.log:
+                        files.apply(log)
 
-    def restart_machine(self) -> None:
-        with closing(CopyLink(self.database)) as link:
-            link.write(link.read()._replace(boot=bytes(16), log=0, frames=self.chance.randrange(100)))
+    def restart(self, *, machine: bool) -> None:
+        """Nothing is taken for damage, and the standbys are continued."""
+        if machine:
+            with closing(PageSums(self.database)) as sums:
+                sums.write_head(sums.head()._replace(boot=b"another boot"))
+        assert self.machine.start() == ""
+        assert not list(self.root.glob("**/set-aside"))
 
-    def lose_first_disk(self) -> Counter[int]:
-        """What a server finds that goes on from a copy of the copy."""
+    def lose_first_disk(self, standby: str = "a") -> Counter[int]:
+        """What a server finds that fails over to a copy of a standby."""
         promoted = self.root / "promoted"
         shutil.rmtree(promoted, ignore_errors=True)
-        shutil.copytree(self.copy / "metadata", promoted)
-        with closing(LogFiles(promoted)) as files:
-            files.settle()
+        shutil.copytree(self.machine.place(standby).database.parent, promoted)
+        found = inspect_database(promoted / DATABASE, [read_evidence(self.root / "data").database])
+        assert (found.problem, found.is_verified) == ("", True)
         return self.present(promoted / DATABASE)
 
     @staticmethod
@@ -145,7 +149,7 @@ class World:
         try:
             with closing(sqlite3.connect(database.parent.with_name("looked-at") / DATABASE)) as db:
                 assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
-                names = [name for (name,) in db.execute("SELECT name FROM note WHERE name NOT LIKE '%last'")]
+                names = [name for (name,) in db.execute("SELECT name FROM note WHERE name GLOB '[0-9]-[0-9]*'")]
         finally:
             shutil.rmtree(database.parent.with_name("looked-at"))
         found = Counter(int(name.partition("-")[0]) for name in names)
@@ -154,51 +158,32 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_copy_has_every_acknowledged_change_and_at_most_one_more_of_each_client(tmp_path: Path, seed: int) -> None:
-    world = World(tmp_path, seed)
+def test_a_standby_has_every_acknowledged_change_and_at_most_one_more_of_each_client(tmp_path, monkeypatch, seed):
+    world = World(tmp_path, seed, monkeypatch)
     for _ in range(ROUNDS):
         world.round()
-        acknowledged, found = world.acknowledged(), world.lose_first_disk()
+        acknowledged, found = world.acknowledged(), world.lose_first_disk(world.chance.choice("ab"))
         first = world.present(world.database)
         for client in range(2 * CLIENTS):
             assert found[client] - acknowledged[client] in (0, 1), (client, found, acknowledged)
             assert first[client] >= found[client]
         # From now on what was written without an answer counts as acknowledged.
         world.journal.write_text("".join(f"{client}\n" * count for client, count in first.items()))
-        if world.chance.random() < 0.4:
-            world.restart_machine()
-
-
-def test_a_change_is_not_called_refused_when_the_disk_fails_after_its_commit(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    world = World(tmp_path, 1)
-    store = SqliteStore(world.database)
-    monkeypatch.setattr(log_copy.os, "fdatasync", failing)
-    with pytest.raises(OutcomeUnknown, match="the disk of the database failed"):
-        store.note_put("0-000000", b"")
-    with pytest.raises(Unavailable, match="the server must start again") as later:
-        store.note_put("0-000001", b"")
-    assert not isinstance(later.value, OutcomeUnknown)
-    monkeypatch.undo()
-    with pytest.raises(Unavailable):
-        store.close()
-
-
-def failing(_: int) -> None:
-    raise OSError(errno.EIO, "broken by a test")
+        if world.chance.random() < 0.6:
+            world.restart(machine=world.chance.random() < 0.5)
 
 
 def test_a_log_that_begins_has_nothing_of_an_earlier_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first disk is lost each time when a log was just begun, in a file that had an applied one."""
-    world = World(tmp_path, 1)
+    world = World(tmp_path, 1, monkeypatch)
     store = SqliteStore(world.database)
     found = []
     copy = log_copy._Copier._write
 
-    def copied(*arguments: Any) -> None:
-        found.append(world.lose_first_disk()[0])
-        copy(*arguments)
+    def copied(copier: Any, *arguments: Any) -> None:
+        if os.readlink(f"/proc/self/fd/{copier._log}").startswith(str(tmp_path / "a")):
+            found.append(world.lose_first_disk()[0])
+        copy(copier, *arguments)
 
     monkeypatch.setattr(log_copy._Copier, "_write", copied)
     for number in range(6):

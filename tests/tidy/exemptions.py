@@ -17,6 +17,10 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
         frozenset({"os.urandom", "time.monotonic"}),
         "its mark needs a value no other process would choose, and its memory an end; neither reaches a stored byte",
     ),
+    "app/adapters/metadata/log_copy.py": (
+        frozenset({"time.monotonic"}),
+        "bounds the wait for standbys; it dates nothing",
+    ),
     "app/adapters/metadata/mysql.py": (frozenset({"time.monotonic"}), "ends what it remembers; it dates nothing"),
     "app/services/context.py": (frozenset({"time.perf_counter"}), "measures stages; it dates nothing"),
     "app/services/s3/objects.py": (frozenset({"time.perf_counter"}), "measures a stage; it dates nothing"),

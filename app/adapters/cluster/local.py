@@ -91,10 +91,10 @@ class StateFileWriter:
         run: RunBlocking = run_in_this_thread,
         *,
         create: bool = False,
-        copy: Callable[[], object] = bool,
+        copy: Callable[[ClusterState], object] = bool,
     ) -> None:
-        """`create`: begin with an empty state where there is none. `copy` is called after each change of the files,
-        before it is acknowledged; it may block.
+        """`create`: begin with an empty state where there is none. `copy` is called with the state after each change of
+        the files, before it is acknowledged; it may block.
 
         Without `create` a missing state raises Missing, because its accounts may have been lost. Raises Unavailable
         when another process writes here, Corrupt.
@@ -109,6 +109,7 @@ class StateFileWriter:
         self._lock = _writer_lock(directory)
         try:
             self._state = self._load_or_create(create)
+            self._written = self._files.signatures()
         except BaseException:
             self._unlock()
             raise
@@ -143,18 +144,42 @@ class StateFileWriter:
                 state = new_state
                 outcomes.append(outcome)
             if changes:
-                self._run(self._files.append, state, changes)
+                self._run(self._append, state, changes)
                 self._state = state
-                self._run(self._copy)
+                self._run(self._copy, state)
             return outcomes
+
+    def repair(self) -> bool:
+        """Write the files again from memory if they were damaged, deleted or replaced; whether they were. Reads both
+        files. Raises Full, Unavailable."""
+        with self._turn:
+            if self._lock < 0 or not self._run(self._repair):
+                return False
+            self._run(self._copy, self._state)
+            return True
+
+    def _append(self, state: ClusterState, changes: Sequence[JournalEntry]) -> None:
+        if self._files.signatures() != self._written:
+            self._repair()
+        self._files.append(state, changes)
+        self._written = self._files.signatures()
+
+    def _repair(self) -> bool:
+        if self._files.is_intact():
+            return False
+        self._files.rewrite()
+        self._written = self._files.signatures()
+        return True
 
     def close(self) -> None:
         """Close the files and release the writer's lock. Idempotent."""
         if self._lock >= 0:
             with self._turn:
+                with suppress(StoreError):
+                    self._repair()
                 self._files.close()
                 try:
-                    self._copy()
+                    self._copy(self._state)
                 finally:
                     self._unlock()
 

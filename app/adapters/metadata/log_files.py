@@ -1,35 +1,33 @@
-"""The log files of a database's copy on a second disk, and how they are applied to it.
+"""The log files of a standby, and how they are applied to its database.
 
-    zapfs.db              the copy; older than the logs
-    0000000007-1830.log   a finished log: its number, and how many frames it has
-    current.log           repeats SQLite's write-ahead log from its first byte to the last commit
-    spare.log             an applied log, overwritten by the next one: syncing a file that grows takes longer
+    zapfs.db, zapfs.db.sums     the database and its page checksums; older than the logs
+    0000000007-1830-DIGEST.log  a finished log: its number, its frames and their digest (none in release 0.2.0)
+    current.log                 repeats SQLite's write-ahead log from its first byte to the last commit
+    spare.log                   an applied log, overwritten by the next one: syncing a file that grows takes longer
 
-A frame is one page of the database. Manual: docs/internals/metadata.md, section "A second disk".
+Manual: docs/internals/standbys.md.
 """
 
-import mmap
+import fcntl
 import os
 import re
-import sqlite3
-import struct
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from app.adapters.metadata.page_sums import PageSums, SumsHead
+from app.adapters.metadata.wal_frames import LOG_HEAD_BYTES, PAGE_BYTES, log_bytes, log_salts, page_offset, read_frames
 from app.core.errors import Corrupt
+from app.runtime.durable_files import write_whole
 
+DATABASE_FOLDER: Final = "metadata"
 DATABASE: Final = "zapfs.db"
 CURRENT: Final = "current.log"
 SPARE: Final = "spare.log"
-LOG_HEAD_BYTES: Final = 32  # https://www.sqlite.org/fileformat2.html#walformat
-FRAME_HEAD_BYTES: Final = 24
-_PAGE_BYTES: Final = struct.Struct(">8xI")
-_FRAME: Final = struct.Struct(">II8s")  # page, pages of the database after a commit (else 0), salts
-SALTS: Final = slice(16, 24)
-_FINISHED: Final = re.compile(r"(\d{10})-(\d+)\.log")
+_FINISHED: Final = re.compile(r"(\d{10})-(\d+)(?:-([0-9a-f]{16}))?\.log")
 _PAGES_PER_SYNC: Final = 1_024  # so that a commit's sync never waits for more
+_COPY_BYTES: Final = 4 << 20
 
 
 class FinishedLog(NamedTuple):
@@ -38,31 +36,39 @@ class FinishedLog(NamedTuple):
     number: int
     frames: int
     name: str
+    digest: int | None
 
 
 class LogFiles:
     """The logs in one directory. They are reached through its descriptor: a call that hung and comes too late cannot
-    touch a newer copy at the same path. All methods raise OSError."""
+    touch a newer standby at the same path. All methods raise OSError."""
 
     def __init__(self, directory: Path) -> None:
-        self._path = directory
         self._fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
     def close(self) -> None:
-        """Close the directory."""
+        """Close the directory, which releases its lock."""
         os.close(self._fd)
+
+    def lock(self, *, wait: bool) -> bool:
+        """Exclude other processes that apply or verify the logs, until `close`. False if one is at work."""
+        try:
+            fcntl.flock(self._fd, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+        except BlockingIOError:
+            return False
+        return True
 
     def open_current(self) -> int:
         """A descriptor of the current log."""
         return os.open(CURRENT, os.O_RDWR | os.O_CLOEXEC, dir_fd=self._fd)
 
-    def begin(self, number: int, frames: int) -> None:
-        """Finish the current log, which has this number and so many frames, and begin the next one. Durable on return.
+    def begin(self, number: int, frames: int, digest: int) -> None:
+        """Finish the current log, which has this number, frames and digest, and begin the next one. Durable on return.
 
         Can be repeated until the next log's number is known to all processes: finished logs are applied after that.
         """
         names = set(os.listdir(self._fd))
-        finished = f"{number:010}-{frames}.log"
+        finished = _finished_name(number, frames, digest)
         if frames and finished not in names:
             self._rename(CURRENT, finished)
         elif CURRENT in names:
@@ -74,62 +80,68 @@ class LogFiles:
         os.fsync(self._fd)
 
     def _clear_spare(self) -> None:
-        """Without its head nobody takes it for a log: if the first disk is lost before the next log is written, its
-        pages would replace newer ones."""
+        """Erase its head. Otherwise, after a failover before the next log is written, it would replace newer pages."""
         fd = os.open(SPARE, os.O_RDWR | os.O_CLOEXEC, dir_fd=self._fd)
         try:
-            os.pwrite(fd, bytes(LOG_HEAD_BYTES), 0)
+            write_whole(fd, bytes(LOG_HEAD_BYTES), 0)
             os.fdatasync(fd)
         finally:
             os.close(fd)
 
-    def salts(self) -> bytes:
-        """The salts in the head of the current log; b"" without one."""
+    def add_finished(self, source: Path, head: SumsHead) -> None:
+        """Copy the recorded frames of SQLite's log `source` here as one finished log, atomically. For a standby that
+        has no logs and is not in use."""
+        target = os.open(SPARE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600, dir_fd=self._fd)
         try:
-            fd = self.open_current()
-        except FileNotFoundError:
-            return b""
-        try:
-            return os.pread(fd, LOG_HEAD_BYTES, 0)[SALTS]
+            with source.open("rb") as log:
+                for begin in range(0, log_bytes(head.frames), _COPY_BYTES):
+                    write_whole(target, log.read(min(_COPY_BYTES, log_bytes(head.frames) - begin)), begin)
+            os.fdatasync(target)
         finally:
-            os.close(fd)
+            os.close(target)
+        self._rename(SPARE, _finished_name(0, head.frames, head.digest))
+        os.fsync(self._fd)
 
     def finished(self) -> list[FinishedLog]:
         """The finished logs in their order."""
-        found = [_FINISHED.fullmatch(name) for name in os.listdir(self._fd)]
-        return sorted(FinishedLog(int(match[1]), int(match[2]), match[0]) for match in found if match)
+        found = filter(None, map(_FINISHED.fullmatch, os.listdir(self._fd)))
+        logs = [FinishedLog(int(one[1]), int(one[2]), one[0], int(one[3], 16) if one[3] else None) for one in found]
+        return sorted(logs, key=lambda log: log.number)
 
     def apply(self, log: FinishedLog, spend: Callable[[int], object] = bool) -> None:
-        """Copy the newest version of each page into the database, durably, then remove the log. Can be repeated.
+        """Verify a log, copy the newest version of each page into the database, durably, then remove the log. Can be
+        repeated.
 
-        `spend` is called after each sync with the number of bytes, and may wait. Raises Corrupt as well.
+        `spend` is called after each sync with the number of bytes, and may wait. Raises Corrupt too, before any change.
         """
-        fd = os.open(log.name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=self._fd)
-        database = os.open(DATABASE, os.O_RDWR | os.O_CLOEXEC, dir_fd=self._fd)
-        try:
-            with closing(mmap.mmap(fd, 0, prot=mmap.PROT_READ)) as data:
-                page_bytes, size, newest = _newest_pages(data, log)
-                for count, (page, begin) in enumerate(newest, 1):
-                    os.pwrite(database, data[begin : begin + page_bytes], (page - 1) * page_bytes)
-                    if count % _PAGES_PER_SYNC == 0:
-                        os.fdatasync(database)
-                        spend(_PAGES_PER_SYNC * page_bytes)
-            os.ftruncate(database, size * page_bytes)
-            os.fdatasync(database)
-        finally:
-            os.close(database)
-            os.close(fd)
+        with (
+            open(log.name, "rb", buffering=0, opener=self._open) as source,
+            open(DATABASE, "r+b", buffering=0, opener=self._open) as database,
+        ):
+            size, newest = verify_log(source.fileno(), log.frames, log.digest, log.name)
+            for count, (page, (frame, _)) in enumerate(sorted(newest.items()), 1):
+                data = os.pread(source.fileno(), PAGE_BYTES, page_offset(frame))
+                write_whole(database.fileno(), data, (page - 1) * PAGE_BYTES)
+                if count % _PAGES_PER_SYNC == 0:
+                    os.fdatasync(database.fileno())
+                    spend(_PAGES_PER_SYNC * PAGE_BYTES)
+            before = os.fstat(database.fileno()).st_size // PAGE_BYTES
+            database.truncate(size * PAGE_BYTES)
+            os.fdatasync(database.fileno())
+        with suppress(FileNotFoundError), closing(PageSums(DATABASE, dir_fd=self._fd)) as sums:  # none in 0.2.0
+            sums.put({page: checksum for page, (_, checksum) in newest.items()})
+            sums.forget(range(size + 1, max(before, (sums.head() or SumsHead()).pages) + 1))
+            sums.write_head(SumsHead(pages=size))
         if SPARE in os.listdir(self._fd):
             os.unlink(log.name, dir_fd=self._fd)
         else:
             self._rename(log.name, SPARE)
+        os.fsync(self._fd)
 
     def settle(self) -> None:
-        """Apply all logs. Nobody else may use the copy. Can be repeated, and does nothing for a database that is no
-        copy. Raises Corrupt and sqlite3.Error as well.
-
-        The end of the current log may be torn, so SQLite takes it as the database's own log and finds the last commit.
-        """
+        """Give a standby the layout of a database after a crash: apply the finished logs, and make the current one
+        SQLite's log, whose end may be torn. No other process may use the standby. Can be repeated, and does nothing
+        for a database that is no standby. Raises Corrupt too."""
         for log in self.finished():
             self.apply(log)
         names = set(os.listdir(self._fd))
@@ -140,26 +152,28 @@ class LogFiles:
                 os.unlink(f"{DATABASE}-shm", dir_fd=self._fd)
             self._rename(CURRENT, f"{DATABASE}-wal")
             os.fsync(self._fd)
-            with closing(sqlite3.connect(self._path / DATABASE, isolation_level=None)) as connection:
-                connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+
+    def _open(self, name: str, flags: int) -> int:
+        return os.open(name, flags, dir_fd=self._fd)
 
     def _rename(self, old: str, new: str) -> None:
         os.rename(old, new, src_dir_fd=self._fd, dst_dir_fd=self._fd)
 
 
-def _newest_pages(data: mmap.mmap, log: FinishedLog) -> tuple[int, int, list[tuple[int, int]]]:
-    """Bytes of a page, pages of the database after the last commit, and where the newest version of each page
-    begins."""
-    (page_bytes,) = _PAGE_BYTES.unpack_from(data)
-    salts = data[SALTS]
-    newest: dict[int, int] = {}
-    size = 0
-    for frame in range(log.frames):
-        begin = LOG_HEAD_BYTES + frame * (FRAME_HEAD_BYTES + page_bytes)
-        page, size, found = _FRAME.unpack_from(data, begin)
-        if found != salts:
-            raise Corrupt(f"{log.name} of the copy is damaged in frame {frame + 1}")
-        newest[page] = begin + FRAME_HEAD_BYTES
-    if not size:
-        raise Corrupt(f"{log.name} of the copy does not end with a commit")
-    return page_bytes, size, sorted(place for place in newest.items() if place[0] <= size)
+def verify_log(fd: int, frames: int, digest: int | None, name: str) -> tuple[int, dict[int, tuple[int, int]]]:
+    """The size of the database after so many frames of a log, and the frame and checksum of each page's newest version.
+    Raises OSError, and Corrupt unless the frames have this digest and end with a commit."""
+    newest: dict[int, tuple[int, int]] = {}
+    last = 0, 0
+    try:
+        for number, page, size, checksum, found in read_frames(fd, log_salts(fd), (0, frames)):
+            newest[page], last = (number, checksum), (size, found)
+    except Corrupt as error:
+        raise Corrupt(f"{name}: {error}") from error
+    if not last[0] or digest not in (None, last[1]):
+        raise Corrupt(f"{name} does not match its checksum")
+    return last[0], {page: version for page, version in newest.items() if page <= last[0]}
+
+
+def _finished_name(number: int, frames: int, digest: int) -> str:
+    return f"{number:010}-{frames}-{digest:016x}.log"

@@ -4,7 +4,7 @@
 - Reads run in the calling greenlet, on one read-only connection per process.
 - A file lock orders the transactions of several processes, because SQLite polls its own lock.
 - Checkpoints run in a native thread of their own, never as part of a commit.
-- With a copy on a second disk, a commit is durable there too before it is answered (log_copy.py).
+- The database of `zapfs server` has a position, page checksums and standbys, which each commit updates (log_copy.py).
 
 Manual: docs/internals/metadata.md, section SQLite.
 """
@@ -14,17 +14,21 @@ import fcntl
 import os
 import sqlite3
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 
 import gevent
 from gevent.event import Event
 from gevent.hub import Waiter
 
+from app.adapters.metadata.inspection import read_only_uri
+from app.adapters.metadata.lineage_notes import advance_position
 from app.adapters.metadata.log_copy import LogCopy
+from app.adapters.metadata.page_sums import SUFFIX
 from app.adapters.metadata.wal_index import WalIndex
-from app.adapters.server_copy.link import CopyLink, commits_stopped
+from app.adapters.server_copy.link import CopyLink, commits_stopped, link_path
 from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, StoreError, Unavailable
 from app.core.limits import (
     COMMIT_BATCH_MAX,
@@ -170,39 +174,50 @@ class SqliteDatabase:
 
 
 def open_copy(path: str) -> LogCopy | None:
-    """The copy of a database on a second disk, None for one without. A connection must have read the database, and be
-    closed before the copy. Raises Unavailable."""
-    try:
-        link = CopyLink(path)
-    except FileNotFoundError:
+    """What completes the commits of a server's database; None for another database. A connection must have read the
+    database, and be closed before the result. Raises Unavailable, Corrupt."""
+    if not os.path.exists(link_path(path)) and not os.path.exists(f"{path}{SUFFIX}"):
         return None
-    except OSError as error:
-        raise Unavailable(f"{path}: {error.strerror}") from error
-    return LogCopy(path, link)
-
-
-@contextmanager
-def copying(path: str) -> Iterator[None]:
-    """Around changes that other connections make in a database with a copy: they are in the copy at the end. There must
-    be no other writer. Raises StoreError, OSError."""
-    connection = connect(path, reader=True)  # keeps SQLite's log until it is copied
-    copy = open_copy(path)
-    if copy is None:
-        connection.close()
-        yield
-        return
     try:
-        with commits_stopped(path):
-            try:
-                if copy.is_behind():
-                    copy.ship()
-                yield
-                if copy.is_behind():
-                    copy.ship()
-            finally:
-                connection.close()
-    finally:
-        copy.close()
+        return LogCopy(path, CopyLink(path))
+    except OSError as error:
+        raise Unavailable(f"{error.filename or path}: {error.strerror}; start the server again") from error
+
+
+class ReadOnlyDatabase:
+    """database.Database for checks. It never changes the file or its log, which may be damaged."""
+
+    def __init__(self, path: str, *, is_in_use: bool) -> None:
+        """Raises StoreError."""
+        try:
+            uri = read_only_uri(Path(path), is_in_use=is_in_use)
+            self._reader = sqlite3.connect(
+                uri, timeout=SQL_BUSY_SECONDS_MAX, isolation_level=None, factory=SqliteSession, uri=True
+            )
+        except sqlite3.Error as error:
+            raise store_error(error) from error
+
+    def read(self, query: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Database.read."""
+        try:
+            return query(self._reader, *args, **kwargs)
+        except sqlite3.Error as error:
+            raise store_error(error) from error
+
+    def change(self, operation: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Always raises Unavailable."""
+        raise Unavailable("the database is open for reading only")
+
+    read_aside = read
+    change_aside = change
+
+    def shrink_step(self) -> int:
+        """Does nothing."""
+        return 0
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._reader.close()
 
 
 def _page_usage(db: SqliteSession) -> tuple[int, int, int]:
@@ -250,11 +265,11 @@ class GroupCommit:
         committed: Callable[[int], None],
         copy: LogCopy | None = None,
     ) -> None:
-        """`committed(operations)` is called after each batch that changed something. `copy`: on a second disk."""
+        """`committed(operations)` is called after each batch that changed something. `copy`: see open_copy."""
         self._db = connection
         self._copy = copy
-        if copy is not None:
-            connection.execute("PRAGMA synchronous=NORMAL")  # `copy` syncs the log, on both disks at the same time
+        if copy is not None and copy.syncs:
+            connection.execute("PRAGMA synchronous=NORMAL")  # `copy` syncs the log, on all disks at the same time
         self._lock_fd = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._committed = committed
         self._native = ThreadPool(1)
@@ -331,8 +346,8 @@ class GroupCommit:
         return [self._queue.popleft() for _ in range(min(len(self._queue), COMMIT_BATCH_MAX))]
 
     def _run_transaction(self, batch: list[_QueuedOperation]) -> bool:
-        """Run and commit a batch; whether it changed anything. When this raises, nothing was written, unless the disk
-        of a database with a copy failed.
+        """Run and commit a batch; whether it changed anything. When this raises, nothing was written, unless it is
+        OutcomeUnknown.
 
         Savepoints would add a fifth to the statements' time, and nearly every operation that fails does so before its
         first write. So a batch runs without savepoints first. Only if an operation fails after a write, the batch is
@@ -351,9 +366,9 @@ class GroupCommit:
         # An incremental vacuum changes pages but no rows, and runs aside.
         changed = db.total_changes != before or any(queued.aside for queued in batch)
         if changed:
-            self._native.call(self._commit, self._copy)
+            self._native.call(self._commit, self._copy, 0 if self._copy is None else advance_position(db))
         else:
-            self._commit(None)
+            self._commit(None, 0)
         return changed
 
     def _lock(self) -> None:
@@ -394,12 +409,12 @@ class GroupCommit:
             return self._native.call(queued.operation, self._db, *queued.args)
         return queued.operation(self._db, *queued.args)
 
-    def _commit(self, copy: LogCopy | None) -> None:
+    def _commit(self, copy: LogCopy | None, position: int) -> None:
         """Commit, and release the lock at once: another process may be waiting for it."""
         self._db.execute("COMMIT")
         if copy is not None:
             try:
-                copy.ship()
+                copy.ship(position)
             except (OSError, StoreError) as error:
                 raise OutcomeUnknown(str(_caller_error(error))) from error
         fcntl.flock(self._lock_fd, fcntl.LOCK_UN)

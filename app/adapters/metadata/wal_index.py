@@ -1,51 +1,68 @@
-"""What SQLite's write-ahead log has, told by its index in shared memory (the file beside the database that ends in
--shm): https://www.sqlite.org/walformat.html
+"""The state of SQLite's write-ahead log, read from its index in shared memory (the file that ends in -shm).
+
+Source: https://www.sqlite.org/walformat.html
 """
 
-import mmap
 import os
 import struct
 from typing import Final, NamedTuple
 
-_HEAD: Final = struct.Struct("=12xBxHI12x8s8x")
-"""isInit, szPage, mxFrame, aSalt. The head is there twice, and nBackfill follows."""
-_COPIED: Final = struct.Struct("=I")
-_LARGEST_PAGE: Final = 65_536  # stored as 1
-_maps: dict[tuple[int, int], mmap.mmap] = {}
+from app.runtime.cached_io import CachedReader
+
+_HEAD: Final = struct.Struct("=12xB3xI12x8s56xI28xI")  # isInit, mxFrame, aSalt, nBackfill, nBackfillAttempted
+_descriptors: dict[tuple[int, int], int] = {}
 """By device and inode. They are never closed: that would drop the locks that SQLite holds on the file."""
 
 
 class Committed(NamedTuple):
-    """Bytes of a page, the number of committed frames, and the log's salts."""
+    """`frames`: how many are committed. `backfilled`: how many of them a checkpoint has copied into the database.
+    `attempted`: how many a checkpoint may have begun to copy."""
 
-    page_bytes: int
-    frames: int
-    salts: bytes
+    frames: int = 0
+    salts: int = 0
+    backfilled: int = 0
+    attempted: int = 0
 
 
 class WalIndex:
-    """The index of one database, which a connection must have read."""
+    """The index of a database that this process has connections to. For one thread at a time."""
 
     def __init__(self, database: str) -> None:
         """`database`: its path. Raises OSError."""
         path = f"{database}-shm"
         found = os.stat(path)
         key = found.st_dev, found.st_ino
-        if key not in _maps:
-            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)  # stays open, like the map
-            _maps[key] = mmap.mmap(fd, 2 * _HEAD.size + _COPIED.size, prot=mmap.PROT_READ)
-        self._map = _maps[key]
+        if key not in _descriptors:
+            _descriptors[key] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self._fd = _descriptors[key]
+        self._reader = CachedReader(_HEAD.size)
 
     def committed(self) -> Committed:
-        """What the log has now."""
-        is_init, page_bytes, frames, salts = _HEAD.unpack_from(self._map)
-        return Committed(_LARGEST_PAGE if page_bytes == 1 else page_bytes, frames if is_init else 0, salts)
+        """What the log has now. Exact only under the commit lock. Raises OSError."""
+        return _decode(self._reader.read(self._fd, _HEAD.size, 0))
 
     def is_copied(self) -> bool:
-        """Whether the whole log may be in the database already, so that the next commit would start it over.
+        """Whether the whole log may be in the database already, so that the next commit would restart it.
 
-        False is certain as long as nobody else makes a checkpoint: commits only add frames then. A commit that starts
-        the log over sets the number of frames to 0 first, then that of copied ones, so the latter is read first.
+        False is certain as long as no other connection makes a checkpoint: commits only add frames then. A commit that
+        restarts the log resets the number of frames first, then that of copied ones, so the latter is read first.
         """
-        copied: int = _COPIED.unpack_from(self._map, 2 * _HEAD.size)[0]
-        return self.committed().frames <= copied
+        backfilled = self.committed().backfilled
+        return self.committed().frames <= backfilled
+
+
+def read_index(database: str | os.PathLike[str]) -> Committed:
+    """As WalIndex.committed; no frames without an index. Drops the locks of this process's connections, so it is for
+    processes that have none, or that are alone with the database. Raises OSError."""
+    try:
+        with open(f"{os.fspath(database)}-shm", "rb", buffering=0) as file:
+            return _decode(file.read(_HEAD.size))
+    except FileNotFoundError:
+        return Committed()
+
+
+def _decode(data: bytes | memoryview) -> Committed:
+    if len(data) < _HEAD.size:
+        return Committed()
+    is_init, frames, salts, backfilled, attempted = _HEAD.unpack(data)
+    return Committed(frames, int.from_bytes(salts, "big"), backfilled, attempted) if is_init else Committed()

@@ -1,1 +1,1 @@
-"""What a second disk has of a server, and which disk has its database."""
+"""The files by which a server knows where its database and standbys are, and how recent they must be."""

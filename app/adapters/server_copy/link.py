@@ -1,13 +1,12 @@
-"""How far the copy of a server's database is: a small file beside the database, which all its processes map.
+"""The link: a small file beside the database, by which the processes of one run share the state of the standbys.
 
-It is there only for servers with a copy on a second disk. It is read and changed by whoever holds the commit lock of
-the database. Two slots are written in turn, so that a process that is killed in the middle leaves the other one.
+Each start of `zapfs server` writes it again. It is changed only under the commit lock of the database.
 
-Manual: docs/internals/metadata.md, section "A second disk".
+Manual: docs/internals/standbys.md.
 """
 
 import fcntl
-import mmap
+import json
 import os
 import struct
 import zlib
@@ -16,45 +15,75 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-NONE: Final = 0
+from app.runtime.cached_io import CachedReader, write_cached
+
 SEEDING: Final = 1
 COMPLETE: Final = 2
 ENDING: Final = 3
 
-_SLOT_BYTES: Final = 2048
-_CHECKSUM: Final = struct.Struct("<I")
-_FIELDS: Final = struct.Struct("<QBBIII8s16sH")
-TARGET_BYTES_MAX: Final = _SLOT_BYTES - _CHECKSUM.size - _FIELDS.size
+DISK_FAILED: Final = "disk failed"
+DAMAGED: Final = "damaged"
+
+_BYTES: Final = 4096
+_HEAD: Final = struct.Struct("<IH")  # CRC-32 and length of the JSON text
+_READS_MAX: Final = 3  # a reader without the lock may see half a write
 
 
-class Position(NamedTuple):
-    """- `phase`: NONE, SEEDING, COMPLETE, or ENDING while it is being recorded that the copy is no longer complete.
-    - `target`: the copy directory.
-    - `attempt`: changes with every new copy, whose files processes must open anew.
-    - `log`, `salts`, `frames`: number of the copy's current log file, the salts of SQLite's log that it repeats, and
-      how many frames of that are durable in it.
-    - `boot`: the boot of the machine in which this was written. After another one, only `target` and `phase` count.
-    - `is_broken`: the disk of the database failed, and nothing more must be committed there.
+class StandbyLink(NamedTuple):
+    """- `place`, `target`: id and directory of the standby.
+    - `attempt`: identifies this standby among all that the run has created.
+    - `phase`: SEEDING, COMPLETE, or ENDING while it is being recorded that the standby is no longer complete.
+    - `log`, `salts`, `frames`, `digest`: number of its current log file, the salts of SQLite's log that the file
+      repeats, how many frames are durable in it, and their digest.
     """
 
-    phase: int = NONE
-    is_broken: bool = False
-    attempt: int = 0
+    place: str
+    target: str
+    attempt: int
+    phase: int
     log: int = 0
+    salts: int = 0
     frames: int = 0
-    salts: bytes = bytes(8)
-    boot: bytes = bytes(16)
-    target: str = ""
+    digest: int = 0
+
+
+class LinkState(NamedTuple):
+    """`boot`: of the machine. `has_disks`: whether the server can have standbys. `attempts`: the last attempt.
+    `fault`: DISK_FAILED or DAMAGED when nothing more must be committed, else ""."""
+
+    boot: str = ""
+    database_id: str = ""
+    run: str = ""
+    has_disks: bool = False
+    attempts: int = 0
+    fault: str = ""
+    standbys: tuple[StandbyLink, ...] = ()
+
+    def find(self, attempt: int) -> StandbyLink | None:
+        """The standby of this attempt, None if it has ended."""
+        return next((each for each in self.standbys if each.attempt == attempt), None)
+
+    def with_standby(self, standby: StandbyLink) -> "LinkState":
+        """The state with a standby added, or changed in place."""
+        if self.find(standby.attempt) is None:
+            return self._replace(standbys=(*self.standbys, standby), attempts=max(self.attempts, standby.attempt))
+        return self._replace(
+            standbys=tuple(standby if one.attempt == standby.attempt else one for one in self.standbys)
+        )
+
+    def without(self, attempt: int) -> "LinkState":
+        """The state without a standby."""
+        return self._replace(standbys=tuple(each for each in self.standbys if each.attempt != attempt))
 
 
 def link_path(database: str | os.PathLike[str]) -> str:
     """The link of a database."""
-    return f"{os.fspath(database)}.copy"
+    return f"{os.fspath(database)}.link"
 
 
-def boot_id() -> bytes:
-    """Identifies the running boot of this machine."""
-    return bytes.fromhex(Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", ""))
+def boot_id() -> str:
+    """Identifies the running boot of this machine; 32 hex digits."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", "")
 
 
 @contextmanager
@@ -69,47 +98,43 @@ def commits_stopped(database: str | os.PathLike[str]) -> Iterator[None]:
 
 
 class CopyLink:
-    """The mapped file. Raises OSError when it is not there; `create` makes one without a copy."""
+    """The open file, for one thread at a time. All methods raise OSError."""
 
     def __init__(self, database: str | os.PathLike[str], *, create: bool = False) -> None:
-        fd = os.open(link_path(database), os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o600)
-        try:
-            if os.fstat(fd).st_size < 2 * _SLOT_BYTES:
-                os.ftruncate(fd, 2 * _SLOT_BYTES)
-            self._map = mmap.mmap(fd, 2 * _SLOT_BYTES)
-        finally:
-            os.close(fd)
+        self._fd = os.open(link_path(database), os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o600)
+        self._reader = CachedReader(_BYTES)
+        self._last = b"", LinkState()
 
-    def read(self) -> Position:
-        """The newest position."""
-        return max((self._slot(number) for number in (0, 1)), key=lambda found: found[0])[1]
+    def read(self) -> LinkState:
+        """The state. A file that cannot be decoded reads as DAMAGED: its standbys are unknown, not absent."""
+        for _ in range(_READS_MAX):
+            data = self._reader.read(self._fd, _BYTES, 0)
+            checksum, length = _HEAD.unpack_from(data) if len(data) > _HEAD.size else (0, 0)
+            text = bytes(data[_HEAD.size : _HEAD.size + length])
+            if text and zlib.crc32(text) == checksum:
+                if text != self._last[0]:
+                    *fields, standbys = json.loads(text)
+                    self._last = text, LinkState(*fields)._replace(standbys=tuple(map(StandbyLink._make, standbys)))
+                return self._last[1]
+        return LinkState(fault=DAMAGED)
 
-    def write(self, position: Position) -> None:
-        """Replace the position, for all processes of this boot. `sync` makes it durable."""
-        sequence = max(self._slot(number)[0] for number in (0, 1)) + 1
-        phase, is_broken, attempt, log, frames, salts, boot, target = position
-        name = os.fsencode(target)
-        if len(name) > TARGET_BYTES_MAX:
-            raise OSError(f"the path {target[:64]}... is too long for a copy")
-        body = _FIELDS.pack(sequence, phase, is_broken, attempt, log, frames, salts, boot, len(name)) + name
-        begin = sequence % 2 * _SLOT_BYTES
-        self._map[begin : begin + _CHECKSUM.size + len(body)] = _CHECKSUM.pack(zlib.crc32(body)) + body
-
-    def sync(self) -> None:
-        """Make the position durable. Raises OSError."""
-        self._map.flush()
+    def write(self, state: LinkState) -> None:
+        """Replace the state for all processes. One system call, so a killed process writes all of it or nothing."""
+        text = json.dumps(state).encode()
+        if _HEAD.size + len(text) > _BYTES:
+            raise OSError("the paths of the standbys are too long")
+        write_cached(self._fd, _HEAD.pack(zlib.crc32(text), len(text)) + text, 0)
+        self._last = text, state
 
     def close(self) -> None:
-        """Unmap the file."""
-        self._map.close()
+        """Close the file."""
+        os.close(self._fd)
 
-    def _slot(self, number: int) -> tuple[int, Position]:
-        """Sequence number and position; (0, none) for a slot that is empty or half written."""
-        begin = number * _SLOT_BYTES + _CHECKSUM.size
-        sequence, phase, is_broken, attempt, log, frames, salts, boot, length = _FIELDS.unpack_from(self._map, begin)
-        end = begin + _FIELDS.size + min(length, TARGET_BYTES_MAX)
-        (checksum,) = _CHECKSUM.unpack_from(self._map, number * _SLOT_BYTES)
-        if not sequence or zlib.crc32(self._map[begin:end]) != checksum:
-            return 0, Position()
-        target = os.fsdecode(self._map[begin + _FIELDS.size : end])
-        return sequence, Position(phase, bool(is_broken), attempt, log, frames, salts, boot, target)
+
+def read_link(database: str | os.PathLike[str]) -> LinkState:
+    """The state in the link of a database. Raises OSError."""
+    link = CopyLink(database)
+    try:
+        return link.read()
+    finally:
+        link.close()

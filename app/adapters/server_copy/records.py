@@ -1,52 +1,58 @@
-"""`server.json`: which disk has a server's database, and which one a complete copy of it.
+"""`server.json`: which disk has the database of a server, and which disks have a complete standby.
 
-The file lies in the data directory and in each copy directory, all of which are called places here. Its number only
-grows: of several files the one with the highest number is right. A change is durable in the place of the database
-first, so that no other place can have a higher number.
+The file is in the data directory and in the folder `server` of each device, all of which are called places here. Its
+number only grows: of several files the one with the highest number is right. A change is durable in the place of the
+database first.
 
-Manual: docs/internals/metadata.md, section "A second disk".
+Manual: docs/internals/standbys.md.
 """
 
 import json
 import os
+import zlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from app.adapters.server_copy.link import COMPLETE, ENDING, CopyLink, Position
-from app.core.errors import Corrupt
+from app.adapters.server_copy.link import COMPLETE, ENDING, CopyLink
+from app.core.errors import Corrupt, LaterRelease
 from app.core.limits import PLACE_SECONDS_MAX
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import SideThread
 
 RECORD_FILE: Final = "server.json"
-FORMAT: Final = 1
+FORMAT: Final = 2  # 1: release 0.2.0, with one standby in `copy` and no checksum
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
     """`path`: absolute. `is_mounted`: whether it was on another file system than `/`; an empty directory there that is
-    on `/` is a mount point without its disk."""
+    on `/` is a mount point without its disk. `is_device`: False for the configured data directory."""
 
     path: str
     is_mounted: bool
+    is_device: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class ServerRecord:
-    """`database`, `copy`: ids of places; `copy` is "" while no complete copy exists."""
+    """`database`, `standbys`: ids of places. A standby is listed only while it has every acknowledged change."""
 
     server: str
     number: int
     database: str
-    copy: str
+    standbys: tuple[str, ...]
     places: Mapping[str, Place]
 
     def path_of(self, place: str) -> Path:
         """The directory of a place."""
         return Path(self.places[place].path)
+
+    def without_standby(self, place: str) -> "ServerRecord":
+        """The record without a standby."""
+        return replace(self, standbys=tuple(each for each in self.standbys if each != place))
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,14 +64,22 @@ class FoundRecord:
 
 
 def read_record(directory: Path) -> FoundRecord | None:
-    """None when there is no file. Raises OSError, and Corrupt for one that cannot be read."""
+    """None when there is no file. Raises OSError, LaterRelease, and Corrupt for a damaged file."""
     path = directory / RECORD_FILE
     try:
         found = json.loads(path.read_bytes())
-        if found["format"] != FORMAT:
-            raise Corrupt(f"{path} was written by another release of ZapFS (format {found['format']})")
-        places = {place: Place(str(one["path"]), bool(one["is_mounted"])) for place, one in found["places"].items()}
-        record = ServerRecord(found["server"], int(found["number"]), found["database"], found["copy"], places)
+        if found["format"] == 1:
+            standbys = [found["copy"]] if found["copy"] else []
+        elif found.pop("checksum") != _checksum(found):
+            raise Corrupt(f"{path} is damaged: its checksum is wrong")
+        elif found["format"] != FORMAT:
+            raise LaterRelease(f"{path} was written by a later release of ZapFS (format {found['format']})")
+        else:
+            standbys = found["standbys"]
+        places = {place: _decode_place(one) for place, one in found["places"].items()}
+        if not {found["database"], *standbys} <= places.keys():
+            raise Corrupt(f"{path} is damaged: it names an unknown place")
+        record = ServerRecord(found["server"], int(found["number"]), found["database"], tuple(standbys), places)
         return FoundRecord(str(found["place"]), record)
     except (FileNotFoundError, NotADirectoryError):
         return None
@@ -73,29 +87,45 @@ def read_record(directory: Path) -> FoundRecord | None:
         raise Corrupt(f"{path} is damaged: {error!r}") from error
 
 
+def _decode_place(found: Mapping[str, Any]) -> Place:
+    path = str(found["path"])
+    return Place(path, bool(found["is_mounted"]), bool(found.get("is_device", path.endswith("/server"))))
+
+
 def write_record(directory: Path, place: str, record: ServerRecord) -> None:
-    """Durable on return. Raises OSError."""
+    """Replace the file atomically; durable on return. Raises OSError.
+
+    The replaced file is kept as a spare and overwritten by the next change, which therefore works on a full disk.
+    """
     document = {"format": FORMAT, "place": place, **asdict(record)}
-    replace_file(directory / RECORD_FILE, json.dumps(document, indent=1).encode() + b"\n")
+    data = json.dumps({**document, "checksum": _checksum(document)}, indent=1).encode() + b"\n"
+    path, spare, replaced = (directory / f"{RECORD_FILE}{suffix}" for suffix in ("", ".spare", ".replaced"))
+    _overwrite(spare, data)
+    replaced.unlink(missing_ok=True)
+    with suppress(OSError):  # there is no file yet, or the file system has no hard links
+        replaced.hardlink_to(path)
+    spare.replace(path)
+    sync_directory(directory)
+    with suppress(OSError):
+        replaced.replace(spare) if replaced.exists() else _overwrite(spare, data)
 
 
-def replace_file(path: Path, data: bytes) -> None:
-    """Create or replace a file atomically and durably. Raises OSError."""
-    fresh = path.with_name(path.name + ".tmp")
-    fresh.unlink(missing_ok=True)
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+def _overwrite(path: Path, data: bytes) -> None:
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb") as file:
         file.write(data)
-        file.flush()
+        file.truncate()
         os.fsync(file.fileno())
-    fresh.replace(path)
-    sync_directory(path.parent)
+
+
+def _checksum(document: Mapping[str, Any]) -> int:
+    return zlib.crc32(json.dumps(document, sort_keys=True).encode())
 
 
 def change_record(directory: Path, change: Callable[[ServerRecord], ServerRecord]) -> ServerRecord:
-    """Change the record of the server whose database is in `directory`. One caller at a time: whoever holds the
-    database's commit lock, or starts the server.
+    """Change the record of the server whose database is in `directory`. The caller holds the commit lock of the
+    database, or starts the server.
 
-    On return the change is durable there, and in every other place that answered in time. Raises OSError, Corrupt.
+    On return the change is durable there, and in every other place that responded in time. Raises OSError, Corrupt.
     """
     found = read_record(directory)
     if found is None:
@@ -124,12 +154,13 @@ def _update(place: str, record: ServerRecord) -> None:
         write_record(directory, place, record)
 
 
-def end_copy(directory: Path, link: CopyLink, position: Position) -> None:
-    """Give up the copy of the server whose database is in `directory`. Nothing may be acknowledged without it before
-    this returns: then it is on record that the copy is not complete. Raises OSError, Corrupt.
-
-    The caller holds the commit lock."""
-    if position.phase in (COMPLETE, ENDING):
-        link.write(position._replace(phase=ENDING))  # if this process is killed, the next one goes on
-        change_record(directory, lambda record: replace(record, copy=""))
-    link.write(Position(attempt=position.attempt + 1))
+def end_standby(directory: Path, link: CopyLink, attempt: int) -> None:
+    """Stop using a standby of the server whose database is in `directory`. Nothing may be acknowledged without that
+    standby before this returns. The caller holds the commit lock. Raises OSError, Corrupt."""
+    standby = link.read().find(attempt)
+    if standby is None:
+        return
+    if standby.phase in (COMPLETE, ENDING):
+        link.write(link.read().with_standby(standby._replace(phase=ENDING)))  # if killed, the next process continues
+        change_record(directory, lambda record: record.without_standby(standby.place))
+    link.write(link.read().without(attempt))

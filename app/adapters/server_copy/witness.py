@@ -1,0 +1,81 @@
+"""`position`: evidence, outside the database and the control state, of how far both have advanced.
+
+The file is in the data directory and on every device. It has one line for the database and one for the control state,
+each in a sector of its own with a checksum. Lines are overwritten in place, which works on a full disk. A line is
+written only after the change is durable, so it may be behind but never ahead. A damaged line counts as absent.
+
+Manual: docs/internals/standbys.md.
+"""
+
+import os
+import zlib
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from app.core.lineage import Witness
+from app.runtime.cached_io import write_cached
+from app.runtime.durable_files import sync_directory
+
+WITNESS_FILE: Final = "position"
+_LINE_BYTES: Final = 512
+
+
+class Evidence(NamedTuple):
+    """The lines of one file. `control`: the canonical id of root, the run, and the version of the control state."""
+
+    database: Witness | None = None
+    control: Witness | None = None
+
+
+def read_evidence(directory: Path) -> Evidence:
+    """The valid lines of the file in a directory. Raises OSError, except for a missing file."""
+    try:
+        with (directory / WITNESS_FILE).open("rb") as file:
+            return Evidence(_decode(file.read(_LINE_BYTES)), _decode(file.read(_LINE_BYTES)))
+    except (FileNotFoundError, NotADirectoryError):
+        return Evidence()
+
+
+def write_evidence(directory: Path, evidence: Evidence) -> None:
+    """Write the lines that are not None, durably. Raises OSError."""
+    is_new = not (directory / WITNESS_FILE).exists()
+    fd = open_witness(directory)
+    try:
+        for number, witness in enumerate(evidence):
+            if witness is not None and os.pwrite(fd, _encode(witness), number * _LINE_BYTES) != _LINE_BYTES:
+                raise OSError(f"{directory / WITNESS_FILE} was written incompletely")
+        os.fdatasync(fd)
+    finally:
+        os.close(fd)
+    if is_new:
+        sync_directory(directory)
+
+
+def copy_evidence(directory: Path, evidence: Evidence) -> None:
+    """As `write_evidence`, unless the file is up to date. Raises OSError."""
+    if read_evidence(directory) != evidence:
+        write_evidence(directory, evidence)
+
+
+def open_witness(directory: Path) -> int:
+    """A descriptor for `note_commit`. Raises OSError."""
+    return os.open(directory / WITNESS_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+
+
+def note_commit(fd: int, witness: Witness) -> None:
+    """Write the line of the database without a sync; it survives the death of the process. Raises OSError."""
+    write_cached(fd, _encode(witness), 0)
+
+
+def _encode(witness: Witness) -> bytes:
+    text = f"{witness.database_id} {witness.run} {witness.position}".encode()
+    return (b"%b %08x" % (text, zlib.crc32(text))).ljust(_LINE_BYTES - 1) + b"\n"
+
+
+def _decode(line: bytes) -> Witness | None:
+    try:
+        name, run, position, _ = line.decode().split()
+        witness = Witness(name, run, int(position))
+    except ValueError:
+        return None
+    return witness if _encode(witness) == line else None

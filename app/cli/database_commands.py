@@ -1,0 +1,164 @@
+"""`zapfs database status` and `accept`, and `zapfs migrate` for the data directory of a `zapfs server`.
+
+Manual: docs/recovery.md.
+"""
+
+import argparse
+import os
+import shutil
+import sqlite3
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from app.adapters.metadata.inspection import INCOMPLETE, integrity_problem, read_only
+from app.adapters.metadata.log_files import DATABASE_FOLDER, LogFiles
+from app.adapters.server_copy.files import CLUSTER_FILES, CONTROL_STATE
+from app.cli.output import print_error, print_line
+from app.config.settings import Settings
+from app.core.cluster.database import ACCEPT_COMMAND
+from app.core.errors import StoreError
+from app.runtime.durable_files import sync_directory
+from app.runtime.process import act_as_owner
+from migrations.run import MigrationError, load_migrations
+from roles import data_dir, database_choice, database_recovery, database_run, server_places, state_files
+from roles.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
+from roles.database_check import Checked, check_server
+from roles.server_places import Survey, survey_places
+
+
+def run(given: argparse.Namespace, settings: Settings) -> int:
+    """Returns 0, or 1 after a refusal or for a problem that `status` found."""
+    try:
+        if settings.cluster_secret or settings.metadata_url or data_dir.read_owner(settings.data_dir):
+            raise CannotStart(f"this command is for `zapfs server`; in a cluster see `{ACCEPT_COMMAND} --help`")
+        survey = survey_places(settings, is_accepting=given.verb == "accept")
+        if survey.original is not None:
+            raise CannotStart(f"{settings.data_dir} is a copy of {survey.original}: start `zapfs server` on it first")
+        if not (survey.present or survey.witnesses or (settings.data_dir / MARKER).exists()):
+            raise CannotStart(f"{settings.data_dir} has no server: name its --data-dir and --devices, or its --config")
+        act_as_owner(next((path for path in (*survey.copies, *survey.present.values()) if path.exists()), Path("/")))
+        os.umask(0o077)
+        return _status(settings, survey) if given.verb == "status" else _accept(given, settings, survey)
+    except (CannotStart, MigrationError, StoreError) as error:
+        print_error(str(error))
+    except (OSError, sqlite3.Error) as error:
+        print_error(f"{settings.data_dir}: {error}")
+    return 1
+
+
+def _status(settings: Settings, survey: Survey) -> int:
+    if not (survey.primary / MARKER).exists():
+        return int(print_checks(check_server(settings, survey, is_running=False)))
+    with data_dir.inspect_data_dir(survey.primary) as alone:
+        return int(print_checks(check_server(settings, survey, is_running=not alone)))
+
+
+def print_checks(checks: Iterable[Checked], passed: Callable[[str], object] = print_line) -> bool:
+    """Print a line for each; returns whether one has a problem. `passed` gets the lines of the others."""
+    failed = False
+    for kind, path, problem, detail in checks:
+        if problem:
+            print_line(f"{kind:14} {path} {problem}")
+            failed = True
+        else:
+            passed(f"{kind:14} {path}: {detail}")
+    if failed:
+        print_line(f"Nothing was changed. See {database_choice.RECOVERY_PAGE} for the next step")
+    return failed
+
+
+def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> int:
+    source: Path | None = given.source and given.source.absolute()
+    root = survey.primary if source is None and survey.primary in survey.copies else survey.configured[0]
+    database_choice.require_unused_disks(survey)
+    lock = database_choice.claim(survey, root)
+    try:
+        directory, others = DataDir(root), [path for path in survey.present.values() if path != root]
+        if not given.empty:
+            _require_usable(DataDir(source or root).database, force=given.force)
+        if given.empty or source not in (None, root):
+            kept = database_recovery.set_aside(directory)
+            if kept is not None:
+                print_line(f"the replaced database is kept in {kept}")
+            if source is not None:
+                _copy_database(DataDir(source).database, directory.database)
+        _fill_missing_files(root, [*filter(None, [source]), *others])
+        data_dir.create_directories(directory)
+        reason = "an operator accepted another database; objects that it lacks would be deleted"
+        database_recovery.accept_database(replace(settings, data_dir=root), reason, print_line)
+    finally:
+        os.close(lock)
+    print_line(f"The server will start with {directory.database}.")
+    print_line("Garbage collection is paused. Check the objects with `zapfs fsck`, then run `zapfs admin gc resume`.")
+    return 0
+
+
+def _require_usable(database: Path, *, force: bool) -> None:
+    if not database.exists() or not database.stat().st_size or (database.parent / INCOMPLETE).exists():
+        raise CannotStart(
+            f"{database} is missing or empty. Name another copy with --from (`zapfs database status` lists them), or "
+            "give up all objects with --empty"
+        )
+    with closing(LogFiles(database.parent)) as logs:
+        logs.settle()
+    with read_only(database) as db:
+        problem = integrity_problem(db)
+    if problem and not force:
+        raise CannotStart(
+            f"{database} is damaged ({problem}). Prefer `zapfs checkpoint restore`; --force accepts it as it is, and "
+            "some objects may then appear to be absent"
+        )
+
+
+def _copy_database(source: Path, target: Path) -> None:
+    """The folder appears when its files are durable."""
+    fresh = target.parent.with_name(f"{DATABASE_FOLDER}.new")
+    shutil.rmtree(fresh, ignore_errors=True)
+    fresh.mkdir(mode=0o700)
+    for path in (source, Path(f"{source}-wal")):
+        with suppress(FileNotFoundError), path.open("rb") as old, (fresh / path.name).open("wb") as new:
+            shutil.copyfileobj(old, new)
+            new.flush()
+            os.fsync(new.fileno())
+    sync_directory(fresh)
+    fresh.rename(target.parent)
+    sync_directory(target.parent.parent)
+
+
+def _fill_missing_files(root: Path, sources: list[Path]) -> None:
+    """A data directory that was lost gets the newest control state of the other copies, with its keys."""
+    states = {path: state for path in sources if (state := state_files.read_state(path))}
+    if not states:
+        return
+    source = max(states, key=lambda path: states[path].version)
+    names = [name for name in state_files.CHECKED if not (root / name).exists()]
+    if state_files.read_state(root) is None:
+        names += [f"{CONTROL_STATE}/{name}" for name in CLUSTER_FILES]
+    state_files.restore_files(root, {name: state_files.read_file(source, name) for name in names})
+
+
+def migrate_server(settings: Settings) -> int:
+    """Update the schema as a start does, in the database and its standbys; returns the number of the last migration.
+    A running server's database is only read. Raises CannotStart, MigrationError, StoreError, OSError, sqlite3.Error."""
+    try:
+        start = database_choice.choose_database(settings)
+    except DataDirInUse:
+        return _running_schema(settings)
+    try:
+        database_run.take_over(start, replace(settings, data_dir=start.directory), print_line)
+        number = database_run.begin_run(start, print_error)
+        database_run.write_witnesses(start.directory)
+        database_run.end_run(start.directory)
+        return number
+    finally:
+        os.close(start.lock)
+
+
+def _running_schema(settings: Settings) -> int:
+    with read_only(DataDir(server_places.with_database(settings).data_dir).database, is_in_use=True) as db:
+        number = int(db.execute("SELECT max(number) FROM schema_migration").fetchone()[0])
+    if number < len(load_migrations("sqlite")):
+        print_line("the server is running; it applies the remaining migrations at its next start")
+    return number
