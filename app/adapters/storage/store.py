@@ -467,15 +467,17 @@ class _UnexpectedError:
 
 
 class _KnownBlocks:
-    """A record's block table, a bit for each block that was verified (`good`), and one for each block that was read
-    into the page cache and sent since (`cached`), last at `sent_s`. A live record never changes in place."""
+    """A record's block table, a bit for each block that was verified (`good`) while its segment had the change time
+    `changed_ns`, and one for each block that was read into the page cache and sent since (`cached`), last at `sent_s`.
+    """
 
-    __slots__ = ("cached", "good", "record", "sent_s", "table")
+    __slots__ = ("cached", "changed_ns", "good", "record", "sent_s", "table")
 
     def __init__(self, table: bytes, blob_id: BlobId, length: int) -> None:
         self.table = table
         self.record = blob_id, length
         self.good = 0
+        self.changed_ns = 0
         self.cached = 0
         self.sent_s = 0.0
 
@@ -651,15 +653,20 @@ class SegmentReader:
         return data[offset - start : offset - start + length]
 
     def span(self, offset: int, length: int) -> FileSpan:
-        """See ChunkReader. Blocks are verified once, as long as their table is cached in this process."""
-        file = self._check_range(offset, length)
+        """See ChunkReader. Blocks are verified again after any change of the segment: ZapFS never changes a live
+        record, but another program may have truncated or overwritten the file."""
+        file, blocks = self._check_range(offset, length), self._blocks
         if length:
+            changed_ns = _change_time_ns(file.fd)
+            if changed_ns != blocks.changed_ns:
+                blocks.good, blocks.changed_ns = 0, changed_ns
             requested = _block_bits(offset, length)
-            unverified = requested & ~self._blocks.good
+            unverified = requested & ~blocks.good
             if unverified:
                 low = (unverified & -unverified).bit_length() - 1
                 self._verify(file.fd, low, unverified.bit_length())
-                self._blocks.good |= requested
+                if blocks.changed_ns == changed_ns:  # another reader may have seen a change meanwhile
+                    blocks.good |= requested
         return FileSpan(file.fd, self._place.offset + PAGE + offset, length)
 
     def unverified_span(self, offset: int, length: int, now_s: float) -> FileSpan:
@@ -728,6 +735,14 @@ class SegmentReader:
     def _corrupt(self, block: int) -> Corrupt:
         place = self._place
         return Corrupt(f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged")
+
+
+def _change_time_ns(fd: int) -> int:
+    """Unlike the modification time, no program can set it back. Raises Unavailable."""
+    try:
+        return os.fstat(fd).st_ctime_ns
+    except OSError as error:
+        raise segments.store_error(error, "reading a segment") from error
 
 
 def _block_bits(offset: int, length: int) -> int:
