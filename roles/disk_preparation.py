@@ -56,6 +56,27 @@ def recover_storage(settings: Settings) -> None:
             recover(stores.disk_files(settings, path))
 
 
+def _prepare_known(disks: ServerDisks, cluster_id: str, warn: PrintLine) -> tuple[dict[str, PreparedDisk], list[str]]:
+    """The usable disks, and the errors of the others. Raises Conflict for a disk of another server.
+
+    A marker with the right device id and the wrong cluster id is damaged, provided that another disk confirms the
+    control state."""
+    prepared: dict[str, PreparedDisk] = {}
+    errors: dict[str, Exception] = {}
+    for path, device_id in disks.known().items():
+        try:
+            prepared[path] = disks.prepare_known(path, cluster_id)
+        except (OSError, StoreError) as error:
+            if isinstance(error, Conflict) and disks.identify(path) != device_id:
+                raise
+            errors[path] = error
+    for failure in errors.values():
+        if isinstance(failure, Conflict) and not prepared:
+            raise failure
+        warn(f"starting without a disk: {failure}")
+    return prepared, [str(failure) for failure in errors.values()]
+
+
 def _enter_disks(settings: Settings, disks: ServerDisks, changes: DiskChanges, warn: PrintLine) -> None:
     disks.warn = warn
     if moved := disks.find_moved():
@@ -66,16 +87,7 @@ def _enter_disks(settings: Settings, disks: ServerDisks, changes: DiskChanges, w
         warn(f"{path} was removed from this server and is not used: take it out of `devices`, or add it again")
     new = [path for path in settings.devices if path not in known and path not in removed]
     disks.check_new(new)
-    prepared: dict[str, PreparedDisk] = {}
-    failures = []
-    for path in known:
-        try:
-            prepared[path] = disks.prepare_known(path, cluster_id)
-        except Conflict:
-            raise
-        except (OSError, StoreError) as error:
-            failures.append(str(error))
-            warn(f"starting without a disk: {error}")
+    prepared, failures = _prepare_known(disks, cluster_id, warn)
     for path in new:
         disk = disks.prepare(path, cluster_id)
         twin = next((other for other, one in prepared.items() if one.device_id == disk.device_id), None)

@@ -1,0 +1,60 @@
+"""Files of a device that another program changes: a segment that was read before, and the marker."""
+
+import json
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from app.core.errors import Corrupt
+from app.core.limits import MIB
+from tests.chunk_room import device_at, flip, name_of, opened, payload_of, segment_files
+from tests.integration.server import ServerFailed
+from tests.integration.test_disks import fill, read, server_with
+
+
+def flip_and_restore_times(segment: Path) -> None:
+    before = segment.stat()
+    flip(segment, MIB // 2)
+    os.utime(segment, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def truncate_and_extend(segment: Path) -> None:
+    """The next append to a truncated segment leaves a hole."""
+    size = segment.stat().st_size
+    os.truncate(segment, MIB // 2)
+    os.truncate(segment, size)
+
+
+@pytest.mark.parametrize("damage", [flip_and_restore_times, truncate_and_extend])
+def test_a_span_is_verified_again_after_its_segment_changed(tmp_path, damage):
+    device = device_at(tmp_path)
+    with opened(device) as store:
+        store.put(name_of(1), memoryview(payload_of(1, MIB)))
+        with store.open(name_of(1).blob_id) as reader:
+            assert reader.span(0, MIB).length == MIB
+        time.sleep(0.02)  # file times advance with the kernel's tick
+        damage(segment_files(device)[0])
+        with store.open(name_of(1).blob_id) as reader, pytest.raises(Corrupt):
+            reader.span(0, MIB)
+
+
+def change_marker(disk: Path, **fields: str) -> None:
+    path = disk / "device.json"
+    path.write_text(json.dumps(json.loads(path.read_text()) | fields))
+
+
+@pytest.mark.slow
+def test_a_damaged_cluster_id_fails_one_disk_but_a_foreign_disk_stops_the_start(tmp_path):
+    with server_with(tmp_path, "a", "b", "c", "d") as server:
+        bodies = fill(server, "kept")
+        server.stop()
+        change_marker(tmp_path / "a", cluster_id="0" * 32)
+        assert read(server.start(), "kept", bodies) == bodies
+        assert "starting without a disk" in server.log_tail()
+        server.stop()
+        change_marker(tmp_path / "a", uuid="1" * 32)
+        with pytest.raises(ServerFailed):
+            server.start()
+        assert "belongs to cluster" in server.log_tail(1)
