@@ -35,7 +35,7 @@ def signing_key(secret: str, date: str, region: str, service: str = "s3") -> byt
 
 def amz_date(now_s: float | None = None) -> str:
     """A time in seconds (default: now) as YYYYMMDDTHHMMSSZ."""
-    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now_s))
+    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time() if now_s is None else now_s))
 
 
 def escape(value: str | bytes, *, slash: bool = False) -> str:

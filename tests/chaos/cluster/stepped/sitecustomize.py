@@ -3,6 +3,9 @@
 The product has no clock to set and needs none: this replaces the interpreter's, from outside. How far it is off stands
 in a file named by the session of the process, in the directory CHAOS_CLOCKS names: 8 bytes, nanoseconds. What counts
 the seconds of a wait (time.monotonic) is left alone, as a step of the date leaves it alone.
+
+CHAOS_ELAPSED names one such file for all processes. Its offset also advances CLOCK_BOOTTIME, as if the machines had
+been suspended, so that ZapFS sees time that has passed and no jump of the date.
 """
 
 import mmap
@@ -30,5 +33,14 @@ def install(offset: memoryview) -> None:
     time.time = lambda: (right_ns() + offset[0]) / 1e9
 
 
-if "CHAOS_CLOCKS" in os.environ:
+def install_elapsed(offset: memoryview) -> None:
+    """Step the date and the time since boot together."""
+    install(offset)
+    right_ns = time.clock_gettime_ns
+    time.clock_gettime_ns = lambda clock: right_ns(clock) + offset[0] * (clock == time.CLOCK_BOOTTIME)
+
+
+if "CHAOS_ELAPSED" in os.environ and __name__ == "sitecustomize":  # not again when a test imports it
+    install_elapsed(cell(Path(os.environ["CHAOS_ELAPSED"])))
+elif "CHAOS_CLOCKS" in os.environ:
     install(cell(Path(os.environ["CHAOS_CLOCKS"]) / str(os.getsid(0))))

@@ -1,0 +1,1 @@
+"""Seeded accidents with the files of ZapFS."""
