@@ -11,6 +11,7 @@ import pytest
 
 from app.adapters.metadata import mysql
 from tests.integration.processes import eventually
+from tests.integration.recovery_page import SCENARIOS, run_line
 from tests.integration.server import ROOT, ZAPFS, clean_environment
 from tests.integration.test_cluster_command import client, running
 
@@ -35,6 +36,13 @@ class Operator:
         keys = clean_environment(ZAPFS_ACCESS_KEY=self._kept["access_key"], ZAPFS_SECRET_KEY=self._kept["secret_key"])
         where = ["--json", "--endpoint", self._gateway] if words[0] == "admin" else ["--config", str(self.config)]
         return subprocess.run([*ZAPFS, *words, *where], cwd=ROOT, env=keys, capture_output=True, text=True, check=False)
+
+    def follow(self, lines: list[str]) -> None:
+        """Run lines of the manual."""
+        keys = {"ZAPFS_ACCESS_KEY": self._kept["access_key"], "ZAPFS_SECRET_KEY": self._kept["secret_key"]}
+        for line in lines:
+            line = line.replace("/etc/zapfs/metadata.toml", str(self.config))
+            run_line(line, self._root, self._root, {**keys, "GATEWAY": self._gateway})
 
     def ready(self) -> str:
         """The body of /ready, and its status."""
@@ -110,10 +118,9 @@ def test_gateway_refuses_a_wrong_database_until_the_right_one_returns_or_it_is_a
 
         operator.replace_database(complete)
         assert_refused(operator, root, "older copy")
-        assert operator.zapfs("admin", "cluster", "accept-database").returncode == 0
+        operator.follow(SCENARIOS["cluster"])
         assert operator.get("second") == (200, second)
-        assert operator.zapfs("admin", "gc", "resume").returncode == 0
-        assert operator.zapfs("fsck").returncode == 0
+        assert eventually(lambda: "gc resume" not in operator.ready())
     assert [path.name for path in root.rglob("*.log") if "Traceback" in path.read_text(errors="replace")] == []
 
 
