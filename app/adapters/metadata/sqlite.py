@@ -29,7 +29,7 @@ from app.adapters.metadata.log_copy import LogCopy
 from app.adapters.metadata.page_sums import SUFFIX
 from app.adapters.metadata.wal_index import WalIndex
 from app.adapters.server_copy.link import CopyLink, commits_stopped, link_path
-from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, Overloaded, StoreError, Unavailable
 from app.core.limits import (
     COMMIT_BATCH_MAX,
     COMMIT_QUEUE_MAX,
@@ -305,7 +305,7 @@ class GroupCommit:
         if self._closing:
             raise Unavailable("the metadata store is closed")
         if len(self._queue) >= COMMIT_QUEUE_MAX:
-            raise Unavailable("too many changes are waiting for the database")
+            raise Overloaded("too many changes are waiting for the database")
         self._queue.append(queued)
         self._wake.set()
         queued.done.get()
