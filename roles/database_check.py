@@ -48,7 +48,7 @@ def check_server(settings: Settings, survey: Survey, *, is_running: bool) -> Ite
         if path not in survey.copies:
             yield Checked("standby", path, "is missing")
         else:
-            yield _check_standby(settings, root, path, compare=not database.problem)
+            yield _check_standby(settings, survey, path, compare=not database.problem)
     for path in dict.fromkeys((root, *survey.present.values())):
         if path not in (root, *recorded) and DataDir(path).database.exists():
             yield Checked("outdated", path, detail=_position_of(DataDir(path).database))
@@ -93,7 +93,8 @@ def _check_files(settings: Settings, survey: Survey, lineage: Lineage) -> Iterat
             )
 
 
-def _check_standby(settings: Settings, root: Path, path: Path, *, compare: bool) -> Checked:
+def _check_standby(settings: Settings, survey: Survey, path: Path, *, compare: bool) -> Checked:
+    root = survey.primary
     database, own = DataDir(root).database, DataDir(path).database
     has_sums = os.path.exists(f"{own}{SUFFIX}")
     try:
@@ -102,14 +103,22 @@ def _check_standby(settings: Settings, root: Path, path: Path, *, compare: bool)
             problem = verify_standby(path) if has_sums else ""
             if not problem and _has_digests(database, path):
                 problem = verify_logs(database, path)
-            problem = problem or (compare_standby(database, path) if compare else "")
+            problem = problem or (compare_standby(database, path) if compare else _shortfall_at_rest(own, survey))
         if not problem and root.exists() and standbys.files_problem(settings, root, path):
             with commits_stopped(database):  # the files may have been changing
                 problem = standbys.files_problem(settings, root, path)
-    except (Corrupt, OSError) as error:
+    except (Corrupt, OSError, sqlite3.Error) as error:
         problem = f"cannot be read ({error})"
     checks = [*(["page checksums verified"] * has_sums), *(["equal to the database"] * compare)]
     return Checked("standby", path, problem, "" if problem else ", ".join(checks) or "not verified")
+
+
+def _shortfall_at_rest(standby: Path, survey: Survey) -> str:
+    """The lineage of a standby can be read only when it has no logs."""
+    if any(standby.parent.glob("*.log")):
+        return ""
+    with read_only(standby) as db:
+        return shortfall(read_lineage(db), survey.witnesses)
 
 
 def _has_digests(database: Path, standby: Path) -> bool:

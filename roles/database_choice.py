@@ -51,6 +51,7 @@ def choose_database(settings: Settings, without: Path | None = None) -> Start:
         found = _lock_copies(survey, locks)
         if without is None:
             require_unused_disks(survey)
+            _require_quorum(survey)
         if survey.record is None and _is_new(survey):
             return Start(survey, survey.primary, locks.pop(survey.primary), None)
         found |= {path: inspect_database(DataDir(path).database, survey.witnesses) for path in locks}
@@ -100,6 +101,30 @@ def require_unused_disks(survey: Survey) -> None:
             with suppress(FileNotFoundError, TimeoutError):
                 if call_within(COPY_SECONDS_MAX, _is_locked, path.parent / "lock"):
                     raise DataDirInUse(f"another process uses {path.parent}; stop it first")
+
+
+def _require_quorum(survey: Survey) -> None:
+    """Raises CannotStart if the absent disks may have a newer record: the server may have run on them while the present
+    ones were absent. A quorum is a majority of the places, or all but as many as there are standbys."""
+    record = survey.record
+    if record is None or survey.original is not None or not survey.copies:
+        return
+    absent = [place for place in record.places if place not in survey.present]
+    quorum = min(len(record.places) // 2 + 1, len(record.places) - len(record.standbys))
+    if record.database in absent:
+        is_certain = len(record.places) - len(absent) >= quorum
+    else:
+        is_certain = len(absent) < quorum or not set(absent) & set(record.standbys)
+    if is_certain:
+        return
+    paths = ", ".join(sorted(str(record.path_of(place)).removesuffix(f"/{FOLDER}") for place in absent))
+    has_device = any(record.places[place].is_device for place in survey.present.keys() & record.places.keys())
+    source = survey.copies[0]
+    raise CannotStart(
+        f"{'too many disks are absent' if has_device else 'none of the disks is there'}: {paths}. They may have a "
+        f"newer database than {source}. Mount them and start again. If they are lost, run `zapfs database accept"
+        f"{'' if source == survey.primary else f' --from {source}'}`. See {RECOVERY_PAGE}"
+    )
 
 
 def _is_locked(path: Path) -> bool:

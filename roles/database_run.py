@@ -163,9 +163,10 @@ def _doubt(start: Start) -> str:
 
 
 def pause_collection(db: sqlite3.Connection, reason: str) -> None:
-    """Pause garbage collection until an operator resumes it, in the open transaction."""
-    note = PAUSE_NOTE, Pause(reason, now_ms()).encode()
-    db.execute("INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING", note)
+    """Pause garbage collection and lifecycle rules until an operator resumes them, in the open transaction. A doubtful
+    database may have rules that were removed since."""
+    note = PAUSE_NOTE, Pause(reason, now_ms(), lifecycle=True).encode()
+    db.execute("REPLACE INTO note (name, document) VALUES (?, ?)", note)
 
 
 def _try_catch_up(database: Path, head: SumsHead, standby: Path, say: Say) -> bool:

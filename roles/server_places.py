@@ -258,15 +258,17 @@ def _write_if_different(path: Path, found: FoundRecord) -> None:
         records.write_record(path, found.place, found.record)
 
 
-def add_places(directory: Path, paths: Iterable[Path], new_id: Callable[[], str]) -> ServerRecord:
-    """Record those of these places of devices that are new. The caller holds the commit lock. Raises OSError,
-    Corrupt."""
-
-    def add(record: ServerRecord) -> ServerRecord:
-        new = set(paths) - {Path(one.path) for one in record.places.values()}
-        return replace(record, places={**record.places, **{new_id(): _place(path) for path in sorted(new)}})
-
-    return records.change_record(directory, add)
+def with_devices(record: ServerRecord, paths: set[Path], new_id: Callable[[], str]) -> ServerRecord:
+    """The record with these places of devices. Those of removed devices are dropped, since they would count as absent,
+    unless they still have a copy of the database."""
+    in_use = {record.database, *record.standbys}
+    kept = {
+        place: one
+        for place, one in record.places.items()
+        if place in in_use or not one.is_device or Path(one.path) in paths
+    }
+    new = paths - {Path(one.path) for one in kept.values()}
+    return replace(record, places={**kept, **{new_id(): _place(path) for path in sorted(new)}})
 
 
 def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:

@@ -61,9 +61,10 @@ def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[P
     OSError, StoreError."""
     record, link = _own_record(directory), read_link(directory.database)
     usable = _usable_devices(directory, state)
-    if not usable <= {Path(one.path) for one in record.places.values()}:
+    update = partial(server_places.with_devices, paths=set(_device_places(directory)), new_id=new_id)
+    if usable and update(record) != record:
         with commits_stopped(directory.database):
-            record = server_places.add_places(directory.root, usable, new_id)
+            record = records.change_record(directory.root, update)
     places = [Target(place, record.path_of(place)) for place in record.places if place != record.database]
     places = [one for one in places if one.path in usable or not record.places[one.place].is_device]
     places.sort(key=lambda one: (one.path in failed, one.path in usable, one.place not in record.standbys))
@@ -88,9 +89,15 @@ def is_usable(directory: DataDir, state: ClusterState, standby: StandbyLink) -> 
 def _usable_devices(directory: DataDir, state: ClusterState) -> set[Path]:
     """The places of the devices that are in use."""
     leaving = {device.device_id for device in state.placement.devices.values() if device.state in (DRAINING, OUT)}
-    known = KnownDevices(directory.root).read()
-    paths = [path for path, device in known.items() if device not in (known_devices.REMOVED, *leaving)]
-    return {Path(path, server_places.FOLDER).absolute() for path in paths}
+    return {path for path, device in _device_places(directory).items() if device not in leaving}
+
+
+def _device_places(directory: DataDir) -> dict[Path, str]:
+    """The id of each known device, by its place."""
+    known = KnownDevices(directory.root).read().items()
+    return {
+        Path(path, server_places.FOLDER).absolute(): device for path, device in known if device != known_devices.REMOVED
+    }
 
 
 def _own_record(directory: DataDir) -> ServerRecord:

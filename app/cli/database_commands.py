@@ -91,7 +91,9 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
     finally:
         os.close(lock)
     print_line(f"The server will start with {directory.database}.")
-    print_line("Garbage collection is paused. Check the objects with `zapfs fsck`, then run `zapfs admin gc resume`.")
+    print_line(
+        "Garbage collection and lifecycle rules are paused. Check the objects, then run `zapfs admin gc resume`."
+    )
     return 0
 
 

@@ -18,7 +18,7 @@ from app.adapters.server_copy.files import CONTROL_STATE
 from app.cli import database_commands
 from app.core.cluster import Limits, Scope, SetLimits
 from app.core.errors import Missing
-from app.core.garbage_collection import PAUSE_NOTE
+from app.core.garbage_collection import PAUSE_NOTE, Pause
 from roles import server_places, state_files
 from roles.data_dir import CannotStart, InvalidSetting
 from tests.stopped_server import Machine, contents, flip, flip_text
@@ -47,7 +47,7 @@ def status(machine: Machine) -> int:
 def is_paused(machine: Machine) -> bool:
     with machine.store() as store:
         try:
-            return bool(store.note_get(PAUSE_NOTE))
+            return Pause.decode(store.note_get(PAUSE_NOTE)).lifecycle
         except Missing:
             return False
 
@@ -175,6 +175,43 @@ def test_a_standby_that_missed_changes_is_used_only_when_an_operator_accepts_it(
     four.start()
     assert four.names() == ["one"]
     assert is_paused(four)
+
+
+def test_a_standby_whose_own_record_is_outdated_is_not_used_while_most_disks_are_absent(tmp_path, monkeypatch):
+    two = Machine(tmp_path, monkeypatch, "ab")
+    two.run("one")
+    two.lose("a")
+    two.run("two")
+    two.bring_back("a")
+    two.lose("data", "b")
+    with pytest.raises(CannotStart, match=r"too many disks are absent.*accept --from"):
+        two.start()
+    two.bring_back("data", "b")
+    two.start()
+    assert two.names() == ["one", "two"]
+
+
+def test_a_former_primary_does_not_start_without_the_disks_that_took_over(four):
+    four.run("one")
+    four.lose("data", "d")
+    four.run("two")
+    four.bring_back("data", "d")
+    for absent in ("abc", "abcd"):
+        four.lose(*absent)
+        with pytest.raises(CannotStart, match="may have a newer database"):
+            four.start()
+        four.bring_back(*absent)
+    four.start()
+    assert four.names() == ["one", "two"]
+
+
+def test_a_server_that_lost_most_disks_for_good_starts_once_its_database_is_accepted(four):
+    four.run("one")
+    four.lose(*"abc")
+    assert accept(four) == 0
+    four.run("two")
+    four.start()
+    assert four.names() == ["one", "two"]
 
 
 def test_an_older_data_directory_does_not_replace_the_standbys(four):
