@@ -1,4 +1,5 @@
-"""Opens the database of a gateway so that it is used only while it is the cluster's current one."""
+"""Opens the database of a gateway, or the MySQL database of a server, so that it is used only while it is the current
+one."""
 
 import json
 import os
@@ -93,7 +94,7 @@ def refuse_empty_database(settings: Settings, override: str) -> None:
     if _is_initialized(settings):
         return
     state = _saved_state(settings)
-    if state.database_id and state.managers:  # a single server has no managers
+    if state.database_id and (state.managers or settings.metadata_url):  # a single server has no managers
         raise WrongDatabase(
             f"the metadata database is empty, but the cluster of {settings.data_dir} has database {state.database_id}. "
             f"Restore that database. To give up all objects instead, run `zapfs migrate {override}`, then "

@@ -4,10 +4,12 @@ from functools import partial
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
+from app.adapters.metadata.store import SqlStore
 from app.adapters.server_copy.files import CONTROL_STATE
 from app.adapters.shared_counters import FileReadTracker
 from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
@@ -17,6 +19,7 @@ from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import GarbageCollector
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
+from app.services.cluster.database_binding import DatabaseBinding
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
@@ -27,6 +30,7 @@ from roles import (
     console,
     control_plane,
     credentials,
+    gateway_database,
     live,
     manager_disks,
     node_metrics,
@@ -54,8 +58,7 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, _THREADS)
     sealer = credentials.build_sealer(running)
     cluster = _open_control_state(running)
-    store = stores.open_metadata(settings)
-    running.at_end(store.close)
+    store, binding = _open_database(running, cluster)
     storage = server_disks.open_storage(running, cluster)
     chunks, reads = storage.chunks, HeldReads(FileReadTracker(directory.reads))
     gc = _collect_garbage(running, store, chunks, reads)
@@ -73,7 +76,7 @@ def build(config: InheritedConfig) -> Application:
     owns = partial(_owns_buckets, store)
     backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
     disks = manager_disks.start(running, submitter, store, storage)
-    unready = Readiness(config, store).reason
+    unready = Readiness(config, store, str if binding is None else binding.unbound_reason).reason
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
     warning = lambda: "; ".join(filter(None, (disks.warning(), gc.warning(), copies.warning())))  # noqa: E731
     api = AdminApi(
@@ -81,6 +84,7 @@ def build(config: InheritedConfig) -> Application:
         [
             *_identity_endpoints(submitter, sealer, kms_keys),
             *garbage_collection_endpoints(gc, gc.run),
+            *([] if binding is None else cluster_database_endpoints(binding)),
             *work.endpoints,
             *admin_api.diagnostic_endpoints(running, cluster, store),
             *disks.endpoints,
@@ -126,6 +130,18 @@ def _open_control_state(running: WorkerProcess) -> StateFileWriter:
     running.run_every("state files", limits.STATE_FILES_LOOK_SECONDS, partial(_repair_state_files, running, cluster))
     control_plane.serve_commands(running, cluster)
     return cluster
+
+
+def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[SqlStore, DatabaseBinding | None]:
+    """MySQL or MariaDB is bound and verified as in a cluster. The front process has verified an SQLite database."""
+    settings, binding = running.config.settings, None
+    if settings.metadata_url:
+        store, verified = gateway_database.open_verified(settings, cluster.state)
+        binding = gateway_database.start_binding(running, verified, cluster)
+    else:
+        store = stores.open_metadata(settings)
+    running.at_end(store.close)
+    return store, binding
 
 
 def _repair_state_files(running: WorkerProcess, cluster: StateFileWriter) -> None:

@@ -290,7 +290,12 @@ def build(config: InheritedConfig) -> Application:
     """The S3 application of this process. Raises StoreError when a store cannot be opened."""
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     cluster = follow_control_state(running)
-    store = stores.open_metadata(config.settings)
+    if config.settings.metadata_url:
+        from roles import gateway_database  # most servers do not need it
+
+        store, _ = gateway_database.open_verified(config.settings, cluster.state)
+    else:
+        store = stores.open_metadata(config.settings)
     running.at_end(store.close)
     chunks = server_disks.open_storage(running, cluster).chunks
     return build_application(running, S3Deps(cluster, store, chunks))

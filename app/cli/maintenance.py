@@ -65,7 +65,7 @@ def _check_database(settings: Settings, survey: Survey, *, is_running: bool) -> 
     database = DataDir(settings.data_dir).database
     if not settings.metadata_url and print_checks(check_database(database, None, is_running=is_running)[:1], bool):
         return True
-    refusal = gateway_database.refusal_reason(settings) if settings.cluster_secret else ""
+    refusal = gateway_database.refusal_reason(settings)
     if refusal:
         print_error(refusal)
     return bool(refusal)

@@ -1,5 +1,6 @@
 """`zapfs server`: checks and prepares the data directory, then starts and watches the processes."""
 
+import math
 import os
 import socket
 import sqlite3
@@ -26,6 +27,7 @@ from app.cli.probes import Probe, warn_about_certificates
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
 from app.core.errors import StoreError
+from app.core.limits import READY_SECONDS_MAX
 from app.core.model import make_id
 from app.runtime import service_manager
 from app.services.context import ClockAndIds
@@ -138,7 +140,8 @@ def _supervise(
         Probe(local_address(prepared.admin), "/ready", tls.is_encrypted(settings, tls.ADMIN)),
         Probe(local_address(prepared.s3), encrypted=tls.is_encrypted(settings, tls.S3)),
     ]
-    supervisor = cli_supervisor.Supervisor(_children(prepared), settings.shutdown_timeout_s, lost=why_lost)
+    ready_seconds = math.inf if settings.metadata_url else READY_SECONDS_MAX  # an operator may have to accept it
+    supervisor = cli_supervisor.Supervisor(_children(prepared), settings.shutdown_timeout_s, ready_seconds, why_lost)
     supervisor.at_stop = sockets.close
     if scrub is not None:
         supervisor.before_drain = scrub.stop

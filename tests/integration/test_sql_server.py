@@ -1,6 +1,7 @@
 """A server whose metadata is in MariaDB or MySQL: the same for clients, also when the database goes and comes."""
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tests import sql_server
+from tests.integration.processes import eventually
 from tests.integration.server import Server
 
 
@@ -56,3 +58,16 @@ def test_a_server_keeps_its_metadata_in_mysql_or_mariadb(
     checked = young.launch_raw(["fsck", "--config", str(settings), "--data-dir", str(server.data_dir)])
     assert checked.returncode == 0, checked.stderr
     assert "unreadable objects: 0, orphaned blobs: 0" in checked.stdout
+
+    with closing(database.connect("mysql")) as connection:
+        for statement in ("DROP DATABASE zapfs", "CREATE DATABASE zapfs"):
+            connection.cursor().execute(statement)
+    migrate = ["migrate", "--config", str(settings), "--data-dir", str(server.data_dir)]
+    assert "--new-database" in young.launch_raw(migrate).stderr
+    assert young.launch_raw([*migrate, "--new-database"]).returncode == 0
+    assert eventually(lambda: "is empty" in server.admin_get("/ready")[1])
+    with pytest.raises(ClientError, match="ServiceUnavailable"):
+        quick.get_object(Bucket="bucket", Key="large")
+    server.admin("cluster", "accept-database")
+    assert eventually(lambda: "gc resume" in server.admin_get("/ready")[1])
+    assert s3.list_buckets()["Buckets"] == []

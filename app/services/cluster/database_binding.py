@@ -50,7 +50,7 @@ class DatabaseBinding:
         """Bind or check the database, and remember its position. Called every POSITION_REMEMBER_SECONDS. Needs the
         managers only for the first binding and an acceptance. Raises StoreError."""
         state = self._cluster.state()
-        if not state.cluster_id:
+        if not state.cluster_id and not state.accounts:  # not known yet; a server with one disk has no cluster id
             return
         if not state.database_id:  # refused when another gateway was first; the check below reports that
             new_id = self._sources.new_id
