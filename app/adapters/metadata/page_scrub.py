@@ -58,14 +58,14 @@ class PageScrub:
                     found += sorted(confirmed - self._unrecorded(committed))
         return found
 
-    def learn(self, pages: range) -> int:
-        """Record the unknown checksums among these pages from the database file; returns how many."""
-        with self._lock():
-            self._sums.reserve(pages.stop - 1)
-        learned, in_log = 0, None
+    def learn(self, pages: range) -> None:
+        """Record the unknown checksums among these pages from the database file."""
+        in_log = None
         for step in steps(pages):
             unknown = set(step) - self._sums.entries(step).keys()
             if unknown and in_log is None:  # before the file is read: a checkpoint may copy these pages at any time
+                with self._lock():
+                    self._sums.reserve(pages.stop - 1)
                 in_log = set(self._pages_in_log())
             checksums = dict(self._checksums(unknown - (in_log or set())))
             if checksums:
@@ -74,8 +74,6 @@ class PageScrub:
                     if head.recorded(committed := read_index(self._path)) >= committed.frames:
                         new = checksums.keys() - self._sums.entries(step).keys()
                         self._sums.put({page: checksums[page] for page in new if page <= head.pages})
-                        learned += len(new)
-        return learned
 
     def _head(self) -> SumsHead:
         head = self._sums.head()
