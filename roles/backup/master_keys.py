@@ -11,10 +11,8 @@ from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer, key_id_of
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
-from app.services.iam.iam import DryRunCluster
-from roles import control_plane, credentials
+from roles import credentials
 from roles.data_dir import CannotStart, DataDir
-from roles.process import CLOCK_AND_IDS
 
 
 def is_key_configured(settings: Settings) -> bool:
@@ -79,12 +77,6 @@ def decrypt_state(document: bytes, keys: Iterable[bytes], key_ids: Sequence[str]
             "Name its file with --master-key-file, or add it to the configured keys"
         )
     state = BackupFormat(Sealer(chosen[0], os.urandom, chosen[1:])).decode(document)
-    if problem := secrets_problem(state, chosen):
+    if problem := credentials.undecryptable(state, chosen):
         raise CannotStart(f"master keys {', '.join(key_ids)} are needed: {problem}")
     return state, chosen
-
-
-def secrets_problem(state: ClusterState, keys: Sequence[bytes]) -> str:
-    """Why these keys do not decrypt the secrets of a state; "" if they do."""
-    submitter = credentials.command_submitter(DryRunCluster(state), CLOCK_AND_IDS)
-    return control_plane.master_key_rotation(submitter, Sealer(keys[0], os.urandom, keys[1:])).unopenable_reason(state)

@@ -181,7 +181,7 @@ def _require_configured_keys(settings: Settings, state: ClusterState) -> None:
     """A server with a configured master key reads no other, so that one must fit."""
     if master_keys.is_key_configured(settings):
         keys = credentials.master_keys(settings, DataDir(settings.data_dir), create=False)
-        if problem := master_keys.secrets_problem(state, keys):
+        if problem := credentials.undecryptable(state, keys):
             raise CannotStart(f"the master key of {master_keys.key_location(settings)} is not the backup's: {problem}")
 
 

@@ -27,6 +27,7 @@ from tests.integration.backups import (
     zapfs,
     zapfs_json,
 )
+from tests.integration.openapi_calls import ask
 from tests.integration.server import DEVELOPMENT, Server, clean_environment, temporary_directory
 
 URL_KEYS = {"ZAPFS_BACKUP_ACCESS_KEY": DEVELOPMENT.access_key, "ZAPFS_BACKUP_SECRET_KEY": DEVELOPMENT.secret_key}
@@ -174,14 +175,16 @@ def test_interrupted_backup_and_restore_resume_and_deletions_meanwhile_lose_noth
         client.create_bucket(Bucket=BUCKET)
         for number in range(56):
             put(client, objects, f"object {number}", chance.randbytes(MIB))
+        assert "another server" in zapfs(server, "backup", "create", original.backup, code=1).stderr
         zapfs(server, "backup", "create", "--no-wait", destination)
         wait_until(lambda: packs_of(destination))
         server.kill()
         assert "no complete backup" in restore(server_at(tmp_path, "early"), destination, server, code=1).stderr
-        server.start()
+        server.arguments = [*server.arguments[:-1], "3MiB"]  # slow enough for garbage collection to overtake it
+        client = server.start().client()
         zapfs(server, "backup", "create", "--no-wait", destination)
-        wait_until(lambda: zapfs_json(server, "backup", "status")["jobs"][0]["phase"] == "copying object data")
-        server.client().delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": key} for key, _ in objects]})
+        wait_until(lambda: ask(server, "GET", "/v1/server-backups")[1]["jobs"][0]["phase"] == "copying object data")
+        client.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": key} for key, _ in objects]})
         wait_until(lambda: not metric(server, "zapfs_server_backup_running"))
         job = zapfs_json(server, "backup", "status")["jobs"][0]
         assert (job["error"], job["result"]["chunks"]) == ("", 56)
@@ -196,6 +199,9 @@ def test_interrupted_backup_and_restore_resume_and_deletions_meanwhile_lose_noth
         run.kill()
     assert run.returncode == -signal.SIGKILL
     assert "unfinished restore" in zapfs(target, "server", code=2).stderr
+    (tmp_path / "new-disk1").rename(tmp_path / "unmounted")
+    assert "mount its disk" in zapfs(target, *words, code=1).stderr
+    (tmp_path / "unmounted").rename(tmp_path / "new-disk1")
     zapfs(target, *words)
     with target:
         assert read_everything(target) == objects

@@ -66,7 +66,16 @@ def _add_checkpoint(verbs: Any, connection: argparse.ArgumentParser, add_setting
     listing.add_argument("--json", action="store_true", help=_JSON)
     verify = _parser(verbs, "verify", "read checkpoints and verify every checksum")
     verify.add_argument("name", nargs="?", metavar="NAME", help="a checkpoint (default: all)")
-    for parser in (listing, verify):
+    restore = _parser(
+        verbs, "restore", "replace the database of a stopped server by a checkpoint, and list what is lost"
+    )
+    restore.add_argument("name", nargs="?", metavar="NAME", help="a checkpoint (default: the newest intact one)")
+    restore.add_argument("--dry-run", action="store_true", help="only list what would be lost")
+    restore.add_argument(
+        "--with-control-state", action="store_true", help="also return accounts, keys and policies to the checkpoint"
+    )
+    _add_key_file(restore, "the master key file, if neither the settings nor the disks have the key")
+    for parser in (listing, verify, restore):
         add_settings(parser, ["data_dir", "devices"])
 
 

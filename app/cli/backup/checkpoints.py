@@ -2,13 +2,20 @@
 
 import argparse
 import json
+import os
 from collections.abc import Sequence
+from contextlib import closing
 
 from app.adapters.backup.checkpoints import MASTER_KEY, Checkpoint
-from app.cli.output import format_table, print_error, print_line, print_lines
+from app.cli.backup.reports import object_lines, shown_progress, tier_lines
+from app.cli.output import format_size, format_table, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.errors import Missing
-from roles.backup import stored_checkpoints
+from app.runtime.process import act_as_owner
+from app.runtime.tasks import ThreadPool
+from roles.backup import master_keys, stored_checkpoints
+from roles.backup.checkpoint_restore import RecoveryReport, RecoveryRequest, restore_checkpoint
+from roles.data_dir import CannotStart
 
 _THREADS = 2
 _COLUMNS = ("name", "created_ms", "objects", "bytes", "copies", "master_keys", "key_included")
@@ -27,7 +34,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     chosen = [each for each in found if given.name in (None, each.manifest.name)]
     if not chosen:
         raise Missing(f"there is no checkpoint {given.name}; `zapfs checkpoint list` shows the names")
-    return _verify(chosen) or int(bool(problems) and not given.name)
+    if given.verb == "verify":
+        return _verify(chosen) or int(bool(problems) and not given.name)
+    return _restore(given, settings, chosen)
 
 
 def _list(found: Sequence[Checkpoint], *, as_json: bool) -> None:
@@ -59,3 +68,49 @@ def _verify(chosen: Sequence[Checkpoint]) -> int:
     if damaged:
         print_error("damaged copies were found: check their disks, and run `zapfs checkpoint create`")
     return int(bool(damaged))
+
+
+def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Checkpoint]) -> int:
+    if len({each.manifest.database.database_id for each in chosen}) > 1:
+        raise CannotStart("the checkpoints are of different databases: name one from `zapfs checkpoint list`")
+    keys = master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
+    settings = master_keys.with_keys_loaded(settings)
+    owner = chosen[0].copies[0].stat()
+    if not settings.data_dir.exists():
+        settings.data_dir.mkdir(mode=0o700, parents=True)
+    if os.geteuid() == 0 and settings.data_dir.stat().st_uid == 0 and not any(settings.data_dir.glob("[!l]*")):
+        os.chown(settings.data_dir, owner.st_uid, owner.st_gid)  # a new directory, or a new disk with lost+found
+    act_as_owner(settings.data_dir)
+    with closing(ThreadPool(_THREADS)) as offload, shown_progress("restore") as progress:
+        request = RecoveryRequest(chosen, keys, given.with_control_state, given.dry_run, progress, print_line)
+        report = restore_checkpoint(settings, request, offload)
+    print_lines(_report_lines(report))
+    if report.has_losses:
+        print_error(
+            "not everything can be recovered" if given.dry_run else "restored, but not everything was recovered"
+        )
+    return int(report.has_losses)
+
+
+def _report_lines(report: RecoveryReport) -> list[str]:
+    manifest, is_done = report.checkpoint.manifest, report.set_aside is not None
+    lines = [
+        f"{'restored' if is_done else 'would restore'} checkpoint {manifest.name} of "
+        f"{format_time(manifest.created_ms)}: {manifest.database.objects} objects",
+        *tier_lines(manifest.database.tiered_objects),
+    ]
+    for title, objects in (("objects whose data is gone", report.lost), ("objects written since", report.newer)):
+        if objects is None:
+            lines.append(f"{title}: unknown, because the replaced database cannot be read")
+        else:
+            lines += object_lines(title, objects.count, objects.first, objects.file if is_done else None)
+    lines.append(
+        f"newer data without a name: {report.unnamed_chunks} chunks, {format_size(report.unnamed_bytes)} on disk"
+    )
+    if is_done:
+        lines += [
+            f"The replaced files are in {report.set_aside}.",
+            "Garbage collection and lifecycle rules are paused. Start the server, run `zapfs fsck`, and then "
+            "`zapfs admin gc resume`.",
+        ]
+    return lines
