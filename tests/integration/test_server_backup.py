@@ -30,6 +30,7 @@ from tests.integration.backups import (
 from tests.integration.openapi_calls import ask
 from tests.integration.server import DEVELOPMENT, Server, clean_environment, temporary_directory
 
+pytestmark = pytest.mark.timeout(600)  # each test starts up to three servers and a dozen commands
 URL_KEYS = {"ZAPFS_BACKUP_ACCESS_KEY": DEVELOPMENT.access_key, "ZAPFS_BACKUP_SECRET_KEY": DEVELOPMENT.secret_key}
 
 
