@@ -69,13 +69,13 @@ def migrate_sqlite(path: str | os.PathLike[str], directory: Path = DIRECTORY) ->
     with _migration_lock(path):
         connection = sqlite3.connect(path, timeout=BUSY_MS / 1000, isolation_level=None)
         try:
+            # First, because a later pragma commits: a server's log must stay until its pages are recorded and copied.
+            connection.execute("PRAGMA wal_autocheckpoint=0")
             connection.execute(f"PRAGMA page_size={PAGE_BYTES}")
             # Takes effect only before the first page is written, or by VACUUM.
             connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
             connection.execute("PRAGMA journal_mode=WAL")
             connection.execute("PRAGMA synchronous=FULL")
-            # Closing the connection makes a checkpoint, and the server makes its own (adapters/metadata/sqlite.py).
-            connection.execute("PRAGMA wal_autocheckpoint=0")
             connection.execute(
                 "CREATE TABLE IF NOT EXISTS schema_migration ("
                 "number INTEGER NOT NULL PRIMARY KEY, name TEXT NOT NULL, checksum TEXT NOT NULL)"

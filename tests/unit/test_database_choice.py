@@ -284,6 +284,19 @@ def test_damage_during_a_power_cut_is_found_by_the_checksums_of_the_standbys(fou
     assert status(four) == 0
 
 
+@pytest.mark.parametrize(("kind", "lost"), [("one", ()), ("four", ()), ("four", ("data",))])
+def test_a_start_after_a_kill_with_a_long_log_leaves_every_copy_intact(request, kind, lost):
+    """Beyond 1,000 frames SQLite makes a checkpoint by itself, unless each connection turns that off first."""
+    machine = request.getfixturevalue(kind)
+    machine.start()
+    with machine.killed(), machine.store() as store:
+        store.note_put("test/long", bytes(range(256)) * 20_000)
+    machine.lose(*lost)
+    assert "warning" not in machine.start()
+    assert status(machine) == 0
+    assert machine.names() == ["long"]
+
+
 def test_a_power_cut_alone_causes_no_failover(four):
     four.start()
     with four.killed():
