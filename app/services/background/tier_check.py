@@ -78,7 +78,7 @@ class TierCheck:
             for object_id, listed in page.items():
                 task = known.get(object_id)
                 if task is None:
-                    why = "it is not known here. Unless another store uses this bucket too, it can be deleted there"
+                    why = "this database does not know it. Keep it if another server or a newer database may need it"
                     add("orphaned", f"object {listed['Key']} of tier {tier.storage_class} at {tier.remote}", why)
                 elif task.due_ms == NEEDED:
                     sent = SentObject.read(task)
