@@ -126,7 +126,7 @@ class StandbyUpkeep:
                 problem = self._maintain(standby, throttle)
             except (OSError, StoreError) as error:
                 problem = f"cannot be used ({error})"
-            if problem:
+            if problem and read_link(self._directory.database).find(standby.attempt):  # else it was retired meanwhile
                 standbys.end_standby(self._directory, standby.attempt)
                 reason = f"the standby in {standby.target} {problem}; a new one will be created"
                 self._log.write("error", "standby failed", reason=reason)

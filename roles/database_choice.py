@@ -17,7 +17,7 @@ from app.adapters.server_copy.set_aside import set_aside
 from app.config.settings import Settings
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Lineage
-from app.runtime.side_thread import call_within
+from app.runtime.side_thread import call_within, require_writable
 from roles import data_dir
 from roles.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
 from roles.process import now_ms
@@ -75,7 +75,7 @@ def _lock_copies(survey: Survey, locks: dict[Path, int]) -> dict[Path, Inspectio
     failed = {}
     for path in survey.copies:
         try:
-            call_within(COPY_SECONDS_MAX, os.utime, path)  # a disk may respond to reads only
+            require_writable(COPY_SECONDS_MAX, path)
             locks[path] = claim(survey, path)
         except (DataDirInUse, InvalidSetting):
             raise

@@ -28,7 +28,7 @@ from app.core.errors import StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX
 from app.core.lineage import Lineage, Witness
-from app.runtime.side_thread import SideThread, call_within
+from app.runtime.side_thread import call_all, call_within
 from migrations.run import migrate_sqlite
 from roles import server_places, state_files
 from roles.data_dir import DataDir, tolerating_full_disk
@@ -131,6 +131,17 @@ def damage_notice(start: Start) -> str:
     return (
         f"the database {start.chosen.database} {start.chosen.problem}, and no standby is intact. All object names are "
         f"intact; objects with damaged contents return errors. `zapfs fsck` lists them. See {RECOVERY_PAGE}"
+    )
+
+
+def failover_notice(start: Start) -> str:
+    """What an operator must know about a server that runs on a former standby; "" for one that does not."""
+    home = start.survey.configured[0]
+    if start.directory == home:
+        return ""
+    return (
+        f"the server has failed over from {home} to {start.directory}. Check or replace that disk, then restart the "
+        f"server. See {RECOVERY_PAGE}"
     )
 
 
@@ -243,11 +254,7 @@ def evidence_tasks(directory: Path) -> dict[Path, Callable[[], object]]:
 
 def spread_evidence(directory: Path) -> None:
     """Run all `evidence_tasks` at once. Places that fail or hang are left out. Raises OSError, StoreError."""
-    threads = [(SideThread(), task) for task in evidence_tasks(directory).values()]
-    for thread, call in [(thread, thread.begin(task)) for thread, task in threads]:
-        thread.close()
-        with suppress(OSError, StoreError):
-            call.wait(PLACE_SECONDS_MAX)
+    call_all(PLACE_SECONDS_MAX, evidence_tasks(directory).values(), StoreError)
 
 
 def end_run(directory: Path) -> None:
@@ -267,7 +274,7 @@ def end_run(directory: Path) -> None:
             return
         for standby in state.standbys:
             if standby.phase != COMPLETE or not _try_fold(Path(standby.target), evidence.database):
-                records.end_standby(directory, link, standby.attempt)
+                records.end_standbys(directory, link, standby.attempt)
     write_link(directory, evidence.database)
 
 

@@ -6,11 +6,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from app.adapters.cluster.local import StateFileWriter
-from app.adapters.storage.recovery import recover
+from app.adapters.storage.recovery import abandon_locks, recover
 from app.config.settings import Settings
 from app.core.errors import CommandRefused, Conflict, StoreError, Unavailable
+from app.core.limits import PLACE_SECONDS_MAX
 from app.core.placement.cluster_map import Placement
 from app.ports.storage import PreparedDisk
+from app.runtime.side_thread import require_writable
 from app.services.cluster.disks import DiskChanges
 from app.services.context import ClockAndIds
 from roles import disk_paths, stores
@@ -44,6 +46,14 @@ def _recover_former_device(settings: Settings, directory: DataDir) -> None:
     recover(stores.server_device(settings))
     if not any((directory.device / "segments").iterdir()):
         shutil.rmtree(directory.device)
+
+
+def abandon_disk_locks(settings: Settings) -> None:
+    """During a failover, when killed processes hang on the failed disk. Raises StoreError."""
+    for path in ServerDisks(settings, Placement).known():
+        with suppress(OSError):
+            require_writable(PLACE_SECONDS_MAX, Path(path))
+            abandon_locks(Path(path))
 
 
 def recover_storage(settings: Settings) -> None:

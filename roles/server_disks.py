@@ -20,7 +20,7 @@ from app.core.placement.cluster_map import IN, OUT, Placement
 from app.core.placement.local_disks import NODE_ID
 from app.ports.cluster import Cluster
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore, DeviceHealth, DeviceStore, PreparedDisk
-from app.runtime.side_thread import call_within
+from app.runtime.side_thread import call_within, require_writable
 from app.runtime.tasks import ThreadPool
 from app.services.placement.former_disk import GrownChunkStore
 from app.services.placement.fragments import PlacementDeps
@@ -120,6 +120,7 @@ class ServerDisks:
         if marker is None or marker.device_id != device_id:
             there = "is empty" if marker is None else "has another disk"
             raise Unavailable(f"{path} {there}: mount its disk, or take a new one by `zapfs admin disk replace {path}`")
+        require_writable(limits.COPY_SECONDS_MAX, Path(path))
         return self.prepare(path, cluster_id)
 
     def use(self, disks: Mapping[str, str]) -> None:

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -22,7 +23,7 @@ from app.config.settings import Settings
 from app.core.errors import Corrupt, LaterRelease
 from app.core.limits import PLACE_SECONDS_MAX
 from app.core.lineage import Witness, expected_id
-from app.runtime.side_thread import SideThread, call_within
+from app.runtime.side_thread import SideThread, call_all, call_within
 from roles.data_dir import CannotStart, DataDir, InvalidSetting
 
 FOLDER: Final = "server"
@@ -235,10 +236,8 @@ def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: 
     if _own_record(directory) != FoundRecord(ids[directory], record):
         record = replace(record, number=record.number + 1)
         records.write_record(directory, ids[directory], record)
-    for place, path in survey.present.items():
-        if path != directory:
-            with suppress(OSError):
-                call_within(PLACE_SECONDS_MAX, _write_if_different, path, FoundRecord(place, record))
+    others = [(path, FoundRecord(place, record)) for place, path in survey.present.items() if path != directory]
+    call_all(PLACE_SECONDS_MAX, [partial(_write_if_different, *each) for each in others], Corrupt)
 
 
 def _is_named(place: Place, survey: Survey) -> bool:

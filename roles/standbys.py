@@ -28,10 +28,10 @@ from app.adapters.server_copy.witness import read_evidence
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, Unavailable
-from app.core.limits import PLACE_SECONDS_MAX, STANDBYS_MAX
+from app.core.limits import COPY_SECONDS_MAX, PLACE_SECONDS_MAX, STANDBYS_MAX
 from app.core.lineage import Lineage
 from app.core.placement.cluster_map import DRAINING, OUT
-from app.runtime.side_thread import call_within
+from app.runtime.side_thread import call_within, require_writable
 from roles import known_devices, server_places, state_files
 from roles.data_dir import DataDir
 from roles.database_run import new_id
@@ -73,6 +73,8 @@ def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[P
     for target in places:
         if len(targets) < standbys_wanted(state):
             with suppress(OSError, Corrupt):
+                if target.place not in record.standbys:  # commits test the others
+                    require_writable(PLACE_SECONDS_MAX, target.path if target.path.exists() else target.path.parent)
                 file_system = call_within(PLACE_SECONDS_MAX, _probe, target, record, link.database_id)
                 if file_system not in (None, *file_systems):
                     targets.append(target)
@@ -166,14 +168,14 @@ def _complete(settings: Settings, target: Target) -> None:
     the standby itself comes last, and must be there: the other disks may all be lost."""
     root = settings.data_dir
     with closing(server_files(settings, CONTROL_STATE, SECRETS, ".")) as files:
-        files.copy_to(target.path)
+        call_within(COPY_SECONDS_MAX, files.copy_to, target.path)
     if problem := files_problem(settings, root, target.path):
         raise Corrupt(f"the new standby {problem}")
     record = records.change_record(root, lambda record: replace(record, standbys=(*record.standbys, target.place)))
     try:
-        records.write_record(target.path, target.place, record)
+        call_within(COPY_SECONDS_MAX, records.write_record, target.path, target.place, record)
     except OSError:
-        records.change_record(root, lambda record: record.without_standby(target.place))
+        records.change_record(root, lambda record: record.without_standbys(target.place))
         raise
 
 
@@ -191,7 +193,7 @@ def files_problem(settings: Settings, root: Path, standby: Path) -> str:
 def end_standby(directory: DataDir, attempt: int) -> None:
     """Stop using a standby. Its files stay. Raises OSError, StoreError."""
     with commits_stopped(directory.database), closing(CopyLink(directory.database)) as link:
-        records.end_standby(directory.root, link, attempt)
+        records.end_standbys(directory.root, link, attempt)
 
 
 def retire_standby(directory: DataDir, attempt: int, path: Path) -> None:

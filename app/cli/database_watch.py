@@ -36,7 +36,8 @@ class DatabaseWatch:
         self._lock = start.lock
         self._link = CopyLink(self._directory.database)
         self._state = self._link.read()
-        self.scrub = DatabaseScrub(settings, database_run.damage_notice(start), print_error)
+        notice = database_run.damage_notice(start) or database_run.failover_notice(start)
+        self.scrub = DatabaseScrub(settings, notice, print_error)
         self._thread = SideThread()
         self._call: SideCall[str] | None = None
         self._began = 0.0

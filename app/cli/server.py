@@ -30,6 +30,7 @@ from app.core.errors import StoreError
 from app.core.limits import READY_SECONDS_MAX
 from app.core.model import make_id
 from app.runtime import service_manager
+from app.runtime.process import descendants
 from app.services.context import ClockAndIds
 from migrations.run import MigrationError
 from roles import (
@@ -47,7 +48,7 @@ from roles.credentials import RootCredentials
 from roles.data_dir import CannotStart, DataDir
 from roles.database_choice import Start, choose_database
 from roles.database_scrub import DatabaseScrub
-from roles.disk_preparation import prepare_storage
+from roles.disk_preparation import abandon_disk_locks, prepare_storage
 from roles.inherited_config import InheritedConfig
 from roles.notification_targets import check_targets
 from roles.server_places import Survey
@@ -195,6 +196,8 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
             stores.migrate_metadata(settings)
         else:
             database_run.begin_run(start, print_error)
+        if is_failover and descendants():
+            abandon_disk_locks(settings)
         prepare_storage(settings, sources, print_error)
         if not settings.metadata_url:
             database_run.write_witnesses(directory.root)

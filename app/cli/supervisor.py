@@ -23,7 +23,7 @@ from app.cli.watchdog import Watchdog
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import READY_SECONDS_MAX
 from app.runtime import service_manager
-from app.runtime.process import adopt_orphans, give_terminal, lead_group, reap_orphans
+from app.runtime.process import adopt_orphans, descendants, give_terminal, lead_group, reap_orphans
 from migrations.run import MigrationError, MigrationPending
 from roles import credentials, inherited_config
 from roles.credentials import RootCredentials
@@ -126,7 +126,9 @@ class Supervisor:
                 if end.at_once:
                     patience = _HANGING_SECONDS
                     break
-        self._signal(signal.SIGKILL)
+        for pid in descendants():  # a master that hangs in a call to a disk does not take its workers with it
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         _reap_all(patience)
         return code
 

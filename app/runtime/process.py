@@ -83,6 +83,18 @@ def _foreground(holder: int, group: int) -> bool:
         os.close(terminal)
 
 
+def descendants() -> list[int]:
+    """The children of this process, their children, and so on."""
+    parents = {}
+    for entry in Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError, IndexError):
+            parents[int(entry.parent.name)] = int(entry.read_bytes().rpartition(b")")[2].split()[1])
+    found = [os.getpid()]
+    for parent in found:
+        found += [pid for pid, its_parent in parents.items() if its_parent == parent]
+    return found[1:]
+
+
 def act_as_owner(file: Path) -> None:
     """Root goes on with the rights of the file's owner, for good: a server of that user must be able to open what this
     process makes beside it. Without the file, or without root's rights, nothing changes."""

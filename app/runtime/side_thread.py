@@ -3,7 +3,11 @@
 Callers are native threads or processes without gevent. Greenlets use tasks.ThreadPool.
 """
 
-from collections.abc import Callable
+import os
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from gevent import monkey
@@ -76,3 +80,35 @@ def call_within(seconds: float, function: Callable[P, T], *args: P.args, **kwarg
         return thread.begin(function, *args, **kwargs).wait(seconds)
     finally:
         thread.close()
+
+
+def call_all(seconds: float, functions: Iterable[Callable[[], object]], *ignored: type[Exception]) -> None:
+    """Call the functions at the same time, and wait at most `seconds` for all. OSError and `ignored` are ignored."""
+    calls = []
+    for function in functions:
+        thread = SideThread()
+        calls.append(thread.begin(function))
+        thread.close()
+    deadline = time.monotonic() + seconds
+    for call in calls:
+        with suppress(OSError, *ignored):
+            call.wait(max(0.0, deadline - time.monotonic()))
+
+
+_probes: dict[Path, SideCall[None]] = {}
+"""Those that have not returned."""
+
+
+def require_writable(seconds: float, directory: Path) -> None:
+    """Raises OSError unless a directory takes a write in time; a disk that hangs may still respond to reads. While an
+    earlier probe of it hangs, this fails at once and starts no further thread."""
+    earlier = _probes.pop(directory, None)
+    if earlier is None:
+        thread = SideThread()
+        call = thread.begin(os.utime, directory)
+        thread.close()
+    try:
+        (earlier or call).wait(0 if earlier else seconds)
+    except TimeoutError:
+        _probes[directory] = earlier or call
+        raise TimeoutError(f"{directory} does not respond to writes") from None

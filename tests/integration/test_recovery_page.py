@@ -182,7 +182,9 @@ def test_several_disks_recover_from_damage_a_failed_disk_and_the_loss_of_the_mac
     several.database.write_bytes(b"")
     assert eventually(lambda: several.server.log_path.read_text().count("is ready") == 2, 60)
     several.put("after the failover", 900)
+    assert eventually(lambda: "has failed over" in several.server.admin_get("/ready")[1])
     printed = several.recover("failover")
+    assert "has failed over" not in printed
     assert f"database      {several.data}\n" in printed
     assert "(current)" in printed
 

@@ -1,7 +1,7 @@
 """Each standby has every acknowledged change, and the page checksums stay right, whenever processes are killed.
 
 Two processes write. They are killed at any moment, the server or the machine restarts, SQLite's log restarts again and
-again, and finished logs are applied. Then the first disk is lost.
+again, the file shrinks, finished logs are applied, and standbys are created again. Then the first disk is lost.
 """
 
 import multiprocessing
@@ -30,6 +30,8 @@ from app.adapters.metadata.page_sums import PageSums
 from app.adapters.metadata.store import SqliteStore
 from app.adapters.server_copy.link import COMPLETE, CopyLink, read_link
 from app.adapters.server_copy.witness import read_evidence
+from roles import standbys
+from roles.standbys import Target
 from tests.stopped_server import Machine
 
 CLIENTS = 3
@@ -40,6 +42,7 @@ SECONDS_MAX = 60
 def write(database: Path, journal: Path, first: dict[int, int], seed: int) -> None:
     """A writer process: each client writes notes one after another, and notes each that was acknowledged."""
     sqlite.WAL_CHECKPOINT_COMMITS, sqlite.WAL_BYTES_MAX = 8, 1 << 18  # type: ignore[misc]
+    sqlite.SQL_SHRINK_FREE_BYTES_MIN = sqlite.SQL_SHRINK_FREE_PERCENT = 1  # type: ignore[misc]
     chance = random.Random(seed)
     for kind, name in ((LogCopy, "ship"), (LogCopy, "_copy"), (CopyLink, "write")):
         setattr(kind, name, killing(getattr(kind, name), chance))
@@ -56,6 +59,8 @@ def write(database: Path, journal: Path, first: dict[int, int], seed: int) -> No
             count += 1
             if chance.random() < 0.2:
                 store.note_put(f"{number}-last", bytes(chance.randrange(200_000)) if chance.random() < 0.5 else None)
+            if chance.random() < 0.05:
+                store.shrink_step()
 
     gevent.joinall([gevent.spawn(client, number) for number in first], raise_error=True)
     store.close()
@@ -107,6 +112,8 @@ class World:
             if self.chance.random() < 0.1:
                 self.apply()
                 assert verify_database(self.database) == ""
+            if self.chance.random() < 0.02:
+                self.replace_standby()
             time.sleep(0.01)
         for writer in writers:
             writer.kill() if self.chance.random() < 0.7 else writer.terminate()
@@ -117,13 +124,18 @@ class World:
             assert writer.exitcode in (0, -signal.SIGKILL, -signal.SIGTERM)
 
     def apply(self) -> None:
-        standbys = read_link(self.database).standbys
-        assert [standby.phase for standby in standbys] == [COMPLETE] * 2
-        for standby in standbys:
+        found = read_link(self.database).standbys
+        assert [standby.phase for standby in found] == [COMPLETE] * 2
+        for standby in found:
             with closing(LogFiles(Path(standby.target, "metadata"))) as files:
                 for log in files.finished():
                     if log.number < standby.log:
                         files.apply(log)
+
+    def replace_standby(self) -> None:
+        standby = self.chance.choice(read_link(self.database).standbys)
+        standbys.end_standby(self.machine.directory, standby.attempt)
+        assert standbys.create_standby(self.machine.in_use, Target(standby.place, Path(standby.target)), bool) is None
 
     def restart(self, *, machine: bool) -> None:
         """Nothing is taken for damage, and the standbys are continued."""

@@ -116,8 +116,8 @@ class LogCopy:
                 failed.append(attempt)
         if calls:
             self._link.write(state)
-        for attempt in failed:
-            records.end_standby(self._directory, self._link, attempt)
+        if failed:
+            records.end_standbys(self._directory, self._link, *failed)
         if failed or len(self._copiers) > len(state.standbys):
             self._drop_copiers(self._link.read())
 

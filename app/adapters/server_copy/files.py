@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from app.adapters.server_copy.link import COMPLETE, ENDING, CopyLink, commits_stopped
-from app.adapters.server_copy.records import end_standby
+from app.adapters.server_copy.records import end_standbys
 from app.adapters.server_copy.witness import Evidence, write_evidence
 from app.core.cluster import ClusterState
 from app.core.errors import Unavailable
@@ -85,7 +85,7 @@ class ServerFiles:
                     if standby.phase == ENDING or (
                         standby.phase == COMPLETE and not self._try_copy(Path(standby.target), standby.attempt)
                     ):
-                        end_standby(self._root, self._link, standby.attempt)
+                        end_standbys(self._root, self._link, standby.attempt)
                 if state is not None:
                     write_evidence(self._root, Evidence(control=control_witness(state, link.run)))
         except OSError as error:

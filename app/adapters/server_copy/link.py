@@ -71,9 +71,9 @@ class LinkState(NamedTuple):
             standbys=tuple(standby if one.attempt == standby.attempt else one for one in self.standbys)
         )
 
-    def without(self, attempt: int) -> "LinkState":
-        """The state without a standby."""
-        return self._replace(standbys=tuple(each for each in self.standbys if each.attempt != attempt))
+    def without(self, *attempts: int) -> "LinkState":
+        """The state without these standbys."""
+        return self._replace(standbys=tuple(each for each in self.standbys if each.attempt not in attempts))
 
 
 def link_path(database: str | os.PathLike[str]) -> str:

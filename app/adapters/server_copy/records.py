@@ -13,6 +13,7 @@ import zlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from app.adapters.server_copy.link import COMPLETE, ENDING, CopyLink
 from app.core.errors import Corrupt, LaterRelease
 from app.core.limits import PLACE_SECONDS_MAX
 from app.runtime.durable_files import sync_directory
-from app.runtime.side_thread import SideThread
+from app.runtime.side_thread import call_all
 
 RECORD_FILE: Final = "server.json"
 FORMAT: Final = 2  # 1: release 0.2.0, with one standby in `copy` and no checksum
@@ -50,9 +51,9 @@ class ServerRecord:
         """The directory of a place."""
         return Path(self.places[place].path)
 
-    def without_standby(self, place: str) -> "ServerRecord":
-        """The record without a standby."""
-        return replace(self, standbys=tuple(each for each in self.standbys if each != place))
+    def without_standbys(self, *places: str) -> "ServerRecord":
+        """The record without these standbys."""
+        return replace(self, standbys=tuple(each for each in self.standbys if each not in places))
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,12 +139,7 @@ def change_record(directory: Path, change: Callable[[ServerRecord], ServerRecord
 
 def spread_record(own: str, record: ServerRecord) -> None:
     """Write the record to all places but `own`, at once. Places that fail, hang or have another disk are left out."""
-    threads = [(SideThread(), place) for place in record.places if place != own]
-    calls = [thread.begin(_update, place, record) for thread, place in threads]
-    for call, (thread, _) in zip(calls, threads, strict=True):
-        with suppress(OSError, Corrupt):
-            call.wait(PLACE_SECONDS_MAX)
-        thread.close()
+    call_all(PLACE_SECONDS_MAX, [partial(_update, place, record) for place in record.places if place != own], Corrupt)
 
 
 def _update(place: str, record: ServerRecord) -> None:
@@ -154,13 +150,15 @@ def _update(place: str, record: ServerRecord) -> None:
         write_record(directory, place, record)
 
 
-def end_standby(directory: Path, link: CopyLink, attempt: int) -> None:
-    """Stop using a standby of the server whose database is in `directory`. Nothing may be acknowledged without that
-    standby before this returns. The caller holds the commit lock. Raises OSError, Corrupt."""
-    standby = link.read().find(attempt)
-    if standby is None:
-        return
-    if standby.phase in (COMPLETE, ENDING):
-        link.write(link.read().with_standby(standby._replace(phase=ENDING)))  # if killed, the next process continues
-        change_record(directory, lambda record: record.without_standby(standby.place))
-    link.write(link.read().without(attempt))
+def end_standbys(directory: Path, link: CopyLink, *attempts: int) -> None:
+    """Stop using standbys of the server whose database is in `directory`. Nothing may be acknowledged without them
+    before this returns. The caller holds the commit lock. Raises OSError, Corrupt."""
+    state = link.read()
+    recorded = [one for one in state.standbys if one.attempt in attempts and one.phase in (COMPLETE, ENDING)]
+    for standby in recorded:
+        state = state.with_standby(standby._replace(phase=ENDING))
+    if recorded:
+        link.write(state)  # if this process is killed, the next one continues
+        change_record(directory, lambda record: record.without_standbys(*(one.place for one in recorded)))
+    if attempts:
+        link.write(state.without(*attempts))

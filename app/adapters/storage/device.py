@@ -8,6 +8,7 @@
 Manual: docs/internals/storage.md.
 """
 
+import os
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -271,6 +272,7 @@ class IsolatedDevice:
                 self._watch_index(self._opened)
                 return
             self._opened = None  # mounted again since: the old store is dropped without a clean close
+        self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
         self._offload.call(recovery.claim_device, self._device, *self._owner)
         self._opened = SegmentDevice(self.device_id, self._open_store())
         self._identity = self._offload.call(_directory_identity, self._device)

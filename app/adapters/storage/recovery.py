@@ -106,6 +106,13 @@ def recover(device: DeviceFiles | Path, warn: Callable[[str], object] = bool) ->
         device.close_directory()
 
 
+def abandon_locks(root: Path) -> None:
+    """Free a device from processes that were killed but cannot end, because a call to another disk hangs. They run no
+    further code, yet keep their locks. Raises OSError."""
+    for name in ("lock", "upkeep"):
+        (root / name).unlink(missing_ok=True)
+
+
 def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
     """Open a recovered device: the device to use from now on, and its lock's descriptor, both for `leave_device`.
 
@@ -126,6 +133,8 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
         if not _is_usable(device, state):
             why = "is damaged" if index_check.damage_of(state) else "was written before the last boot"
             raise Unavailable(f"{device.root} needs a recovery: its index {why}")
+        if _misplaced_lock(device):
+            raise Unavailable(f"{device.root} needs a recovery: it was last used with another data directory")
         if state != device.boot():
             write_state(device, device.boot())
     except (OSError, StoreError) as error:
@@ -168,14 +177,24 @@ def _never_opened_error(device: DeviceFiles) -> Unavailable:
 def _place_lock(device: DeviceFiles) -> None:
     """Keep the index's lock file outside the device. Every read of the index writes to it through memory, and on a
     device that hangs, that would halt the whole process. No process has the index open now."""
-    marker = read_marker(device)
-    if device.locks is None or marker is None:
+    outside, link = _lock_outside(device), device.index / "lock.mdb"
+    if outside is None:
         return
-    device.locks.mkdir(mode=0o700, parents=True, exist_ok=True)
-    outside, link = device.locks / f"{marker.device_id}.lock", device.index / "lock.mdb"
+    outside.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not link.is_symlink() or link.readlink() != outside:
         link.unlink(missing_ok=True)
         link.symlink_to(outside)
+
+
+def _lock_outside(device: DeviceFiles) -> Path | None:
+    marker = None if device.locks is None else read_marker(device)
+    return None if device.locks is None or marker is None else device.locks / f"{marker.device_id}.lock"
+
+
+def _misplaced_lock(device: DeviceFiles) -> bool:
+    """Whether the index's lock file is in a former data directory, whose disk may hang."""
+    link = device.index / "lock.mdb"
+    return link.is_symlink() and _lock_outside(device) not in (None, link.readlink())
 
 
 def _recover(device: DeviceFiles) -> RecoveryReport:
