@@ -466,3 +466,19 @@ def test_status_changes_nothing_and_names_the_damaged_side(four, capsys):
         assert {**contents(four.root), four.root / "data/lock": b""} == {**before, four.root / "data/lock": b""}
         flip(database, database.read_bytes().rindex(b"ocument of one") - 1)
     assert status(four) == 0
+
+
+def test_one_disk_starts_again_after_an_older_log_was_put_back_and_removed(one):
+    one.start()
+    names = [f"first-{number:02}".ljust(200, "x") for number in range(40)]  # pages that no later commit changes
+    with one.killed():
+        one.put(*names)
+    log = Path(f"{one.directory.database}-wal")
+    older = log.read_bytes()
+    one.run("second")
+    log.write_bytes(older)
+    with pytest.raises(InvalidSetting, match="is older than the data"):
+        one.start()
+    log.unlink()
+    one.start()
+    assert one.names() == [*names, "second"]

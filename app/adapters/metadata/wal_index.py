@@ -52,9 +52,11 @@ class WalIndex:
 
 
 def read_index(database: str | os.PathLike[str]) -> Committed:
-    """As WalIndex.committed; no frames without an index. Drops the locks of this process's connections, so it is for
-    processes that have none, or that are alone with the database. Raises OSError."""
+    """As WalIndex.committed; no frames without an index, or with one whose log is gone. Drops the locks of this
+    process's connections, so it is for processes that have none, or that are alone with the database. Raises OSError.
+    """
     try:
+        os.stat(f"{os.fspath(database)}-wal")
         with open(f"{os.fspath(database)}-shm", "rb", buffering=0) as file:
             return _decode(file.read(_HEAD.size))
     except FileNotFoundError:
