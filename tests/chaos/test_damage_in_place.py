@@ -1,4 +1,4 @@
-"""Files of a device that another program changes: a segment that was read before, and the marker."""
+"""Files of a device that another program changes: segments in use, and the marker."""
 
 import json
 import os
@@ -9,7 +9,7 @@ import pytest
 
 from app.core.errors import Corrupt
 from app.core.limits import MIB
-from tests.chunk_room import device_at, flip, name_of, opened, payload_of, segment_files
+from tests.chunk_room import device_at, flip, name_of, opened, payload_of, read_all, segment_files
 from tests.integration.server import ServerFailed
 from tests.integration.test_disks import fill, read, server_with
 
@@ -38,6 +38,16 @@ def test_a_span_is_verified_again_after_its_segment_changed(tmp_path, damage):
         damage(segment_files(device)[0])
         with store.open(name_of(1).blob_id) as reader, pytest.raises(Corrupt):
             reader.span(0, MIB)
+
+
+def test_a_put_after_the_open_segment_was_deleted_is_durable(tmp_path):
+    device = device_at(tmp_path)
+    with opened(device) as store:
+        store.put(name_of(1), memoryview(payload_of(1, 100)))
+        segment_files(device)[0].unlink()
+        store.put(name_of(2), memoryview(payload_of(2, 100)))
+    with opened(device) as store:
+        assert read_all(store, name_of(2).blob_id) == payload_of(2, 100)
 
 
 def change_marker(disk: Path, **fields: str) -> None:

@@ -215,6 +215,12 @@ class OpenSegment:
         """Whether a record of `size` bytes fits below the size limit. The first record always does."""
         return self.end == PAGE or self.end + size <= self._device.segment_bytes_max
 
+    def is_deleted(self) -> bool:
+        """Whether another program has deleted or replaced the file. A disk that fails is reported by the next write."""
+        with suppress(OSError):
+            return not os.fstat(self.fd).st_nlink
+        return False
+
     def reserve(self, size: int) -> None:
         """Allocate space for `size` more bytes. Raises Full (the segment stays usable) or Unavailable."""
         if self.end + size <= self._allocated:

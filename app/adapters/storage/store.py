@@ -288,8 +288,9 @@ class SegmentWriter:
             raise segments.store_error(error, "sealing a segment") from error
 
     def _next_group(self, writes: list[BlobWrite], at: int) -> list[BlobWrite]:
-        """The writes from `at` on that fit into one segment. Seals the open one when not even the first fits."""
-        if self._segment is not None and not self._segment.has_room(writes[at].size):
+        """The writes from `at` on that fit into one segment. Seals the open one when not even the first fits, or
+        when it was deleted: what is appended to it then would be lost when it is closed."""
+        if self._segment is not None and (not self._segment.has_room(writes[at].size) or self._segment.is_deleted()):
             with suppress(StoreError):  # every record is durable: maintenance seals the segment later
                 self.seal()
         limit = self._device.segment_bytes_max - (self._segment.end if self._segment else segments.PAGE)
