@@ -20,7 +20,7 @@ from pathlib import Path
 
 from tests.chaos.accidents.client import CHUNKED, INLINE, Client
 from tests.chaos.accidents.layouts import DISKS, SingleServer
-from tests.chaos.accidents.sandbox import call, program, run_in_sandbox
+from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.chaos.accidents.scenario import collect_garbage
 from tests.integration.server import ROOT
 
@@ -54,7 +54,7 @@ class ServerOnLoopDevices(SingleServer):
 
 def lose_pair(directory: Path, pair: list[str], gap_s: float) -> str:
     """In a sandbox. Returns a line about what happened; raises AssertionError."""
-    server = ServerOnLoopDevices(directory, program(ROOT), DISKS)
+    server = ServerOnLoopDevices(directory, ROOT, DISKS)
     client = Client(server, random.Random(f"disk pairs/{pair}"))
     server.install()
     client.write_first_half()

@@ -1,1 +1,1 @@
-"""Seeded accidents with the files of ZapFS."""
+"""Seeded accidents with the files of ZapFS. Manual: docs/internals/accidents.md."""

@@ -58,6 +58,7 @@ class FileAccident:
         self._path, self._accident, self._source = path, accident, source
         self._saved, self._damaged, self._latest = store / "saved", store / "damaged", store / "latest"
         self._unlinked: int | None = None
+        self.is_in_place = True
 
     def happen(self, dice: random.Random) -> str:
         """Do the damage; returns the details."""
@@ -69,6 +70,7 @@ class FileAccident:
             copy(self._source, path)
             detail = "overwritten in place"
         else:
+            self.is_in_place = False
             self._unlinked = os.open(path, os.O_RDONLY) if path.is_file() else None
             _replace(path, self._source)
             detail = "replaced" if self._source else ""
@@ -88,9 +90,11 @@ class FileAccident:
 
     def undo_the_undo(self) -> None:
         """Return to the version that ZapFS had moved on to. Damaged blocks that it has not written since are restored
-        in a file that was damaged in place."""
+        in a file that was damaged in place. Segments are independent files, so the saved ones join the new ones."""
         _replace(self._path, self._latest)
-        if self._accident in (TRUNCATE, FLIP) and self._path.exists():
+        if self._path.name == "segments":
+            copy(self._saved, self._path)
+        elif self._accident in (TRUNCATE, FLIP) and self._path.exists():
             damaged = dict(blocks(self._damaged))
             with self._path.open("r+b") as file:
                 for offset, block in blocks(self._saved):

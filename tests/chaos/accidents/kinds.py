@@ -9,7 +9,7 @@ _SERVER = {
     "database log": r"metadata/(zapfs\.db-wal|\w+\.log)",
     "log index": r"metadata/zapfs\.db-shm",
     "page checksums": r"metadata/zapfs\.db\.sums",
-    "database side file": r"metadata/zapfs\.db\.(link|namespace|commit|checkpoint|migrate)",
+    "database side file": r"metadata/zapfs\.db\.(link|copy|namespace|commit|checkpoint|migrate)",
     "position": r"position|cluster/database\.json",
     "server record": r"server\.json(\.spare)?",
     "control state": r"cluster/state",
@@ -24,7 +24,7 @@ _SERVER = {
 _DATA_DIRECTORY = {
     "raft journal": r"raft/(journal|snapshot)",
     "raft vote": r"raft/(vote|incarnation)",
-    "progress": r"scrub|redundancy\.json",
+    "progress": r"scrub|suspects(/.+)?|redundancy\.json",
     "statistics": r"key-use\.json|traces/\d+|history/(activity-\d+|buckets/[\w-]+|changes\.log)",
     "runtime file": r"run/.+",
 }
@@ -94,7 +94,7 @@ def discover(root: Path) -> list[Stored]:
     found = [Stored(WHOLE_DIRECTORY, root, root)]
     for path in sorted(root.rglob("*")):
         name = str(path.relative_to(root))
-        if path.is_dir():
+        if path.is_dir() and any(path.iterdir()):
             found += [Stored(kind, root, path) for kind, pattern in _FOLDERS.items() if re.fullmatch(pattern, name)]
         elif path.is_file() and not path.is_symlink() and not _TEMPORARY.fullmatch(name):
             found.append(Stored(kind_of(name), root, path))

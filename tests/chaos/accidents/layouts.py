@@ -11,7 +11,7 @@ from pathlib import Path
 from app.adapters.metadata.mysql import MysqlAddress, parse_mysql_url
 from app.cli.admin import AdminClient, AdminCredentials
 from app.cli.local_cluster import ClusterProcess, ClusterSize, LocalCluster, PlanOptions, write_plan
-from tests.chaos.accidents.sandbox import mount_tmpfs
+from tests.chaos.accidents.sandbox import mount_tmpfs, program
 from tests.integration.server import Server, pids_of_group
 from tests.wire.connection import RawClient
 from tests.wire.signer import Credentials
@@ -122,19 +122,19 @@ class Layout:
 class SingleServer(Layout):
     """`zapfs server`. `disks`: the first has the data directory, the others are devices; each is a file system."""
 
-    def __init__(self, directory: Path, zapfs: Sequence[str], disks: Sequence[str]) -> None:
+    def __init__(self, directory: Path, release: Path, disks: Sequence[str]) -> None:
         super().__init__(directory)
         for disk in disks:
             self.mount(self.disks / disk)
             (self.disks / disk / "zapfs").mkdir()
         self.roots = {self.disks / disk / "zapfs": "server" for disk in disks}
         data_dir, *devices = self.roots
-        server = Server(data_dir, workers=1, zapfs=zapfs, s3_port=_S3_PORT, admin_port=_ADMIN_PORT)
+        server = Server(data_dir, workers=1, zapfs=program(release), s3_port=_S3_PORT, admin_port=_ADMIN_PORT)
         server.arguments = ["--devices", ",".join(map(str, devices))] if devices else []
         settings = [
             f"ZAPFS_ROOT_ACCESS_KEY={_ROOT_KEYS.access_key}",
             f"ZAPFS_ROOT_SECRET_KEY={_ROOT_KEYS.secret_key}",
-            "ZAPFS_CHECKPOINT_INTERVAL_S=2",
+            *(["ZAPFS_CHECKPOINT_INTERVAL_S=2"] if (release / "roles/backup").is_dir() else []),  # not in 0.2.0
         ]
         self.processes["server"] = ClusterProcess(
             "server", ["env", *settings, *server.command()], self.logs / "server.log"
@@ -153,12 +153,12 @@ class SingleServer(Layout):
 class SmallCluster(Layout):
     """One manager, one gateway, three file hosts with one device each, and MariaDB."""
 
-    def __init__(self, directory: Path, zapfs: Sequence[str]) -> None:
+    def __init__(self, directory: Path, release: Path) -> None:
         super().__init__(directory)
         mount_tmpfs(self.disks)
         (self.disks / "logs").symlink_to(self.logs)
         plan = write_plan(self.disks, ClusterSize(managers=1, gateways=1, hosts=3, devices=1), PlanOptions(True))
-        self._cluster = LocalCluster(plan, zapfs=zapfs)
+        self._cluster = LocalCluster(plan, zapfs=program(release))
         self.processes = self._cluster.processes
         for member in plan.members:
             for root in (member.settings["data_dir"], *member.settings.get("devices", ())):
@@ -176,11 +176,11 @@ class SmallCluster(Layout):
         return self.roots[root] not in (GATEWAY, MANAGER)
 
 
-def create_layout(name: str, directory: Path, zapfs: Sequence[str]) -> Layout:
+def create_layout(name: str, directory: Path, release: Path) -> Layout:
     """A layout that has not been started."""
     if name == CLUSTER:
-        return SmallCluster(directory, zapfs)
-    return SingleServer(directory, zapfs, DISKS if name == FOUR_DISKS else DISKS[:1])
+        return SmallCluster(directory, release)
+    return SingleServer(directory, release, DISKS if name == FOUR_DISKS else DISKS[:1])
 
 
 def _kill(process: ClusterProcess) -> None:

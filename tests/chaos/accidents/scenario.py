@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 
 from app.cli.admin import RequestRefused
 from tests.chaos.accidents import damage, kinds
-from tests.chaos.accidents.client import CHUNKED, INLINE, RESURRECTED, SILENT_LOSS, WRONG_BYTES, Client
+from tests.chaos.accidents.client import CHUNKED, INLINE, RESURRECTED, SILENT_LOSS, WRONG_BYTES, Client, Finding
 from tests.chaos.accidents.damage import ACCIDENTS, DELETE, FLIP, ROLL_BACK, SWAP, TRUNCATE, FileAccident, SqlAccident
 from tests.chaos.accidents.kinds import Stored
-from tests.chaos.accidents.layouts import CLUSTER, FOUR_DISKS, GATEWAY, ONE_DISK, Layout, create_layout
-from tests.chaos.accidents.sandbox import advance_clock, mount_tmpfs, program
+from tests.chaos.accidents.layouts import CLUSTER, FOUR_DISKS, GATEWAY, MANAGER, ONE_DISK, Layout, create_layout
+from tests.chaos.accidents.sandbox import advance_clock, mount_tmpfs
 
 DESTROYED = "good copy destroyed"
 NOT_RECOVERED = "unreadable after undo"
@@ -25,6 +25,9 @@ NOT_SURVIVED = "not survived despite redundancy"
 NOT_COLLECTED = "collection did not run"
 INVARIANTS = (WRONG_BYTES, SILENT_LOSS, RESURRECTED, DESTROYED, NOT_RECOVERED, NOT_SURVIVED, NOT_COLLECTED)
 
+SCRUB_WINDOW = "stale reads for 3 s after a database file is overwritten in place under a running server"
+_SCRUB_WINDOW_SECONDS = 3.0  # a step of the scrub, a look of the front process, and a second for a busy machine
+_READ_UNVERIFIED = ("database", "database log", "log index")
 FOREIGN_DISK = "a disk or data directory of another server stops the start until it is removed"
 _IDENTITIES = ("device marker", "standby folder", kinds.WHOLE_DIRECTORY)
 _FOREIGN_REFUSAL = re.compile("belong to different servers|belongs to cluster|is of another server")
@@ -76,7 +79,7 @@ def snapshot(layout: Layout, target: Path) -> None:
 
 def make_other_server(directory: Path, layout_name: str, release: str) -> None:
     """In a sandbox: leave the files of a server with the same keys and other contents in `directory`/files."""
-    layout = create_layout(layout_name, directory, program(Path(release)))
+    layout = create_layout(layout_name, directory, Path(release))
     layout.install()
     client = Client(layout, random.Random("another server"))
     client.write_first_half()
@@ -114,12 +117,12 @@ class Scenario:
     def __init__(self, plan: Plan, directory: Path, release: Path, other: Path) -> None:
         self._plan = plan
         self._dice = random.Random(f"accidents/{plan.seed}")
-        self._layout = create_layout(plan.layout, directory, program(release))
+        self._layout = create_layout(plan.layout, directory, release)
         self._client = Client(self._layout, random.Random(f"accidents/client/{plan.seed}"))
         self._store = directory / "saved"
         mount_tmpfs(self._store)
         self._sources = {ROLL_BACK: self._store / "older", SWAP: other}
-        self._accident, self._began = "", 0.0
+        self._accident, self._began, self._is_in_place = "", 0.0, False
         self.outcome = Outcome()
 
     def run(self) -> None:
@@ -140,7 +143,7 @@ class Scenario:
         layout = self._layout
         layout.install()
         self._client.write_first_half()
-        restarts = self._dice.random() < 0.25 and self._plan.layout != CLUSTER
+        restarts = self._dice.random() < 0.25 and self._plan.layout != CLUSTER and "log" not in self._plan.kind
         if restarts:
             layout.stop("server")
         with layout.frozen():
@@ -167,6 +170,8 @@ class Scenario:
     def _choose_owner(self) -> str:
         if self._plan.layout != CLUSTER:
             return "server"
+        if self._plan.kind.startswith("raft"):
+            return MANAGER
         return (
             GATEWAY if self._plan.kind == kinds.SQL_DATABASE else self._dice.choice([GATEWAY, *self._layout.processes])
         )
@@ -179,6 +184,7 @@ class Scenario:
             if target.kind != kinds.SQL_DATABASE:
                 accident = FileAccident(target.path, name, self._source(target, name), self._store)
                 detail = accident.happen(self._dice)
+                self._began, self._is_in_place = time.monotonic(), accident.is_in_place
         if target.kind == kinds.SQL_DATABASE:  # a frozen gateway would keep its locks
             assert self._layout.database is not None
             source = json.loads((self._sources[name] / _DUMP).read_text()) if name in self._sources else []
@@ -295,9 +301,17 @@ class Scenario:
     def _judge(self, step: str) -> None:
         findings, self._client.findings = self._client.findings, []
         for each in findings:
+            if self._is_in_scrub_window(each):
+                self.outcome.windows = [SCRUB_WINDOW]
+                continue
             count = sum(other.invariant == each.invariant for other in findings)
             text = f"{step}, {each.at - self._began:.1f} s after the accident: {each.name}: {each.text} (of {count})"
             self.outcome.violations.setdefault(each.invariant, text)
+
+    def _is_in_scrub_window(self, finding: Finding) -> bool:
+        """Never for wrong bytes. A write that is lost in the window is found by the later reads."""
+        is_unverified = self._plan.moment == RUNNING and self.outcome.kind in _READ_UNVERIFIED and self._is_in_place
+        return is_unverified and finding.invariant != WRONG_BYTES and finding.at - self._began < _SCRUB_WINDOW_SECONDS
 
     def _require(self, invariant: str, errors: dict[str, str]) -> None:
         for name, error in errors.items():
