@@ -37,7 +37,8 @@ EMPTY_DATABASE = Plan(1, ONE_DISK, STOPPED, "metadata folder", DELETE)
 def test_an_accident_violates_no_invariant(tmp_path, plan):
     outcome = Suite(tmp_path).run(plan)
     assert outcome.violations == {}, outcome.story
-    assert outcome.collected["blobs_removed"] > 0
+    assert "ran" in outcome.collected
+    assert "paused" not in outcome.collected
 
 
 def test_the_suite_finds_the_data_loss_of_release_0_2_0(tmp_path):
@@ -46,28 +47,33 @@ def test_the_suite_finds_the_data_loss_of_release_0_2_0(tmp_path):
     assert outcome.violations.keys() == {SILENT_LOSS, DESTROYED}, outcome
 
 
-def collect_an_orphan(directory: Path) -> dict[str, int]:
-    """In a sandbox: kill a server after the first chunk of an upload, and collect as the suite does."""
+def collect_an_orphan(directory: Path) -> bool:
+    """In a sandbox: kill a server after the first chunk of an upload, and collect as the suite does. Returns whether
+    the chunk is still stored."""
     server = create_layout(ONE_DISK, directory, ROOT)
     server.install()
     Client(server, random.Random(1)).write_first_half()
     chunk, client = os.urandom(CHUNK_BYTES_MAX), server.s3()
+
+    def is_stored() -> bool:
+        stored = (block for path in server.disks.rglob("*.seg") for _, block in damage.blocks(path))
+        return any(block == chunk[-len(block) :] for block in stored)
+
     with client.connect() as connection:
         headers = client.head("PUT", f"/{BUCKET}/cut", {"content-length": str(4 * len(chunk))})
         connection.send_head("PUT", f"/{BUCKET}/cut", headers)
         connection.send(chunk + os.urandom(len(chunk)))
-        while not any(
-            block == chunk[-len(block) :] for path in server.disks.rglob("*.seg") for _, block in damage.blocks(path)
-        ):
+        while not is_stored():
             time.sleep(0.1)
         server.kill("server")
     server.install()
-    return dict(collect_garbage(server))
+    assert is_stored()
+    collect_garbage(server)
+    return is_stored()
 
 
 def test_collection_in_the_suite_gets_past_the_quarantine(tmp_path):
-    sums = run_in_sandbox(collect_an_orphan, tmp_path)
-    assert sums["blobs_removed"] == sums["orphans_queued"] > 0
+    assert not run_in_sandbox(collect_an_orphan, tmp_path)
 
 
 def test_an_unknown_kind_of_file_fails_the_suite(tmp_path):

@@ -106,6 +106,7 @@ def collect_garbage(layout: Layout) -> Counter[str]:
         with suppress(RequestRefused):
             report = layout.collector().request("POST", "/v1/gc")
             sums.update({name: int(report[name]) for name in ("ran", "blobs_removed", "orphans_queued")})
+            sums["paused"] += report.get("paused", False)
             safety = layout.collector().request("GET", "/v1/gc").get("safety", {})
             sums["clock_jumps"] += bool(safety.get("clock_jump_s"))
     return +sums
@@ -123,6 +124,7 @@ class Scenario:
         mount_tmpfs(self._store)
         self._sources = {ROLL_BACK: self._store / "older", SWAP: other}
         self._accident, self._began, self._is_in_place = "", 0.0, False
+        self._misread: set[str] = set()  # in the last step
         self.outcome = Outcome()
 
     def run(self) -> None:
@@ -276,7 +278,9 @@ class Scenario:
                 self._require(NOT_SURVIVED, errors)
             self._layout.stop(owner)
             accident.undo_the_undo()
-            errors = self._start_and_read("rollback undone")
+            failed, errors = errors, self._start_and_read("rollback undone")
+            if "the listing" not in failed:
+                errors |= dict.fromkeys(failed.keys() & self._misread, "is unreadable with either version")
         if not errors:
             self._collect(is_expected=True)
             errors = self._read("after collection")
@@ -300,6 +304,7 @@ class Scenario:
 
     def _judge(self, step: str) -> None:
         findings, self._client.findings = self._client.findings, []
+        self._misread = {each.name for each in findings}
         for each in findings:
             if self._is_in_scrub_window(each):
                 self.outcome.windows = [SCRUB_WINDOW]
