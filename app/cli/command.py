@@ -75,7 +75,7 @@ def _run_command(given: argparse.Namespace) -> int:
 
         return local_cluster.run(given)
     try:
-        settings = resolve_settings(_flags(given), _environment(given.command), given.config)
+        settings = resolve_settings(_flags(given), _environment(given.command, given.config), given.config)
     except SettingsError as error:
         for mistake in error.mistakes:
             print_error(mistake)
@@ -296,12 +296,21 @@ def _flags(given: argparse.Namespace) -> dict[str, str]:
     return {name: value for name in (*SETTINGS, *OLD_NAMES) if (value := getattr(given, name, None)) is not None}
 
 
-def _environment(command: str) -> dict[str, str]:
-    """The environment as this command uses it. Only for a role is an unknown ZAPFS_ variable a mistake."""
+def _environment(command: str, config: Path | None) -> dict[str, str]:
+    """The environment as this command uses it. Only for a role is an unknown ZAPFS_ variable a mistake.
+
+    systemd passes credentials to the server only. The commands that need its master key read them where the shipped
+    units do, in `credentials` beside the settings."""
     if command in ROLES:
         return dict(os.environ)
     known = {variable_of(name) for name in ACCEPTED_NAMES} | {CONFIG_VARIABLE, CREDENTIALS_VARIABLE}
-    return {name: value for name, value in os.environ.items() if name in known}
+    environment = {name: value for name, value in os.environ.items() if name in known}
+    file = config or environment.get(CONFIG_VARIABLE)
+    if file and command in ("fsck", "database", "backup", "checkpoint"):
+        credentials = Path(file).parent / "credentials"
+        if os.access(credentials / "iam_master_key", os.R_OK):
+            environment.setdefault(CREDENTIALS_VARIABLE, str(credentials))
+    return environment
 
 
 _COUNTS: Final = (

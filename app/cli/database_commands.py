@@ -39,7 +39,6 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         if not (survey.present or survey.witnesses or (settings.data_dir / MARKER).exists()):
             raise CannotStart(f"{settings.data_dir} has no server: name its --data-dir and --devices, or its --config")
         act_as_owner(next((path for path in (*survey.copies, *survey.present.values()) if path.exists()), Path("/")))
-        os.umask(0o077)
         return _status(settings, survey) if given.verb == "status" else _accept(given, settings, survey)
     except (CannotStart, MigrationError, StoreError) as error:
         print_error(str(error))
@@ -73,7 +72,7 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
     source: Path | None = given.source and given.source.absolute()
     root = survey.primary if source is None and survey.primary in survey.copies else survey.configured[0]
     database_choice.require_unused_disks(survey)
-    lock = database_choice.claim(survey, root)
+    lock, umask = database_choice.claim(survey, root), os.umask(0o077)
     try:
         directory, others = DataDir(root), [path for path in survey.present.values() if path != root]
         if not given.empty:
@@ -89,6 +88,7 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
         reason = "an operator accepted another database; objects that it lacks would be deleted"
         database_recovery.accept_database(replace(settings, data_dir=root), reason, print_line)
     finally:
+        os.umask(umask)
         os.close(lock)
     print_line(f"The server will start with {directory.database}.")
     print_line(

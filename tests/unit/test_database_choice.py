@@ -15,7 +15,7 @@ from app.adapters.cluster.local import StateFileWriter
 from app.adapters.metadata.page_sums import PageSums
 from app.adapters.metadata.wal_frames import frame_heads, page_offset
 from app.adapters.server_copy.files import CONTROL_STATE
-from app.cli import database_commands
+from app.cli import database_commands, main
 from app.core.cluster import Limits, Scope, SetLimits
 from app.core.errors import Missing
 from app.core.garbage_collection import PAUSE_NOTE, Pause
@@ -482,3 +482,14 @@ def test_one_disk_starts_again_after_an_older_log_was_put_back_and_removed(one):
     log.unlink()
     one.start()
     assert one.names() == [*names, "second"]
+
+
+def test_status_finds_a_master_key_that_the_server_gets_as_a_systemd_credential(one, tmp_path):
+    one.run("one")
+    config, credential = tmp_path / "server.toml", tmp_path / "credentials/iam_master_key"
+    config.write_text(f'data_dir = "{one.directory.root}"')
+    key = (one.directory.secrets / "master.key").rename(tmp_path / "key")
+    assert main(["database", "status", "--config", str(config)]) == 1
+    credential.parent.mkdir()
+    key.rename(credential)
+    assert main(["database", "status", "--config", str(config)]) == 0
