@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,8 +16,9 @@ from app.core.s3.encryption import parse_encryption_headers
 from app.core.s3.headers import WriteOptions
 from app.core.s3.multipart import RequestedPart
 from app.ports.storage import BlobName
+from app.runtime.tasks import Throttle
 from app.services.background.lifecycle import StorageClassTransitions
-from app.services.background.rewriting import ChunkRewriter
+from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.multipart import UploadTarget
 from tests.chunk_room import payload_of
@@ -94,6 +96,29 @@ def test_parts_and_inline_contents_move_too(rig: Rig) -> None:
     rig.move(b"k")
     assert rig.kept(b"k") == {0, 2}
     assert house.get(b"k") == b"".join(pieces)
+
+
+def test_former_disk_is_emptied_of_the_parts_of_open_uploads(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.services.background.rewriting._PAGE_VERSIONS", 2)
+    house, name, uploads = rig.house, ObjectRef("bucket", b"k"), []
+    for seed in range(3):
+        upload = house.multipart.create(house.call(), name, WriteOptions(Attributes()), "", "")
+        target, data = UploadTarget(name, upload.upload_id.hex()), payload_of(seed, 100_000)
+        part = house.multipart.upload_part(house.call(), target, 1, UploadBody(BytesBody(data), NOTHING_DECLARED)).part
+        uploads.append((target, part, data))
+    rig.put(b"object", payload_of(9, 100_000))
+    old = {each.blob_id for each in rig.room.store.names()}
+    former: Any = SimpleNamespace(has_many=lambda blob_ids: [blob_id in old for blob_id in blob_ids])
+    profiles: Any = SimpleNamespace(options_for=lambda bucket, _: rig.profiles.options_for(bucket, "COLD"))
+    rewriter = ChunkRewriter(house.store, house.chunks, profiles, house.offload, house.sources, GRACE_MS)
+    emptier = FormerDiskEmptier(house.store, former, rewriter, profiles, Throttle(lambda: 0, float, bool))
+    while emptier.step():
+        pass
+    assert house.chunks.delete_many(list(old)) == [True] * 4
+    assert house.get(b"object") == payload_of(9, 100_000)
+    for target, part, data in uploads:
+        house.multipart.complete(house.call(), target, [RequestedPart(1, part.etag, {})], None)
+        assert house.get(b"k") == data
 
 
 def test_an_encrypted_object_moves_as_it_is_stored_and_opens_as_before(rig: Rig) -> None:

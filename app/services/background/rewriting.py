@@ -3,13 +3,14 @@
 Memory holds one chunk at a time. A chunk is durable in its new place before the version refers to it.
 """
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import Final, Protocol
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import islice
+from typing import Final, Protocol, TypeVar
 
 from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Conflict, Corrupt, Missing
-from app.core.model import BlobId, Bucket, BucketId, ChunkEntry, RefId, Version
+from app.core.model import BlobId, Bucket, BucketId, ChunkEntry, RefId, Upload, Version
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for, profile_number_of
 from app.ports.metadata import ChunkMove, MetadataStore
 from app.ports.storage import BlobName, ChunkStore
@@ -57,10 +58,18 @@ class ChunkRewriter:
         Raises Missing or Conflict when the version was deleted or changed meanwhile, Corrupt for a damaged chunk,
         Full, and Unavailable.
         """
-        moved = 0
         if not version.attributes.is_here:
-            return moved
-        for ref_id in self._contents(version):
+            return 0
+        contents = self._parts(version.ref_id) if version.part_count else [version.ref_id]
+        return self._move_contents(contents, profile, is_misplaced)
+
+    def move_upload(self, upload: Upload, profile: int, is_misplaced: Callable[[BlobId], bool]) -> int:
+        """As `move`, for the parts of an open multipart upload."""
+        return self._move_contents(self._parts(upload.upload_id), profile, is_misplaced)
+
+    def _move_contents(self, contents: Iterable[RefId], profile: int, is_misplaced: Callable[[BlobId], bool]) -> int:
+        moved = 0
+        for ref_id in contents:
             number, more = 0, True
             while more:
                 page = self._store.content_page(ref_id, number)
@@ -71,12 +80,9 @@ class ChunkRewriter:
                 number, more = number + 1, page.more
         return moved
 
-    def _contents(self, version: Version) -> Iterator[RefId]:
-        if not version.part_count:
-            yield version.ref_id
-            return
+    def _parts(self, upload_id: RefId) -> Iterator[RefId]:
         after = 0
-        while parts := self._store.parts_scan(version.ref_id, after, limits.LIST_KEYS_MAX):
+        while parts := self._store.parts_scan(upload_id, after, limits.LIST_KEYS_MAX):
             yield from (part.ref_id for part in parts)
             after = parts[-1].number
 
@@ -127,12 +133,14 @@ class FormerDisk(Protocol):
 
 _PAGE_VERSIONS: Final = 256
 _Position = tuple[BucketId, bytes, int]
+_Stored = TypeVar("_Stored", Version, Upload)
 
 
 class FormerDiskEmptier:
-    """Moves all chunks off the former disk, version by version, at a limited rate.
+    """Moves all chunks off the former disk, at a limited rate.
 
-    Chunks of uploads that are not completed are moved after that; each pass finds what the last one could not move."""
+    A pass moves the open multipart uploads first, so one that is completed meanwhile is found among the versions. Each
+    pass finds what the last one could not move."""
 
     def __init__(
         self,
@@ -149,28 +157,43 @@ class FormerDiskEmptier:
         self._throttle = throttle
         self._after: _Position | None = None
         self._buckets: Mapping[BucketId, Bucket] = {}
+        self._uploads: Iterator[Upload] | None = None  # None between passes
 
     def step(self) -> bool:
-        """Handle a page of versions. False at the end of a pass. Raises StoreError; the next call goes on after the
-        version that failed."""
-        if self._after is None:
+        """Handle a page of uploads or versions. False at the end of a pass. Raises StoreError; the next call continues
+        after the one that failed."""
+        if self._uploads is None:
             self._buckets = {bucket.bucket_id: bucket for bucket in self._all_buckets()}
+            self._uploads = self._all_uploads()
+        has_uploads = False
+        for upload in islice(self._uploads, _PAGE_VERSIONS):
+            has_uploads = True
+            self._move(self._rewriter.move_upload, upload)
+        if has_uploads:
+            return True
         page = self._store.versions_walk(self._after, _PAGE_VERSIONS)
         for version in page:
             self._after = version.bucket_id, version.key, version.seq
             if not version.delete_marker and version.bucket_id in self._buckets:
-                self._move(self._buckets[version.bucket_id], version)
+                self._move(self._rewriter.move, version)
         if not page:
-            self._after = None
+            self._after = self._uploads = None
         return bool(page)
 
-    def _move(self, bucket: Bucket, version: Version) -> None:
-        profile = self._profiles.options_for(bucket, version.attributes.storage_class).profile
+    def _move(self, move: Callable[[_Stored, int, Callable[[BlobId], bool]], int], stored: _Stored) -> None:
+        profile = self._profiles.options_for(self._buckets[stored.bucket_id], stored.attributes.storage_class).profile
         try:
-            moved = self._rewriter.move(version, profile, lambda blob_id: self._former.has_many([blob_id])[0])
+            moved = move(stored, profile, lambda blob_id: self._former.has_many([blob_id])[0])
         except (Missing, Conflict):
             return  # replaced or deleted meanwhile
         self._throttle.spend(moved)
+
+    def _all_uploads(self) -> Iterator[Upload]:
+        for bucket_id in self._buckets:
+            key, upload_id = b"", b""
+            while page := self._store.uploads_scan(bucket_id, key, upload_id, None, _PAGE_VERSIONS):
+                yield from page
+                key, upload_id = page[-1].key, page[-1].upload_id
 
     def _all_buckets(self) -> Iterator[Bucket]:
         after = ""
