@@ -75,6 +75,7 @@ class RecoveryReport:
     unnamed_chunks: int = 0
     unnamed_bytes: int = 0
     set_aside: Path | None = None
+    has_tiers: bool = False
 
     @property
     def has_losses(self) -> bool:
@@ -89,7 +90,7 @@ def restore_checkpoint(settings: Settings, request: RecoveryRequest, offload: Th
         checkpoint, source = _unpack(request, stage)
         state = _stage_control_state(settings, current, (checkpoint, source), request)
         staged = _stage_devices(settings, checkpoint, state, request.say)
-        report = RecoveryReport(checkpoint)
+        report = RecoveryReport(checkpoint, has_tiers=bool(state.tiers))
         with closing(ChunkMap(stage.root / "chunks.db")) as moved:
             with closing(Snapshot(stage.database)) as snapshot, offline.open_chunks(staged, state, offload) as chunks:
                 _assess(_Stored(snapshot, chunks, state), moved, report, request.progress)
@@ -102,6 +103,36 @@ def restore_checkpoint(settings: Settings, request: RecoveryRequest, offload: Th
             moved.rewrite(stage.database)
         _install(settings, stage, report, request.say)
     return report
+
+
+def restore_control_state(settings: Settings, request: RecoveryRequest) -> bool:
+    """Restore only the master key and the control state, as far as they are lost. The database is not changed. Returns
+    whether the control state was replaced. Raises as `restore_checkpoint`."""
+    root = settings.data_dir
+    if (current := stored_checkpoints.database_directory(settings)).resolve() != root.resolve():
+        raise CannotStart(f"the database is in {current} since a failover; `zapfs database status` shows the next step")
+    with _stopped(settings, root) as stage:
+        if not DataDir(root).database.exists():
+            raise CannotStart(f"{root} has no database to keep: repeat the command without --keep-database")
+        checkpoint, source = _unpack(request, stage)
+        state = _stage_control_state(settings, root, (checkpoint, source), request)
+        surviving = _surviving_states([root], checkpoint.manifest.root_id, request)
+        is_replaced = not surviving or surviving[0][0].version != state.version
+        in_layout = {device.device_id for device in state.placement.devices.values()}
+        if is_replaced and set(stored_checkpoints.known_devices(settings).values()) - in_layout - {REMOVED}:
+            raise CannotStart("disks were added after this checkpoint, so its control state does not fit the database")
+        if not request.dry_run:
+            kept = new_folder(root, now_ms())
+            for name in (_KEY, "cluster") if is_replaced else (_KEY,):
+                if (stage.root / name).exists():
+                    if os.path.lexists(root / name):
+                        _move(root / name, kept / name)
+                    _move(stage.root / name, root / name)
+            if any(kept.iterdir()):
+                request.say(f"The replaced files are in {kept}.")
+            else:
+                kept.rmdir()
+    return is_replaced
 
 
 @contextmanager

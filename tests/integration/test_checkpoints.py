@@ -104,6 +104,25 @@ def test_damaged_database_is_reported_pauses_collection_and_displaces_no_checkpo
         assert read_everything(server) == objects
 
 
+def test_lost_master_key_and_control_state_are_restored_without_rolling_back_the_database(tmp_path):
+    server, objects = server_at(tmp_path, "server"), Objects()
+    with server:
+        server.client().create_bucket(Bucket=BUCKET)
+        zapfs(server, "checkpoint", "create")
+        put(server.client(), objects, "newer", b"secret" * 10_000, ServerSideEncryption="AES256")
+        server.admin("user", "create", "ann")
+    (server.data_dir / "secrets" / "master.key").unlink()
+    assert "restored the master key;" in zapfs(server, "checkpoint", "restore", "--keep-database").stdout
+    with server:
+        assert read_everything(server) == objects
+        assert "ann" in server.admin("user", "list")
+    shutil.rmtree(server.data_dir / "cluster")
+    assert "zapfs database accept" in zapfs(server, "checkpoint", "restore", "--keep-database").stdout
+    zapfs(server, "database", "accept")
+    with server:
+        assert read_everything(server) == objects
+
+
 def test_commands_are_refused_on_a_node_of_a_cluster(tmp_path):
     node = server_at(tmp_path, "node")
     node.data_dir.mkdir()

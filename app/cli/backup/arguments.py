@@ -74,6 +74,7 @@ def _add_checkpoint(verbs: Any, connection: argparse.ArgumentParser, add_setting
     restore.add_argument(
         "--with-control-state", action="store_true", help="also return accounts, keys and policies to the checkpoint"
     )
+    restore.add_argument("--keep-database", action="store_true", help="restore only a lost master key or control state")
     _add_key_file(restore, "the master key file, if neither the settings nor the disks have the key")
     for parser in (listing, verify, restore):
         add_settings(parser, ["data_dir", "devices"])

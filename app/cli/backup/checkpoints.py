@@ -14,7 +14,7 @@ from app.core.errors import Missing
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from roles.backup import master_keys, stored_checkpoints
-from roles.backup.checkpoint_restore import RecoveryReport, RecoveryRequest, restore_checkpoint
+from roles.backup.checkpoint_restore import RecoveryReport, RecoveryRequest, restore_checkpoint, restore_control_state
 from roles.data_dir import CannotStart
 
 _THREADS = 2
@@ -83,6 +83,9 @@ def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Che
     act_as_owner(settings.data_dir)
     with closing(ThreadPool(_THREADS)) as offload, shown_progress("restore") as progress:
         request = RecoveryRequest(chosen, keys, given.with_control_state, given.dry_run, progress, print_line)
+        if given.keep_database:
+            print_line(_kept_database_line(restore_control_state(settings, request), dry_run=given.dry_run))
+            return 0
         report = restore_checkpoint(settings, request, offload)
     print_lines(_report_lines(report))
     if report.has_losses:
@@ -90,6 +93,14 @@ def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Che
             "not everything can be recovered" if given.dry_run else "restored, but not everything was recovered"
         )
     return int(report.has_losses)
+
+
+def _kept_database_line(has_new_state: bool, *, dry_run: bool) -> str:
+    what = "the master key and the control state" if has_new_state else "the master key"
+    if dry_run:
+        return f"would restore {what}, and keep the database"
+    step = "Run `zapfs database accept`, and start the server" if has_new_state else "Start the server"
+    return f"restored {what}; the database is unchanged. {step}."
 
 
 def _report_lines(report: RecoveryReport) -> list[str]:
@@ -107,6 +118,11 @@ def _report_lines(report: RecoveryReport) -> list[str]:
     lines.append(
         f"newer data without a name: {report.unnamed_chunks} chunks, {format_size(report.unnamed_bytes)} on disk"
     )
+    if report.lost.count and report.has_tiers:
+        lines.append(
+            "An object that moved to a tier after the checkpoint counts as gone, but the tier has its only copy, which "
+            "`zapfs fsck` lists as an orphan. Do not delete those."
+        )
     if is_done:
         lines += [
             f"The replaced files are in {report.set_aside}.",
