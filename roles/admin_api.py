@@ -1,6 +1,7 @@
 """Builds what the admin APIs of all roles have in common: authentication, backups, readiness, limits, diagnostics."""
 
 import http.client
+import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -225,6 +226,7 @@ class Readiness:
         self._store = store
         self._holder = config.settings.node_id or "manager"
         self._besides = besides
+        self._directory = None if config.settings.metadata_url else config.settings.data_dir.absolute()
         self._asked = -limits.READY_CACHE_SECONDS
         self._reason = ""
 
@@ -239,8 +241,18 @@ class Readiness:
         try:
             self._store.lease_take(f"ready/{self._holder}", self._holder, now_ms(), 1_000)
         except StoreError as error:
-            return f"the metadata store cannot be written: {type(error).__name__}"
+            return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
         return ""
+
+    def _cause(self, error: StoreError) -> str:
+        """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""
+        if self._directory is None:
+            return ""
+        with suppress(OSError):  # SQLite reports some writes to a full disk as I/O errors
+            space = os.statvfs(self._directory)
+            if space.f_bavail * space.f_frsize < limits.MIB or (space.f_files and not space.f_favail):
+                return f" (the disk of {self._directory} is full: free some space on it)"
+        return f" (in {self._directory}: {error})"
 
     def _unreachable(self) -> str:
         connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)

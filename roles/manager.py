@@ -46,6 +46,7 @@ from roles.inherited_config import InheritedConfig
 from roles.key_services import background_encryption, build_key_services
 from roles.process import CLOCK_AND_IDS, Application, WorkerProcess
 from roles.replication import remotes_and_own_store
+from roles.server_notices import ServerNotices
 from roles.server_places import copied_files
 from roles.transfers import BackgroundDeps
 
@@ -75,10 +76,11 @@ def build(config: InheritedConfig) -> Application:
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
     owns = partial(_owns_buckets, store)
     backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
-    disks = manager_disks.start(running, submitter, store, storage)
     unready = Readiness(config, store, str if binding is None else binding.unbound_reason).reason
+    notices = ServerNotices(unready, (gc.warning, copies.warning))
+    disks = manager_disks.start(running, submitter, store, storage, notices)
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
-    warning = lambda: "; ".join(filter(None, (disks.warning(), gc.warning(), copies.warning())))  # noqa: E731
+    warning = lambda: "; ".join(filter(None, (disks.warning(), *notices.warnings())))  # noqa: E731
     api = AdminApi(
         Probes(unready, node_metrics.exposition(running, unready, *parts), warning),
         [

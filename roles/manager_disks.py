@@ -53,6 +53,7 @@ from roles.database_status import metadata_copies
 from roles.node_devices import NodeDevices
 from roles.process import CLOCK_AND_IDS, WorkerProcess, now_ms
 from roles.server_disks import ServerDisks, ServerStorage
+from roles.server_notices import ServerNotices
 
 _WATCH_SECONDS = 1.0
 _REMOVAL_SECONDS = 5.0
@@ -70,13 +71,17 @@ class DiskParts(NamedTuple):
 
 
 def start(
-    running: WorkerProcess, commands: CommandSubmitter, store: MetadataStore, storage: ServerStorage
+    running: WorkerProcess,
+    commands: CommandSubmitter,
+    store: MetadataStore,
+    storage: ServerStorage,
+    notices: ServerNotices,
 ) -> DiskParts:
     """Start the work on the disks; without any there is only one line to show."""
     running.run_every("log reserve", _RESERVE_SECONDS, partial(_reserve_log, running.config.settings)).run_now()
     if storage.disks is None:
         assert isinstance(storage.chunks, OnlyDevice)
-        return _only_disk(running, store, storage.chunks)
+        return _only_disk(running, store, storage.chunks, notices)
     cluster, disks = commands.cluster, storage.disks
 
     def placement() -> Placement:
@@ -109,7 +114,8 @@ def start(
     rehearsal = Rehearsal(commands, own, wide=False)
     endpoints = [
         *disk_endpoints(
-            shown.summary, ChangedDisks(changes, partial(rehearsal.disks, disks, copies=copies), disks.candidates)
+            notices.added_to(shown.summary),
+            ChangedDisks(changes, partial(rehearsal.disks, disks, copies=copies), disks.candidates),
         ),
         *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
         *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
@@ -229,7 +235,7 @@ def _absent_from_disks(
     return absent_blobs(now, disks.device, serving, blob_ids)
 
 
-def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice) -> DiskParts:
+def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice, notices: ServerNotices) -> DiskParts:
     settings = running.config.settings
     census = _start_census(running, store, partial(_absent_from, device))
 
@@ -244,4 +250,4 @@ def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice)
         told = summary()
         return safety_gauges(told["redundancy"], told["metadata"])
 
-    return DiskParts(disk_endpoints(summary, None), gauges, lambda: readiness_warning(summary()))
+    return DiskParts(disk_endpoints(notices.added_to(summary), None), gauges, lambda: readiness_warning(summary()))

@@ -277,7 +277,10 @@ def format_disks(answer: Row) -> list[str]:
     rows = [{name: _cell(name, one[name]) for name in columns} for one in answer["disks"]]
     reasons = [one["why"] for one in answer["disks"] if one["why"]]
     heads = [f"redundancy    {_redundancy(answer)}", f"next failure  {_next_failure(answer)}"]
-    return [*heads, *_metadata(answer.get("metadata"), 14), "", *format_table(rows), *reasons]
+    if answer.get("unready"):
+        heads.insert(0, f"serving       no: {answer['unready']}")
+    warnings = [f"warning       {line}" for line in answer.get("warnings", ())]
+    return [*heads, *_metadata(answer.get("metadata"), 14), *warnings, "", *format_table(rows), *reasons]
 
 
 def _redundancy(answer: Row) -> str:

@@ -103,10 +103,15 @@ def _show_disks(visit: Visit) -> Response:
     told = visit.admin("GET", "/v1/disks")
     several = bool(told["disks"] and told["disks"][0]["device_id"])  # otherwise objects lie in the data directory
     level = "database" if told["metadata"]["problems"] and told["redundancy"] != "lost" else told["redundancy"]
+    if told["unready"] and level not in ("lost", "database"):
+        level = "unready"
+    shown = verdict(level, "disks", told)
+    if told["warnings"] and level == "full":
+        shown = shown._replace(kind="warn", title=say("machines.verdict.warnings"))
     return visit.page(
         "machines/disks.html",
         tabs=tabs(visit) if several else [],
-        verdict=verdict(level, "disks", told),
+        verdict=shown,
         redundancy=told,
         disks=[{**disk, "kind": _disk_mood(disk)[0], "word": _disk_mood(disk)[1]} for disk in told["disks"]],
         several=several,
@@ -119,9 +124,9 @@ def verdict(level: str, unit: str, redundancy: Row) -> Verdict:
     may_fail, data = redundancy[f"{unit}_may_fail"], redundancy[f"data_{unit}_may_fail"]
     if level == "full" and not may_fail:
         level = "single_metadata" if data else "single"
-    kind = "bad" if level in ("not_serving", "database") else _MOOD.get(level, "warn")
+    kind = "bad" if level in ("not_serving", "database", "unready") else _MOOD.get(level, "warn")
     title = say(f"machines.verdict.{level}")
-    if level in ("empty", "lost", "critical", "not_serving", "database"):
+    if level in ("empty", "lost", "critical", "not_serving", "database", "unready"):
         return Verdict(kind, title, say(f"machines.verdict_more.{level}"))
     if not redundancy["may_fail_known"]:
         return Verdict(kind, title, say("machines.may_fail.unknown"))
