@@ -1,21 +1,23 @@
 """Opens the destination of server backups."""
 
-import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from app.adapters.backup.files import BucketFiles, DirectoryFiles, translating_os_errors
+from app.adapters.backup.file_process import FileProcesses
+from app.adapters.backup.files import BucketFiles, DirectoryFiles
 from app.adapters.backup.repository import Repository
+from app.adapters.backup.watchdog import Watchdog, WatchedFiles
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.remotes import RemoteClients
 from app.config.settings import Settings
 from app.core.backup.destination import Destination
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote
-from app.core.errors import Conflict, Unavailable
+from app.core.errors import Unavailable
 from app.ports.remotes import Remotes, RemoteStore
-from app.runtime.durable_files import sync_directory
 from roles import disk_paths
+from roles.known_devices import KnownDevices
 from roles.remotes import CLOCKS
 
 
@@ -46,21 +48,25 @@ def _store_at(url: str, settings: Settings, authorities: str) -> RemoteStore:
     return RemoteClients(ClusterState, lambda *_: settings.backup_secret_key, CLOCKS).of(remote)
 
 
-def prepare_directory(path: Path, own: Iterable[Path], *, create: bool) -> bool:
-    """Check a directory that backups are written to. `own`: the server's data directory and devices. `create`: make the
-    directory, but not its parents. Returns whether it exists. Blocks. Raises StoreError."""
-    with translating_os_errors(path):
-        for directory in own:
-            if path.resolve().is_relative_to(directory.resolve()):
-                raise Conflict(f"{path} is inside {directory.resolve()}, which it should back up: use another disk")
-        for point in disk_paths.mount_points():
-            if path.resolve().is_relative_to(point) and not point.is_mount():
-                raise Unavailable(f"the disk of {path} is not mounted: mount {point} first")
-        if not os.path.lexists(path):
-            if not create:
-                return False
-            if not path.parent.is_dir():
-                raise Unavailable(f"{path.parent} does not exist: mount its disk, or create the directory")
-            path.mkdir(mode=0o700)
-            sync_directory(path.parent)
-    return True
+class DestinationAccess:
+    """The server's access to destinations, which may hang at any time."""
+
+    def __init__(self, settings: Settings, remotes: Remotes) -> None:
+        self._settings = settings
+        self._remotes = remotes
+        self._processes = FileProcesses()
+
+    @contextmanager
+    def open(
+        self, destination: Destination, watchdog: Watchdog, run: RunBlocking, *, create: bool
+    ) -> Iterator[Repository | None]:
+        """None for a directory that does not exist; `create` creates it. Raises StoreError."""
+        settings = self._settings
+        if not destination.directory:
+            opened = watchdog.call(open_repository, destination, settings, lambda: self._remotes, run)
+            yield Repository(WatchedFiles(opened.files, watchdog))
+            return
+        own = [settings.data_dir, *map(Path, KnownDevices(settings.data_dir).read())]
+        with self._processes.started(destination.directory) as files:
+            exists = watchdog.call(files.open, own, disk_paths.mount_points(), create, settings.disk_reserve_bytes)
+            yield Repository(WatchedFiles(files, watchdog)) if exists else None

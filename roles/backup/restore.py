@@ -32,6 +32,7 @@ from app.core.backup.progress import Progress
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutProfile
 from app.core.errors import Corrupt, StoreError
+from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.model import ChunkEntry
 from app.core.placement.cluster_map import (
     EMPTY_PLACEMENT,
@@ -45,7 +46,7 @@ from app.core.placement.local_disks import profile_for_disks
 from app.ports.storage import BlobName, ChunkStore
 from app.runtime.durable_files import sync_directory
 from app.runtime.tasks import ThreadPool
-from app.services.backup.isolation import ISOLATION_NOTE
+from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE
 from roles import credentials, data_dir, stores
 from roles.backup import master_keys, offline
 from roles.backup.offline import ObjectList
@@ -245,6 +246,7 @@ def _restore_database(blocks: BlockStore, request: RestoreRequest, path: Path) -
 
 def _install_database(settings: Settings, request: RestoreRequest, path: Path) -> None:
     notes = {ISOLATION_NOTE: request.manifest.name.encode(), OWNER_NOTE: (request.repository.owner() or "").encode()}
+    notes[PAUSE_NOTE] = Pause(RESTORE_PAUSE, now_ms(), lifecycle=True).encode()
     finish_database(path, notes, is_new_server=True)
     with path.open("rb") as file:
         os.fsync(file.fileno())

@@ -18,6 +18,7 @@ from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.repository import DestinationLock, Repository
+from app.adapters.backup.watchdog import Watchdog
 from app.core import limits
 from app.core.backup.destination import Destination, parse_destination
 from app.core.backup.manifests import BackupManifest
@@ -28,30 +29,32 @@ from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.backup.chunks import HeldReads
-from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, is_isolated
+from app.services.backup.isolation import ISOLATED, end_isolation, is_isolated
 from app.services.backup.jobs import Job, Jobs
 from app.services.storage.reader import ChunkOpener
-from roles.backup import destinations, master_keys
+from roles.backup import master_keys
 from roles.backup.copying import BackupWriter
+from roles.backup.destinations import DestinationAccess
+from roles.backup.schedule_state import ScheduleState
 from roles.backup.source import MetadataSource
-from roles.known_devices import KnownDevices
 from roles.process import CLOCK_AND_IDS, now_ms
 
 OWNER_NOTE: Final = "backup/owner"
 """Of a restored server, whose database has a new id: the id that owns the destination of the original."""
 _HISTORY_NOTE: Final = "backup/to/"
-"""Followed by a destination that was initialized. JSON: `last_ms`, when the newest backup began, and `complete_ms`."""
+"""Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began."""
 _BACKUP: Final = "backup"
 
 
 class _Session(NamedTuple):
-    """A destination whose lock is held."""
+    """A destination whose lock is held. `damage_report`: as it was before the destination was read."""
 
     repository: Repository
     lock: DestinationLock
     blocks: BlockStore
     directory: Path
     offload: ThreadPool
+    damage_report: bytes
 
 
 class ServerBackups:
@@ -62,10 +65,10 @@ class ServerBackups:
         self._settings = source.settings
         self._opener = ChunkOpener(source.store, chunks)
         self._reads = reads
-        self._remotes = remotes
+        self._access = DestinationAccess(self._settings, remotes)
         self._log = source.running.log
         self._failures = 0
-        self._scheduled: Job | None = None  # the last finished backup to the scheduled destination
+        self._state = ScheduleState(source.store, self._settings.server_backup_to)
         self.jobs = Jobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error))
 
     # --- requests
@@ -88,18 +91,34 @@ class ServerBackups:
         return self.jobs.start("prune", str(destination), partial(self._prune_only, destination))
 
     def promote(self) -> None:
-        """End the isolation, durably."""
-        self._source.store.note_put(ISOLATION_NOTE, None)
+        """End the isolation and the pause of a restore, durably."""
+        if is_isolated(self._source.store):
+            self._state.record_success()  # what failed before concerns the original, or was refused as isolated
+        end_isolation(self._source.store)
 
     def step(self) -> None:
         """Start the scheduled backup if it is due. Raises StoreError."""
         if self.jobs.running is not None or is_isolated(self._source.store):
             return
-        last, interval_ms = self._scheduled, self._settings.server_backup_interval_s * 1000
-        if last is not None and 0 <= now_ms() - last.finished_ms < min(interval_ms, limits.BACKUP_RETRY_SECONDS * 1000):
-            return
-        if not 0 <= now_ms() - self._history(self._settings.server_backup_to).get("last_ms", 0) < interval_ms:
+        self._state.save()
+        _, interval_s, complete_ms = self.status()
+        if not self._state.is_due(now_ms(), interval_s, complete_ms):
+            self._look_for_damage()
+        if self.jobs.running is None and self._state.is_due(now_ms(), interval_s, self.status()[2]):
             self.start_backup(self.destination(""))
+
+    def _look_for_damage(self) -> None:
+        """`zapfs backup verify` needs no server, so it leaves its report at the destination."""
+        destination, offload, jobs = self.destination(""), self._source.running.offload, list(self.jobs.recent)
+        watchdog = Watchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
+        with (
+            suppress(StoreError),  # the next backup reports a destination that cannot be used
+            self._access.open(destination, watchdog, offload.call, create=False) as repository,
+        ):
+            is_new = repository is not None and repository.damage_report() and not self._state.is_damaged
+            if is_new and jobs == list(self.jobs.recent):  # a backup that ran meanwhile may have repaired it
+                self._log.write("warning", "server backups damaged", reason=str(destination))
+                self._state.record_damage()
 
     # --- status
 
@@ -115,8 +134,13 @@ class ServerBackups:
         with suppress(StoreError):  # readiness reports a database that cannot be read
             if is_isolated(self._source.store):
                 return ISOLATED
-        error = "" if self._scheduled is None else self._scheduled.error
-        return f"the last server backup failed: {error}" if error else ""
+        lines, job = self._state.warnings(), self.jobs.running
+        if job is not None and job.idle_s >= limits.BACKUP_STALL_SECONDS:
+            lines.append(
+                f"the server {job.kind} to {job.destination} has made no progress for {job.idle_s:.0f} s: check the "
+                "destination, or run `zapfs backup cancel`"
+            )
+        return "; ".join(lines)
 
     def gauges(self) -> Readings:
         """Name -> (help, value). Raises StoreError."""
@@ -131,8 +155,8 @@ class ServerBackups:
                 interval_s,
             ),
             "zapfs_server_backup_failed": (
-                "1 if the last backup to server_backup_to failed.",
-                int(self._scheduled is not None and bool(self._scheduled.error)),
+                "1 if the last backup to server_backup_to failed, or damage was found there since.",
+                int(bool(self._state.warnings())),
             ),
             "zapfs_server_backup_failures_total": ("Server backups and prunes that failed.", self._failures),
             "zapfs_server_backup_running": ("1 during a server backup or prune.", int(self.jobs.running is not None)),
@@ -150,7 +174,11 @@ class ServerBackups:
 
     def _report(self, job: Job) -> None:
         if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
-            self._scheduled = job
+            with suppress(StoreError):  # `step` saves it later
+                if not job.error:
+                    self._state.record_success()
+                elif not self.jobs.is_closed:  # a backup that the server's stop interrupts is due after the start
+                    self._state.record_failure(job.error, job.finished_ms)
         if job.error:
             self._failures += 1
             self._log.write("warning", f"server {job.kind} failed", reason=job.error)
@@ -170,8 +198,9 @@ class ServerBackups:
             session.lock.confirm()
             session.repository.commit(manifest)
             job.result = self._result(manifest)
-            complete = {"complete_ms": job.started_ms} if manifest.is_complete else {}
-            self._record(job.destination, last_ms=job.started_ms, **complete)
+            if manifest.is_complete:
+                self._record(job.destination, complete_ms=job.started_ms)
+                session.repository.clear_damage(session.damage_report)
             if job.destination == self._settings.server_backup_to:
                 self._prune(job, session)
         if not manifest.is_complete:
@@ -217,8 +246,10 @@ class ServerBackups:
         """`initialize`: None never begins a destination, False only one that this server has not used."""
         if is_isolated(self._source.store):
             raise Conflict(ISOLATED)
-        with self._source.workspace("backup") as (directory, offload):
-            repository = self._open(destination, offload, initialize)
+        with (
+            self._source.workspace("backup") as (directory, offload),
+            self._open(job, destination, offload, initialize) as repository,
+        ):
             own = self._settings.data_dir.stat()
             holder = f"{socket.gethostname()}:{self._settings.data_dir.absolute()} (inode {own.st_ino})"
             lock = DestinationLock(repository.files, holder, job.job_id, now_ms)
@@ -229,31 +260,34 @@ class ServerBackups:
             ):
                 blocks.before_write = lock.renew
                 job.progress.begin("reading the destination")
+                damage_report = repository.damage_report()
                 blocks.load(job.progress)
                 if blocks.unreadable_packs:
                     reason = f"{repository.name}: run `zapfs backup verify`"
                     self._log.write("warning", "backup packs unreadable", count=blocks.unreadable_packs, reason=reason)
-                yield _Session(repository, lock, blocks, directory, offload)
+                yield _Session(repository, lock, blocks, directory, offload, damage_report)
 
-    def _open(self, destination: Destination, offload: ThreadPool, initialize: bool | None) -> Repository:
+    @contextmanager
+    def _open(
+        self, job: Job, destination: Destination, offload: ThreadPool, initialize: bool | None
+    ) -> Iterator[Repository]:
         name = str(destination)
         was_used = bool(self._source.note(_HISTORY_NOTE + name))
         may_begin = bool(initialize) or (initialize is not None and not was_used)
-        if destination.directory:
-            own = [self._settings.data_dir, *map(Path, KnownDevices(self._settings.data_dir).read())]
-            if not offload.call(partial(destinations.prepare_directory, Path(name), own, create=may_begin)):
+        watchdog = Watchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
+        with self._access.open(destination, watchdog, offload.call, create=may_begin) as repository:
+            if repository is None:
                 raise _no_backups(name, was_used=was_used)
-        repository = destinations.open_repository(destination, self._settings, lambda: self._remotes, offload.call)
-        owner, found = self._source.note(OWNER_NOTE).decode() or self._source.database_id, repository.owner()
-        if found is None and may_begin:
-            repository.initialize(owner)
-        elif found is None:
-            raise _no_backups(name, was_used=was_used)
-        elif found != owner:
-            raise Conflict(f"{name} has the backups of another server: give each server its own destination")
-        if not was_used:
-            self._record(name)
-        return repository
+            owner, found = self._source.note(OWNER_NOTE).decode() or self._source.database_id, repository.owner()
+            if found is None and may_begin:
+                repository.initialize(owner)
+            elif found is None:
+                raise _no_backups(name, was_used=was_used)
+            elif found != owner:
+                raise Conflict(f"{name} has the backups of another server: give each server its own destination")
+            if not was_used:
+                self._record(name)
+            yield repository
 
 
 def _no_backups(name: str, *, was_used: bool) -> StoreError:

@@ -78,14 +78,14 @@ class MetadataSource:
             if not os.path.samestat(self._directory.database.stat(), self._file):
                 raise Corrupt("the database file was replaced while the server was running")
             reserve = self.settings.disk_reserve_bytes
-            offload.call(take_snapshot, self._directory.database, path, reserve, lambda: job.is_cancelled)
+            offload.call(take_snapshot, self._directory.database, path, reserve, job.should_stop)
         # After the database, so that the state has every account, key and profile that the database refers to.
         state, keys = self.cluster.state(), self.sealer.key_ids
         control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
         with closing(Snapshot(path)) as snapshot:
             with self._reporting_damage():
                 job.progress.begin("checking the database")
-                summary = offload.call(snapshot.verify, lambda: job.is_cancelled)
+                summary = offload.call(snapshot.verify, job.should_stop)
                 if summary.database_id != self.database_id:
                     raise Corrupt(f"its id changed from {self.database_id} to {summary.database_id or 'none'}")
             self.damage = ""

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import random
 import shutil
 import signal
@@ -72,11 +73,16 @@ def packs_of(directory: Path) -> list[Path]:
 
 def test_backup_is_restored_from_one_disk_to_four_and_through_s3_back_to_one(original, tmp_path):
     four = server_at(tmp_path, "four", 4)
-    restore(four, original.backup, original.server)
+    assert "lifecycle rules are paused" in restore(four, original.backup, original.server).stdout
     with four:
         assert read_everything(four) == original.objects
         assert "isolated" in zapfs(four, "backup", "create", original.backup, code=1).stderr
+        assert '"lifecycle_paused": true' in four.admin("gc", "status", "--json")
+        status = json.loads(four.admin("status", "--json"))
+        assert len(status["warnings"]) == 2
+        assert "; ".join(status["warnings"]) in four.admin_get("/ready")[1]
         zapfs(four, "backup", "promote")
+        assert json.loads(four.admin("status", "--json"))["warnings"] == []
         four.admin("cluster", "profile", "ONEZONE_IA", "1")
         objects = dict(original.objects)
         wait_until(lambda: "ONEZONE_IA" in four.admin("cluster", "profiles"))
@@ -149,7 +155,7 @@ def test_policy_can_limit_the_destinations_of_a_user(original, tmp_path):
     ann = Server(server.data_dir, dev=True, environment=keys, admin_port=server.admin_port)
     (tmp_path / "allowed").mkdir()
     assert "AccessDenied" in zapfs(ann, "backup", "create", "--no-wait", tmp_path / "allowed/../other", code=1).stderr
-    zapfs(ann, "backup", "create", "--no-wait", tmp_path / "allowed" / "here")
+    assert "was started" in zapfs(ann, "backup", "create", tmp_path / "allowed" / "here", code=1).stderr
     wait_until(lambda: not metric(server, "zapfs_server_backup_running"))
     assert len(list((tmp_path / "allowed" / "here" / "backups").iterdir())) == 1
 
@@ -232,6 +238,47 @@ def test_schedule_prunes_expired_backups_and_reports_a_lost_destination(tmp_path
     zapfs(server, "backup", "verify", tmp_path / "unmounted")
 
 
+def test_failure_and_damage_stay_reported_across_restarts_until_a_backup_succeeds(tmp_path):
+    destination = tmp_path / "backup"
+    with server_at(tmp_path, "server", environment={"ZAPFS_SERVER_BACKUP_TO": str(destination)}) as server:
+        wait_until(lambda: metric(server, "zapfs_server_backup_age_seconds") < float("inf"))
+        wait_until(lambda: not metric(server, "zapfs_server_backup_running"))
+        destination.rename(tmp_path / "unmounted")
+        zapfs(server, "backup", "create", code=1)
+        (tmp_path / "unmounted").rename(destination)
+        packs_of(destination)[0].unlink()
+        zapfs(server, "backup", "verify", code=1)
+        server.kill()
+        server.start()
+        assert "the last server backup failed" in server.admin("status")
+        wait_until(lambda: "found damage" in server.admin_get("/ready")[1])
+        assert metric(server, "zapfs_server_backup_failed") == 1
+        name = zapfs_json(server, "backup", "create")["result"]["name"]
+        zapfs(server, "backup", "verify", "--name", name)
+        assert "backup" not in server.admin_get("/ready")[1]
+        assert not (destination / "damage.json").exists()
+
+
+def test_hung_destination_blocks_neither_cancel_nor_stop_nor_start(tmp_path):
+    destination = tmp_path / "backup"
+    destination.mkdir()
+    os.mkfifo(destination / "zapfs-backups.json")  # opening it blocks
+
+    def hang() -> None:
+        ask(server, "POST", "/v1/server-backups", json.dumps({"destination": str(destination)}).encode())
+        wait_until(lambda: metric(server, "zapfs_server_backup_running"))
+
+    with server_at(tmp_path, "server") as server:
+        hang()
+        zapfs(server, "backup", "cancel")
+        assert ask(server, "GET", "/v1/server-backups")[1]["jobs"][0]["error"] == "cancelled"
+        hang()
+        server.stop()
+        server.start()
+        (destination / "zapfs-backups.json").unlink()
+        zapfs(server, "backup", "create", destination)
+
+
 def test_restored_copy_leaves_the_tier_of_the_original_alone_until_it_is_promoted(original, tmp_path):
     remote, data = original.server.client(), random.Random(4).randbytes(50_000)
     remote.create_bucket(Bucket="cold")
@@ -247,11 +294,16 @@ def test_restored_copy_leaves_the_tier_of_the_original_alone_until_it_is_promote
     shutil.rmtree(server.data_dir)
     with drill:
         assert drill.client().get_object(Bucket=BUCKET, Key="old")["Body"].read() == data
+        assert "lifecycle rules are paused" in drill.admin("status")
+        drill.admin("gc", "resume")
         drill.client().delete_object(Bucket=BUCKET, Key="old")
         wait_until(lambda: metric(drill, "zapfs_tier_failures_total"))
         assert remote.list_objects_v2(Bucket="cold")["KeyCount"] == 1
         assert "zapfs backup promote" in drill.admin_get("/ready")[1]
+        assert "zapfs backup promote" in drill.admin("status")
+        drill.admin("gc", "pause")
         zapfs(drill, "backup", "promote")
+        assert "garbage collection is paused" in drill.admin_get("/ready")[1]  # not the pause of the restore
         assert zapfs_json(drill, "backup", "create", tmp_path / "backup")["result"]["name"].endswith("-2")
 
 

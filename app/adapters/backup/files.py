@@ -5,14 +5,13 @@ import hashlib
 import os
 import shutil
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
-from app.adapters.cluster.local import RunBlocking
 from app.core.backup.destination import Destination
-from app.core.errors import Corrupt, Full, Missing, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
 from app.core.limits import MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.runtime.durable_files import sync_directory
@@ -66,10 +65,30 @@ def private_opener(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
+def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Path], *, create: bool) -> bool:
+    """Check a directory that backups are written to. `own`: the server's data directory and devices. `create`: make the
+    directory, but not its parents. Returns whether it exists. Blocks. Raises StoreError."""
+    with translating_os_errors(path):
+        for directory in own:
+            if path.resolve().is_relative_to(directory.resolve()):
+                raise Conflict(f"{path} is inside {directory.resolve()}, which it should back up: use another disk")
+        for point in mount_points:
+            if path.resolve().is_relative_to(point) and not point.is_mount():
+                raise Unavailable(f"the disk of {path} is not mounted: mount {point} first")
+        if not os.path.lexists(path):
+            if not create:
+                return False
+            if not path.parent.is_dir():
+                raise Unavailable(f"{path.parent} does not exist: mount its disk, or create the directory")
+            path.mkdir(mode=0o700)
+            sync_directory(path.parent)
+    return True
+
+
 class DirectoryFiles:
     """BackupFiles in an existing directory. Large files leave `reserve_bytes` free: a disk may hold other data too."""
 
-    def __init__(self, root: Path, run: RunBlocking, reserve_bytes: int = 0) -> None:
+    def __init__(self, root: Path, run: Callable[..., Any], reserve_bytes: int = 0) -> None:
         self.name = str(root)
         self._root = root
         self._run = run
@@ -168,7 +187,7 @@ class DirectoryFiles:
 class BucketFiles:
     """BackupFiles below a prefix of a bucket."""
 
-    def __init__(self, remote: RemoteStore, destination: Destination, run: RunBlocking) -> None:
+    def __init__(self, remote: RemoteStore, destination: Destination, run: Callable[..., Any]) -> None:
         self.name = str(destination)
         self._remote = remote
         self._bucket = destination.bucket

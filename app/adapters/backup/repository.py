@@ -13,6 +13,7 @@ from app.core.model import iso_time
 
 MARKER: Final = "zapfs-backups.json"
 _LOCK: Final = "lock.json"
+_DAMAGE: Final = "damage.json"
 _MANIFEST: Final = re.compile(r"backups/([\w-]+)\.json")
 
 
@@ -69,6 +70,24 @@ class Repository:
     def remove(self, manifest: BackupManifest) -> None:
         """Delete a backup's manifest. Its blocks stay."""
         self.files.remove(f"backups/{manifest.name}.json")
+
+    def report_damage(self, backups: int, now_ms: int) -> None:
+        """Tell the server that a verification found this many damaged backups."""
+        self.files.write(_DAMAGE, encode_document({"backups": backups, "found_ms": now_ms}))
+
+    def damage_report(self) -> bytes:
+        """The report that no complete backup has followed yet, b"" for none."""
+        try:
+            return self.files.read(_DAMAGE)
+        except Missing:
+            return b""
+        except Corrupt:
+            return b"unreadable"
+
+    def clear_damage(self, report: bytes) -> None:
+        """After a complete backup. `report`: as it was before that backup read the destination; a later one stays."""
+        if report and self.damage_report() == report:
+            self.files.remove(_DAMAGE)
 
 
 class DestinationLock:

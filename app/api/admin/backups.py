@@ -6,7 +6,8 @@ from typing import Any, Protocol
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, ExtraPermission, Shape, build_endpoints
 from app.core.backup.destination import Destination
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, Conflict
+from app.core.limits import BACKUP_CANCEL_SECONDS
 from app.services.backup.jobs import Job, Jobs
 
 _BACKUPS = "/server-backups"
@@ -122,7 +123,8 @@ def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
         return _schedule_shape(backups)
 
     def cancel(_: AdminRequest) -> None:
-        backups.jobs.cancel()
+        if not backups.jobs.cancel(BACKUP_CANCEL_SECONDS):
+            raise Conflict("the job was told to stop but is still running; `zapfs backup status` shows when it ends")
 
     def promote(_: AdminRequest) -> None:
         backups.promote()

@@ -15,6 +15,7 @@ from app.config.settings import Settings
 from app.core.backup.destination import parse_destination
 
 _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}
+_DONE: Final = {"cancel": "no backup or prune is running now", "promote": "backup promote: done"}
 _POLL_SECONDS_MIN: Final = 0.05
 _POLL_SECONDS_MAX: Final = 1.0
 _JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
@@ -29,7 +30,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             return _print_status(client.request("GET", path), as_json=given.json)
         if given.verb in ("cancel", "promote"):
             client.request("POST", f"{path}/{given.verb}")
-            print_lines(["{}" if given.json else f"backup {given.verb}: done"])
+            print_lines(["{}" if given.json else _DONE[given.verb]])
             return 0
         return _run_job(client, path, given)
     except RequestRefused as error:
@@ -59,6 +60,14 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         print_error(f"no longer waiting; the {job['kind']} continues, and `zapfs {given.command} status` shows it")
         return EXIT_INTERRUPTED
+    except RequestRefused as error:
+        if not str(error).startswith("AccessDenied"):
+            raise
+        print_error(
+            f"the {job['kind']} was started, but this user cannot follow it, so its result is unknown. Allow the "
+            f"action below, or use --no-wait.\n{error}"
+        )
+        return 1
     print_lines([json.dumps(job, indent=1)] if given.json else _result_lines(job))
     if job["error"]:
         print_error(job["error"])

@@ -28,6 +28,7 @@ from app.services.backup.isolation import ISOLATED
 from roles import credentials
 from roles.backup import destinations, master_keys, restore, stored_checkpoints
 from roles.data_dir import CannotStart, DataDir
+from roles.process import now_ms
 from roles.remotes import remote_clients
 
 _THREADS = 2
@@ -56,7 +57,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         if destination.directory:
             act_as_owner(Path(destination.directory, MARKER))  # the server must be able to read records of damage
         chosen = [_named(listing, given.name)] if given.name else listing.backups
-        return _verify(repository, chosen, offload) or int(bool(listing.unreadable) and not given.name)
+        return _verify(repository, chosen, 0 if given.name else len(listing.unreadable), offload)
 
 
 def _remotes(settings: Settings) -> Remotes:
@@ -95,8 +96,9 @@ def _list(listing: Listing, *, as_json: bool) -> int:
     return int(bool(listing.unreadable))
 
 
-def _verify(repository: Repository, backups: Sequence[BackupManifest], offload: ThreadPool) -> int:
-    if not backups:
+def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadable: int, offload: ThreadPool) -> int:
+    """`unreadable`: the number of manifests that cannot be read."""
+    if not backups and not unreadable:
         raise Missing(f"{repository.name} has no finished backup")
     with (
         tempfile.TemporaryDirectory(prefix="zapfs-verify-") as directory,
@@ -108,10 +110,12 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], offload: 
             blocks.load(progress)
             problems = contents.verify_backups(blocks, backups, progress)
     print_lines(f"{name}: {problem or 'intact'}" for name, problem in problems.items())
-    if not any(problems.values()):
+    damaged = unreadable + sum(map(bool, problems.values()))
+    if not damaged:
         return 0
     try:
         blocks.record_damage()
+        repository.report_damage(damaged, now_ms())
         print_error("damage was found. The next backup copies again what the server still has; then verify again")
     except StoreError as error:
         print_error(f"damage was found, and could not be recorded for the next backup to repair: {error}")
@@ -138,6 +142,10 @@ def _restore(
     print_lines(tier_lines(summary.tiered_objects))
     print_line(f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}.")
     print_line(f"Note: {ISOLATED}.")
+    print_line(
+        "Garbage collection and lifecycle rules are paused. Check the rules, which are those of the backup; "
+        "`zapfs backup promote` or `zapfs admin gc resume` ends the pause."
+    )
     if lost.count:
         print_lines(object_lines("objects whose data the backup lacks", lost.count, lost.first, lost.file))
         print_error("the restore is incomplete")

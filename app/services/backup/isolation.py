@@ -10,8 +10,10 @@ from typing import Any, Final
 
 from app.core.cluster.remotes import Remote
 from app.core.errors import Missing, Unavailable
+from app.core.garbage_collection import PAUSE_NOTE
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, Remotes, RemoteStore
+from app.services.background.pauses import read_pause
 
 ISOLATION_NOTE: Final = "backup/isolated"
 """Its document is the name of the backup that was restored."""
@@ -19,6 +21,8 @@ ISOLATED: Final = (
     "this server was restored from a backup and is isolated: it does not write to tiers, replication targets, "
     "notification targets or backup destinations. If it replaces the original, run `zapfs backup promote`"
 )
+RESTORE_PAUSE: Final = "the server was restored from a backup; lifecycle rules are paused too"
+"""The reason of the pause of garbage collection that a restored server starts with."""
 _READS: Final = ("get_", "head_", "list_", "restore_object")
 
 
@@ -29,6 +33,14 @@ def is_isolated(store: MetadataStore) -> bool:
     except Missing:
         return False
     return True
+
+
+def end_isolation(store: MetadataStore) -> None:
+    """Also ends the pause that the restore set, but no other. Raises StoreError."""
+    pause = read_pause(store)
+    if pause is not None and pause.reason == RESTORE_PAUSE:
+        store.note_put(PAUSE_NOTE, None)
+    store.note_put(ISOLATION_NOTE, None)
 
 
 class IsolatedRemotes:

@@ -1,5 +1,6 @@
 """Long operations that run in the background, one at a time, and whose progress and result can be queried."""
 
+import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -31,13 +32,24 @@ class Job:
     error: str = ""
     result: Mapping[str, Any] = field(default_factory=dict)
     is_cancelled: bool = False
+    _progressed: float = field(default_factory=time.monotonic)
 
     def __post_init__(self) -> None:
         self.progress = Progress(self._on_progress)
 
+    @property
+    def idle_s(self) -> float:
+        """Seconds since the last progress."""
+        return time.monotonic() - self._progressed
+
+    def should_stop(self) -> bool:
+        """For work in a native thread to call between its steps. Counts as progress."""
+        self._progressed = time.monotonic()
+        return self.is_cancelled
+
     def _on_progress(self, _: Progress) -> None:
         gevent.sleep(0)  # a job must not keep the process from serving
-        if self.is_cancelled:
+        if self.should_stop():
             raise Unavailable("cancelled")
 
 
@@ -48,6 +60,7 @@ class Jobs:
         self, sources: ClockAndIds, on_end: Callable[[Job], object], on_bug: Callable[[Exception], object]
     ) -> None:
         self.recent: deque[Job] = deque(maxlen=JOBS_REMEMBERED)
+        self.is_closed = False
         self._sources = sources
         self._on_end = on_end
         self._on_bug = on_bug
@@ -67,14 +80,18 @@ class Jobs:
         self._greenlet = gevent.spawn(self._run, job, work)
         return job
 
-    def cancel(self) -> None:
-        """Make the running job stop at its next step."""
-        if self.running is not None:
-            self.running.is_cancelled = True
+    def cancel(self, wait_s: float | None) -> bool:
+        """Make the running job stop at its next step, and wait for that. Returns whether it has ended."""
+        job = self.running
+        if job is not None:
+            job.is_cancelled = True
+            self._greenlet.join(wait_s)
+        return job is None or job.state != RUNNING
 
     def close(self) -> None:
         """Cancel the running job and wait for it."""
-        self.cancel()
+        self.is_closed = True
+        self.cancel(None)
         if self._greenlet is not None:
             self._greenlet.join()
 

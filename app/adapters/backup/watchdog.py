@@ -1,0 +1,82 @@
+"""Bounds the wait for a backup destination that hangs."""
+
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final, TypeVar, cast
+
+import gevent
+
+from app.adapters.backup.files import BackupFiles
+from app.core.errors import Unavailable
+
+T = TypeVar("T")
+_POLL_SECONDS: Final = 0.2
+_CANCELLED_SECONDS: Final = 2.0  # enough for a working destination to release its lock
+
+
+class Watchdog:
+    """Abandons a call after `seconds`, or sooner once `is_cancelled()`. All later calls then fail at once."""
+
+    def __init__(self, name: str, seconds: float, is_cancelled: Callable[[], bool] = bool) -> None:
+        self._name = name
+        self._seconds = seconds
+        self._is_cancelled = is_cancelled
+        self._has_given_up = False
+
+    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+        """`function` must wait cooperatively. Raises what it raises, and Unavailable."""
+        self._require_response()
+        began, running = time.monotonic(), gevent.spawn(_outcome, function, arguments)
+        try:
+            while not gevent.wait([running], timeout=_POLL_SECONDS):
+                if time.monotonic() - began > (_CANCELLED_SECONDS if self._is_cancelled() else self._seconds):
+                    self._has_given_up = True
+                self._require_response()
+        finally:
+            running.kill(block=False)
+        result, error = running.value
+        if error is not None:
+            raise error
+        return cast("T", result)
+
+    def _require_response(self) -> None:
+        if self._has_given_up:
+            raise Unavailable(f"{self._name} does not respond: check its disk, mount or network")
+
+
+def _outcome(function: Callable[..., Any], arguments: tuple[Any, ...]) -> tuple[Any, Exception | None]:
+    try:
+        return function(*arguments), None
+    except Exception as error:  # noqa: BLE001 -- raised in the greenlet that waits
+        return None, error
+
+
+class WatchedFiles:
+    """BackupFiles whose every call is under a watchdog."""
+
+    def __init__(self, files: BackupFiles, watchdog: Watchdog) -> None:
+        self.name = files.name
+        self._files = files
+        self._call = watchdog.call
+
+    def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
+        """See BackupFiles."""
+        return self._call(self._files.read, path, start, length)
+
+    def write(self, path: str, data: bytes) -> None:
+        """See BackupFiles."""
+        self._call(self._files.write, path, data)
+
+    def remove(self, path: str) -> None:
+        """See BackupFiles."""
+        self._call(self._files.remove, path)
+
+    def scan(self, folder: str) -> Iterator[tuple[str, int]]:
+        """See BackupFiles."""
+        entries = self._files.scan(folder)
+        while (entry := self._call(lambda: next(entries, None))) is not None:
+            yield entry
+
+    def remove_partial_files(self) -> None:
+        """See BackupFiles."""
+        self._call(self._files.remove_partial_files)

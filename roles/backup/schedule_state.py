@@ -1,0 +1,64 @@
+"""What is wrong with the scheduled server backups, kept across restarts, and when the next one is due."""
+
+import json
+from contextlib import suppress
+from typing import Final
+
+from app.core import limits
+from app.core.errors import Missing
+from app.ports.metadata import MetadataStore
+
+_NOTE: Final = "backup/problem"
+
+
+class ScheduleState:
+    """Methods raise StoreError if the note cannot be written. The change then holds in memory, and `save` retries."""
+
+    def __init__(self, store: MetadataStore, destination: str) -> None:
+        self._store = store
+        self._destination = destination
+        self._error, self._failed_ms, self.is_damaged = "", 0, False
+        self._saved: bytes | None = None
+        with suppress(Missing, ValueError, TypeError, LookupError):
+            self._saved = store.note_get(_NOTE)
+            note = json.loads(self._saved)
+            if note["destination"] == destination:
+                self._error, self._failed_ms, self.is_damaged = note["error"], note["failed_ms"], note["damaged"]
+
+    def is_due(self, now_ms: int, interval_s: int, complete_ms: int) -> bool:
+        """`complete_ms`: when the newest complete backup began."""
+        if self._error:
+            return not 0 <= now_ms - self._failed_ms < min(interval_s, limits.BACKUP_RETRY_SECONDS) * 1000
+        return self.is_damaged or not 0 <= now_ms - complete_ms < interval_s * 1000
+
+    def warnings(self) -> list[str]:
+        """Lines for /ready."""
+        lines = [f"the last server backup failed: {self._error}"] if self._error else []
+        if self.is_damaged:
+            lines.append(
+                f"`zapfs backup verify` found damage at {self._destination}, and no backup has succeeded since"
+            )
+        return lines
+
+    def record_success(self) -> None:
+        """A complete backup ends all warnings."""
+        self._error, self._failed_ms, self.is_damaged = "", 0, False
+        self.save()
+
+    def record_failure(self, error: str, now_ms: int) -> None:
+        """A backup failed or is incomplete."""
+        self._error, self._failed_ms = error, now_ms
+        self.save()
+
+    def record_damage(self) -> None:
+        """A verification found damage."""
+        self.is_damaged = True
+        self.save()
+
+    def save(self) -> None:
+        """Write the note if it has changed."""
+        fields = {"error": self._error, "failed_ms": self._failed_ms, "damaged": self.is_damaged}
+        document = json.dumps({"destination": self._destination, **fields}).encode() if self.warnings() else None
+        if document != self._saved:
+            self._store.note_put(_NOTE, document)
+            self._saved = document
