@@ -110,13 +110,10 @@ def start(
     status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
     shown = DiskStatus(status, disks)
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
-
     rehearsal = Rehearsal(commands, own, wide=False)
+    changed = ChangedDisks(changes, partial(rehearsal.disks, disks, copies=copies), disks.candidates)
     endpoints = [
-        *disk_endpoints(
-            notices.added_to(shown.summary),
-            ChangedDisks(changes, partial(rehearsal.disks, disks, copies=copies), disks.candidates),
-        ),
+        *disk_endpoints(notices.added_to(shown.summary), changed),
         *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
         *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),

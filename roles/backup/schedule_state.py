@@ -27,7 +27,7 @@ class ScheduleState:
 
     def is_due(self, now_ms: int, interval_s: int, complete_ms: int) -> bool:
         """`complete_ms`: when the newest complete backup began."""
-        if self._error:
+        if self._failed_ms:
             return not 0 <= now_ms - self._failed_ms < min(interval_s, limits.BACKUP_RETRY_SECONDS) * 1000
         return self.is_damaged or not 0 <= now_ms - complete_ms < interval_s * 1000
 
@@ -48,6 +48,11 @@ class ScheduleState:
     def record_failure(self, error: str, now_ms: int) -> None:
         """A backup failed or is incomplete."""
         self._error, self._failed_ms = error, now_ms
+        self.save()
+
+    def record_prune_failure(self, error: str) -> None:
+        """The backup is complete. An early retry would only add backups that cannot be pruned."""
+        self._error, self._failed_ms, self.is_damaged = error, 0, False
         self.save()
 
     def record_damage(self) -> None:

@@ -24,12 +24,14 @@ from app.core.backup.destination import Destination, parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.core.garbage_collection import PAUSE_NOTE
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
+from app.services.background.pauses import read_pause
 from app.services.backup.chunks import HeldReads
-from app.services.backup.isolation import ISOLATED, end_isolation, is_isolated
+from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
 from app.services.backup.jobs import Job, Jobs
 from app.services.storage.reader import ChunkOpener
 from roles.backup import master_keys
@@ -94,7 +96,10 @@ class ServerBackups:
         """End the isolation and the pause of a restore, durably."""
         if is_isolated(self._source.store):
             self._state.record_success()  # what failed before concerns the original, or was refused as isolated
-        end_isolation(self._source.store)
+        pause = read_pause(self._source.store)
+        if pause is not None and pause.reason == RESTORE_PAUSE:
+            self._source.store.note_put(PAUSE_NOTE, None)
+        self._source.store.note_put(ISOLATION_NOTE, None)
 
     def step(self) -> None:
         """Start the scheduled backup if it is due. Raises StoreError."""
@@ -177,7 +182,11 @@ class ServerBackups:
             with suppress(StoreError):  # `step` saves it later
                 if not job.error:
                     self._state.record_success()
-                elif not self.jobs.is_closed:  # a backup that the server's stop interrupts is due after the start
+                elif self.jobs.is_closed:
+                    pass  # a backup that the server's stop interrupts is still due after the start
+                elif job.result.get("missing_chunks") == 0:
+                    self._state.record_prune_failure(job.error)
+                else:
                     self._state.record_failure(job.error, job.finished_ms)
         if job.error:
             self._failures += 1

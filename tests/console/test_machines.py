@@ -132,8 +132,15 @@ def test_healing_is_slowed_down_paused_and_resumed(tmp_path: Path) -> None:
     assert not cluster.writer.state().placement.heal_settings("repair").paused
 
 
-def test_a_server_on_one_disk_says_what_its_loss_means(root: Page, accessible: Callable[[Page], None]) -> None:
+def test_a_server_on_one_disk_says_what_its_loss_means(
+    root: Page, server: Server, accessible: Callable[[Page], None]
+) -> None:
+    server.admin("gc", "pause")
     root.get_by_role("link", name="Machines").click()
+    expect(root.get_by_role("status")).to_contain_text("needs attention")
+    expect(root.get_by_role("main")).to_contain_text("Garbage collection is paused")
+    server.admin("gc", "resume")
+    root.reload()
     expect(root.get_by_role("status")).to_contain_text("Everything works, but nothing may fail.")
     expect(root.get_by_role("link", name="Under way")).to_have_count(0)
     accessible(root)

@@ -243,6 +243,9 @@ def test_failure_and_damage_stay_reported_across_restarts_until_a_backup_succeed
     with server_at(tmp_path, "server", environment={"ZAPFS_SERVER_BACKUP_TO": str(destination)}) as server:
         wait_until(lambda: metric(server, "zapfs_server_backup_age_seconds") < float("inf"))
         wait_until(lambda: not metric(server, "zapfs_server_backup_running"))
+        server.client().create_bucket(Bucket=BUCKET)
+        server.client().put_object(Bucket=BUCKET, Key="data", Body=random.Random(5).randbytes(MIB))
+        zapfs(server, "backup", "create")
         destination.rename(tmp_path / "unmounted")
         zapfs(server, "backup", "create", code=1)
         (tmp_path / "unmounted").rename(destination)
@@ -253,8 +256,8 @@ def test_failure_and_damage_stay_reported_across_restarts_until_a_backup_succeed
         assert "the last server backup failed" in server.admin("status")
         wait_until(lambda: "found damage" in server.admin_get("/ready")[1])
         assert metric(server, "zapfs_server_backup_failed") == 1
-        name = zapfs_json(server, "backup", "create")["result"]["name"]
-        zapfs(server, "backup", "verify", "--name", name)
+        zapfs(server, "backup", "create")
+        zapfs(server, "backup", "verify")
         assert "backup" not in server.admin_get("/ready")[1]
         assert not (destination / "damage.json").exists()
 

@@ -1,6 +1,5 @@
 """Bounds the wait for a backup destination that hangs."""
 
-import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar, cast
 
@@ -26,10 +25,11 @@ class Watchdog:
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
         """`function` must wait cooperatively. Raises what it raises, and Unavailable."""
         self._require_response()
-        began, running = time.monotonic(), gevent.spawn(_outcome, function, arguments)
+        waited_s, running = 0.0, gevent.spawn(_outcome, function, arguments)
         try:
             while not gevent.wait([running], timeout=_POLL_SECONDS):
-                if time.monotonic() - began > (_CANCELLED_SECONDS if self._is_cancelled() else self._seconds):
+                waited_s += _POLL_SECONDS
+                if waited_s > (_CANCELLED_SECONDS if self._is_cancelled() else self._seconds):
                     self._has_given_up = True
                 self._require_response()
         finally:

@@ -10,10 +10,8 @@ from typing import Any, Final
 
 from app.core.cluster.remotes import Remote
 from app.core.errors import Missing, Unavailable
-from app.core.garbage_collection import PAUSE_NOTE
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, Remotes, RemoteStore
-from app.services.background.pauses import read_pause
 
 ISOLATION_NOTE: Final = "backup/isolated"
 """Its document is the name of the backup that was restored."""
@@ -33,14 +31,6 @@ def is_isolated(store: MetadataStore) -> bool:
     except Missing:
         return False
     return True
-
-
-def end_isolation(store: MetadataStore) -> None:
-    """Also ends the pause that the restore set, but no other. Raises StoreError."""
-    pause = read_pause(store)
-    if pause is not None and pause.reason == RESTORE_PAUSE:
-        store.note_put(PAUSE_NOTE, None)
-    store.note_put(ISOLATION_NOTE, None)
 
 
 class IsolatedRemotes:

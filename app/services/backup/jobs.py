@@ -1,6 +1,5 @@
 """Long operations that run in the background, one at a time, and whose progress and result can be queried."""
 
-import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -26,13 +25,14 @@ class Job:
     kind: str
     destination: str
     started_ms: int
+    now_ms: Callable[[], int]
     progress: Progress = field(init=False)
     state: str = RUNNING
     finished_ms: int = 0
     error: str = ""
     result: Mapping[str, Any] = field(default_factory=dict)
     is_cancelled: bool = False
-    _progressed: float = field(default_factory=time.monotonic)
+    _progressed_ms: int = 0
 
     def __post_init__(self) -> None:
         self.progress = Progress(self._on_progress)
@@ -40,11 +40,11 @@ class Job:
     @property
     def idle_s(self) -> float:
         """Seconds since the last progress."""
-        return time.monotonic() - self._progressed
+        return (self.now_ms() - (self._progressed_ms or self.started_ms)) / 1000
 
     def should_stop(self) -> bool:
         """For work in a native thread to call between its steps. Counts as progress."""
-        self._progressed = time.monotonic()
+        self._progressed_ms = self.now_ms()
         return self.is_cancelled
 
     def _on_progress(self, _: Progress) -> None:
@@ -75,7 +75,7 @@ class Jobs:
         """Raises Conflict while another job is running."""
         if self.running is not None:
             raise Conflict(f"a {self.running.kind} is in progress; try again when it has finished")
-        job = Job(self._sources.new_id().hex(), kind, destination, self._sources.now_ms())
+        job = Job(self._sources.new_id().hex(), kind, destination, self._sources.now_ms(), self._sources.now_ms)
         self.recent.appendleft(job)
         self._greenlet = gevent.spawn(self._run, job, work)
         return job
