@@ -101,7 +101,7 @@ def manual_page(parser: argparse.ArgumentParser, release: str) -> str:
 
 def _admin(commands: Iterable[Command]) -> Iterable[str]:
     """Every command of `zapfs admin` by subject, then their flags and arguments, each once."""
-    below = [one for one in commands if len(one.words) > 1]
+    below = [one for one in commands if len(one.words) > 1 and one.words[0] == "admin"]
     verbs = [one for one in below if not one.subcommands]
     shared = [flag for flag in verbs[0].flags if all(flag in one.flags for one in verbs) and flag.flag != "--help"]
     for subject in below:
