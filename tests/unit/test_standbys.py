@@ -214,6 +214,8 @@ def test_a_damaged_standby_stops_counting_and_is_replaced(machine, how):
         place_standbys(machine)
         machine.put("four")
     (new,) = set(machine.standbys()) - {"b"}
+    if how == "gone":
+        machine.bring_back("a")  # with its outdated standby
     assert names_after_failover(machine, new) == ["four", "one", "three", "two"]
 
 
