@@ -29,6 +29,7 @@ from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX
 from app.core.lineage import Lineage, Witness
 from app.runtime.side_thread import call_all, call_within
+from app.services.backup.isolation import ISOLATION_NOTE
 from migrations.run import migrate_sqlite
 from roles import server_places, state_files
 from roles.data_dir import DataDir, tolerating_full_disk
@@ -154,11 +155,14 @@ def _record_run(db: sqlite3.Connection, start: Start) -> Lineage:
         write_lineage(db, lineage)
         if reason := damage_notice(start) or _doubt(start):
             pause_collection(db, reason)
+        if start.survey.original is not None:  # a copy must not act on the tiers, replicas and backups of the original
+            note = ISOLATION_NOTE, os.fsencode(start.survey.original)
+            db.execute("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", note)
         db.execute("COMMIT")
     except sqlite3.Error as error:
         if db.in_transaction:
             db.execute("ROLLBACK")
-        if not before.runs or error.sqlite_errorcode != sqlite3.SQLITE_FULL:
+        if not before.runs or start.survey.original is not None or error.sqlite_errorcode != sqlite3.SQLITE_FULL:
             raise
         return before
     return lineage

@@ -19,6 +19,7 @@ from app.cli import database_commands, main
 from app.core.cluster import Limits, Scope, SetLimits
 from app.core.errors import Missing
 from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.services.backup.isolation import is_isolated
 from roles import server_places, state_files
 from roles.data_dir import CannotStart, InvalidSetting
 from tests.stopped_server import Machine, contents, flip, flip_text
@@ -413,6 +414,8 @@ def test_a_copy_of_a_whole_server_starts_and_writes_nothing_to_the_original(four
     drill.run("again")
     assert drill.names() == ["again", "drill", "one"]
     assert contents(four.root) == before
+    with drill.store() as copied, four.store() as original:
+        assert (is_isolated(copied), is_isolated(original)) == (True, False)
 
 
 @pytest.mark.parametrize("devices", ["none", "the original's"])

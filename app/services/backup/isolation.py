@@ -14,10 +14,11 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, Remotes, RemoteStore
 
 ISOLATION_NOTE: Final = "backup/isolated"
-"""Its document is the name of the backup that was restored."""
+"""Its document is the name of the backup that was restored, or the directory of the server that was copied."""
 ISOLATED: Final = (
-    "this server was restored from a backup and is isolated: it does not write to tiers, replication targets, "
-    "notification targets or backup destinations. If it replaces the original, run `zapfs backup promote`"
+    "this server was restored from a backup or a file copy and is isolated: it does not write to tiers, replication "
+    "targets, notification targets or backup destinations. If it replaces the original, run "
+    "`zapfs backup promote`"
 )
 RESTORE_PAUSE: Final = "the server was restored from a backup; lifecycle rules are paused too"
 """The reason of the pause of garbage collection that a restored server starts with."""
