@@ -238,11 +238,12 @@ class Supervisor:
 
 def _reap_all(patience: float) -> None:
     """Wait for all child processes, including workers whose master was killed; at most `patience` seconds. One that
-    hangs in a call to a lost disk does nothing more after it."""
+    hangs in a call to a lost disk does nothing more after it. Only this process group counts: the process that
+    accesses a backup directory has its own, and holds no lock or port."""
     deadline = time.monotonic() + patience
     with suppress(ChildProcessError):
         while time.monotonic() < deadline:
-            if os.waitpid(-1, os.WNOHANG)[0] == 0:
+            if os.waitpid(0, os.WNOHANG)[0] == 0:
                 time.sleep(_PROBE_SECONDS)
 
 

@@ -1,7 +1,7 @@
 """Opens the destination of server backups."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from app.adapters.backup.file_process import FileProcesses
@@ -10,11 +10,12 @@ from app.adapters.backup.repository import Repository
 from app.adapters.backup.watchdog import Watchdog, WatchedFiles
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.remotes import RemoteClients
+from app.adapters.server_copy import records
 from app.config.settings import Settings
 from app.core.backup.destination import Destination
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote
-from app.core.errors import Unavailable
+from app.core.errors import Conflict, Corrupt, Unavailable
 from app.ports.remotes import Remotes, RemoteStore
 from roles import disk_paths
 from roles.known_devices import KnownDevices
@@ -66,7 +67,17 @@ class DestinationAccess:
             opened = watchdog.call(open_repository, destination, settings, lambda: self._remotes, run)
             yield Repository(WatchedFiles(opened.files, watchdog))
             return
+        _require_outside_places(Path(destination.directory), settings.data_dir)
         own = [settings.data_dir, *map(Path, KnownDevices(settings.data_dir).read())]
         with self._processes.started(destination.directory) as files:
             exists = watchdog.call(files.open, own, disk_paths.mount_points(), create, settings.disk_reserve_bytes)
             yield Repository(WatchedFiles(files, watchdog)) if exists else None
+
+
+def _require_outside_places(path: Path, database_directory: Path) -> None:
+    """After a failover the configured data directory is one of the places. Its disk may hang, so only names count."""
+    with suppress(OSError, Corrupt):
+        found = records.read_record(database_directory)
+        for place in found.record.places.values() if found else ():
+            if path.is_relative_to(place.path):
+                raise Conflict(f"{path} is inside {place.path}, which it should back up: use another disk")

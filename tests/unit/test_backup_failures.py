@@ -2,6 +2,8 @@
 
 import fcntl
 import os
+import subprocess
+import sys
 from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
@@ -15,14 +17,17 @@ from app.adapters.backup.watchdog import Watchdog
 from app.adapters.metadata.store import SqliteStore
 from app.config.settings import Settings
 from app.core import limits
-from app.core.errors import Missing, Unavailable
+from app.core.backup.destination import parse_destination
+from app.core.errors import Conflict, Missing, Unavailable
 from app.services.backup.jobs import Jobs
 from migrations.run import migrate_sqlite
 from roles.admin_api import Readiness
+from roles.backup.destinations import DestinationAccess
 from roles.backup.schedule_state import ScheduleState
 from roles.backup.server_backups import ServerBackups
 from roles.process import CLOCK_AND_IDS
 from roles.server_notices import ServerNotices
+from tests.stopped_server import Machine
 
 DAY_S = 86_400
 
@@ -101,3 +106,29 @@ def test_status_and_readiness_name_why_the_database_cannot_be_written(tmp_path, 
 def test_status_responds_while_the_database_hangs(monkeypatch):
     monkeypatch.setattr(limits, "PROBE_SECONDS_MAX", 0.01)
     assert "did not respond" in ServerNotices(lambda: str(gevent.sleep(1)), []).added_to(dict)()["unready"]
+
+
+def test_front_process_does_not_wait_for_a_process_outside_its_group():
+    script = (
+        "import subprocess; from app.cli.supervisor import _reap_all\n"
+        "hung = subprocess.Popen(['cat'], stdin=subprocess.PIPE, process_group=0)\n"
+        "worker = subprocess.Popen(['sleep', '0.2'])\n"
+        "_reap_all(float('inf'))\n"
+        "import os; assert not os.path.exists(f'/proc/{worker.pid}')"
+    )
+    subprocess.run([sys.executable, "-c", script], check=True, timeout=60)
+
+
+def test_destination_in_the_configured_data_directory_is_refused_after_a_failover(tmp_path, monkeypatch):
+    machine = Machine(tmp_path / "four", monkeypatch, "abcd")
+    machine.run("one")
+    machine.lose("data")
+    machine.run("failed over")
+    assert machine.in_use.data_dir != machine.settings.data_dir
+    unused: Any = None
+    destination = parse_destination(str(machine.settings.data_dir / "inside"))
+    with (
+        pytest.raises(Conflict, match="which it should back up"),
+        DestinationAccess(machine.in_use, unused).open(destination, Watchdog("", 30), unused, create=True),
+    ):
+        pass

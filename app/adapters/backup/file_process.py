@@ -106,7 +106,7 @@ class _Child:
                     (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
                     (os.POSIX_SPAWN_DUP2, 1, 2),
                 ],
-                setpgroup=0,  # Ctrl-C is for the server
+                setpgroup=0,  # so that the front process does not wait for it, and Ctrl-C does not reach it
             )
 
     def call(self, operation: str, arguments: list[Any], data: bytes = b"") -> tuple[Any, bytes]:

@@ -4,10 +4,8 @@ A message is a line of JSON, `[value, length]`, followed by that many bytes. The
 `[operation, arguments]`; that of a response is `[name of the error or "", result or text of the error]`.
 """
 
-import ctypes
 import json
 import os
-import signal
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
@@ -15,8 +13,8 @@ from typing import IO, Any, Final
 
 from app.adapters.backup.files import DirectoryFiles, prepare_directory
 from app.core.errors import StoreError
+from app.runtime.process import die_with_parent
 
-_PR_SET_PDEATHSIG: Final = 1
 _SCAN_ENTRIES: Final = 1_000
 
 
@@ -74,7 +72,7 @@ def main() -> None:
     """Returns when the parent closes the socket."""
     # Inherited descriptors would hold the server's locks and ports for as long as this process hangs.
     os.closerange(3, 1 + max(int(path.name) for path in Path("/proc/self/fd").iterdir()))
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
+    die_with_parent(os.getppid())
     operations = _Operations()
     with open(0, "rb") as requests, open(0, "wb", closefd=False) as responses:
         while requests.peek(1):
