@@ -6,7 +6,7 @@ Every version must have its size; inline bytes must match their checksum or ETag
 their keys: length and hash of the encrypted bytes. See docs/internals/storage.md.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from app.core import limits
@@ -14,9 +14,9 @@ from app.core.checksums import hasher
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
 from app.core.errors import Corrupt, Missing, Unavailable
-from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
+from app.core.model import BlobId, Bucket, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
 from app.core.placement.cluster_map import chunk_id_for, profile_number_of
-from app.core.s3.versions import version_ref_of
+from app.core.s3.versions import version_ref_of, version_text
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.fragment_check import FragmentCheck
@@ -76,6 +76,7 @@ class ConsistencyCheck:
         self._progress = progress
         self._tiers = tiers or TierCheck(store, {}, None)
         self._report = CheckReport()
+        self._bucket_names: dict[BucketId, str] = {}
         self._bad: dict[ChunkId, str] = {}
         self._fragments = FragmentCheck(chunks)
         self._degraded: list[ReferencedBlob] = []  # checked again at the end: writes complete in the background
@@ -160,14 +161,9 @@ class ConsistencyCheck:
     def _check_usage(self) -> None:
         """Compare the counted usage of each bucket with the sum of its versions. Writes on a running server may
         change one between the two reads, so each bucket has several tries."""
-        after = ""
-        while page := self._store.buckets_scan("", "", after, limits.SWEEP_ROWS):
-            for bucket in page:
-                if not any(self._usage_fits(bucket.bucket_id) for _ in range(_USAGE_TRIES)):
-                    self._add_finding(
-                        "inconsistent", f"bucket {bucket.name}", "its usage is not the sum of its versions"
-                    )
-            after = page[-1].name
+        for bucket in self._buckets():
+            if not any(self._usage_fits(bucket.bucket_id) for _ in range(_USAGE_TRIES)):
+                self._add_finding("inconsistent", f"bucket {bucket.name}", "its usage is not the sum of its versions")
 
     def _usage_fits(self, bucket_id: BucketId) -> bool:
         return self._store.bucket_usage(bucket_id) == self._store.bucket_recount(bucket_id)
@@ -184,7 +180,21 @@ class ConsistencyCheck:
         if problem and not self._is_gone(version):
             self._report.unreadable += 1
             kind, _, why = problem.partition(": ")
-            self._add_finding(kind, f"object {version.key!r} in bucket {version.bucket_id.hex()}", why)
+            self._add_finding(kind, self._name_of(version), why)
+
+    def _name_of(self, version: Version) -> str:
+        """As a client would name it. The key is quoted, since it may contain any character."""
+        if version.bucket_id not in self._bucket_names:
+            self._bucket_names = {version.bucket_id: version.bucket_id.hex(), **self._bucket_names}
+            self._bucket_names |= {bucket.bucket_id: bucket.name for bucket in self._buckets()}
+        key = version.key.decode("utf-8", "backslashreplace")
+        return f"object {key!r} in bucket {self._bucket_names[version.bucket_id]}, version {version_text(version)}"
+
+    def _buckets(self) -> Iterator[Bucket]:
+        after = ""
+        while page := self._store.buckets_scan("", "", after, limits.SWEEP_ROWS):
+            yield from page
+            after = page[-1].name
 
     def _is_gone(self, version: Version) -> bool:
         """Whether a version was replaced, deleted or appended to since its row was read, as on a running server."""
