@@ -97,8 +97,8 @@ def survey_places(settings: Settings, without: Path | None = None, *, is_accepti
         found |= _read_places(path for path in others if path not in configured and path != without)
         record = _newest_record(found) or record
     present = _identify(record, found)
-    if not is_accepting:
-        _require_own_data_dir(configured, record, found, present)
+    if data_dir in found and data_dir not in present.values():
+        _check_unknown_data_dir(data_dir, record, present, is_accepting=is_accepting)
     moved = {place: _place(path, data_dir) for place, path in present.items()}
     kept = {place: one for place, one in record.places.items() if place not in moved or moved[place].path == one.path}
     record = replace(record, places={place: kept.get(place) or moved[place] for place in {**record.places, **moved}})
@@ -183,22 +183,20 @@ def _is_same(one: Path, other: Path) -> bool:
     return False
 
 
-def _require_own_data_dir(
-    configured: tuple[Path, ...], record: ServerRecord, found: Mapping[Path, _Found], present: Mapping[str, Path]
+def _check_unknown_data_dir(
+    data_dir: Path, record: ServerRecord, present: Mapping[str, Path], *, is_accepting: bool
 ) -> None:
-    """Raises CannotStart if the configured data directory was mistaken."""
-    data_dir = configured[0]
-    if data_dir not in found or data_dir in present.values():
-        return
-    if DataDir(data_dir).database.exists():
-        other = next(iter(present.values()))
-        raise InvalidSetting(
-            f"{data_dir} has a database, and {other} is of another server: name the right directories. To use this "
-            "database with these disks, run `zapfs database accept`"
-        )
+    """Raises CannotStart if a data directory that is no place of these devices was named by mistake."""
     primary = present.get(record.database)
-    if primary is not None and primary not in configured and not record.places[record.database].is_device:
-        raise InvalidSetting(f"the database of these devices is in {primary}: name it as data_dir")
+    if primary is not None and not record.places[record.database].is_device:
+        raise InvalidSetting(
+            f"the database of these devices is in {primary}: name it as data_dir, or name the devices of {data_dir}"
+        )
+    if DataDir(data_dir).database.exists() and not is_accepting:
+        raise InvalidSetting(
+            f"{data_dir} has a database, and {next(iter(present.values()))} is of another server: name the right "
+            "directories. To use this database with these disks, run `zapfs database accept`"
+        )
 
 
 def with_database(settings: Settings) -> Settings:

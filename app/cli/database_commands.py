@@ -70,7 +70,10 @@ def print_checks(checks: Iterable[Checked], passed: Callable[[str], object] = pr
 
 def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> int:
     source: Path | None = given.source and given.source.absolute()
-    root = survey.primary if source is None and survey.primary in survey.copies else survey.configured[0]
+    root = survey.configured[0]
+    is_stranger = DataDir(root).database.exists() and not survey.place_at(root)
+    if source is None and survey.primary in survey.copies and not is_stranger:
+        root = survey.primary
     database_choice.require_unused_disks(survey)
     lock, umask = database_choice.claim(survey, root), os.umask(0o077)
     try:
