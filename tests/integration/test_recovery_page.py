@@ -158,13 +158,18 @@ def test_one_disk_recovers_deleted_objects_a_damaged_object_and_the_master_key(s
     one.refuses_to_start("master.key is not there")
     one.recover("key")
 
+    one.put("after the checkpoint", 900)
+    one.server.stop()
+    (one.data / "secrets/master.key").unlink()
+    one.recover("checkpointed")
+
     one.server.stop()
     flip_text(one.database, b"REPORT.PDF")
     one.server.start()
     with pytest.raises(ClientError, match="ServiceUnavailable"):
         one.server.client(config=Config(retries={"total_max_attempts": 1})).get_object(Bucket=BUCKET, Key="report.pdf")
     (one.root / "report.pdf").write_bytes(one.stored["report.pdf"])
-    assert "report.pdf" in one.run(*SCENARIOS["object"])
+    assert "'report.pdf' in bucket documents, version null" in one.run(*SCENARIOS["object"])
     assert "paused" in one.server.admin_get("/ready")[1]
     one.recover("paused")
 
