@@ -248,11 +248,16 @@ class Readiness:
         """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""
         if self._directory is None:
             return ""
-        with suppress(OSError):  # SQLite reports some writes to a full disk as I/O errors
-            space = os.statvfs(self._directory)
-            if space.f_bavail * space.f_frsize < limits.MIB or (space.f_files and not space.f_favail):
-                return f" (the disk of {self._directory} is full: free some space on it)"
-        return f" (in {self._directory}: {error})"
+        # SQLite reports some writes to a full disk as I/O errors.
+        return f" ({self.space_warning() or f'in {self._directory}: {error}'})"
+
+    def space_warning(self) -> str:
+        """Empty unless the disk of an SQLite database is full. The small write of `reason` may succeed even then."""
+        with suppress(OSError):
+            space = None if self._directory is None else os.statvfs(self._directory)
+            if space and (space.f_bavail * space.f_frsize < limits.MIB or (space.f_files and not space.f_favail)):
+                return f"the disk of {self._directory} is full, so writes can fail: free some space on it"
+        return ""
 
     def _unreachable(self) -> str:
         connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)

@@ -76,13 +76,13 @@ def build(config: InheritedConfig) -> Application:
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
     owns = partial(_owns_buckets, store)
     backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
-    unready = Readiness(config, store, str if binding is None else binding.unbound_reason).reason
-    notices = ServerNotices(unready, (gc.warning, copies.warning))
+    readiness = Readiness(config, store, str if binding is None else binding.unbound_reason)
+    notices = ServerNotices(readiness.reason, (readiness.space_warning, gc.warning, copies.warning))
     disks = manager_disks.start(running, submitter, store, storage, notices)
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
     warning = lambda: "; ".join(filter(None, (disks.warning(), *notices.warnings())))  # noqa: E731
     api = AdminApi(
-        Probes(unready, node_metrics.exposition(running, unready, *parts), warning),
+        Probes(readiness.reason, node_metrics.exposition(running, readiness.reason, *parts), warning),
         [
             *_identity_endpoints(submitter, sealer, kms_keys),
             *garbage_collection_endpoints(gc, gc.run),

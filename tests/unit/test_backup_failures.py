@@ -101,6 +101,7 @@ def test_status_and_readiness_name_why_the_database_cannot_be_written(tmp_path, 
     assert cause in status["unready"]
     assert str(tmp_path) in status["unready"]
     assert status["warnings"] == ["paused"]
+    assert bool(Readiness(config, failing).space_warning()) == (not free_blocks)
 
 
 def test_status_responds_while_the_database_hangs(monkeypatch):
