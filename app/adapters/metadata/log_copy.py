@@ -62,13 +62,13 @@ class LogCopy:
         return any(each.phase == ENDING or self._lacks(each, head) for each in state.standbys)
 
     def ship(self, position: int = 0) -> None:
-        """Complete everything that is committed. `position`: of the last commit, 0 if unknown. Called in a native
-        thread.
+        """Complete everything that is committed. `position`: of the commit that this process has just made, without
+        releasing the lock since `is_behind`; else 0. Called in a native thread.
 
         A standby that fails or does not respond in time is ended before this returns. Raises OSError, Corrupt and
         Unavailable when the database is damaged or its disk fails. Whether the last commit lasts is unknown then.
         """
-        state = self._link.read()
+        state = self._link.last if position else self._link.read()
         if state.fault or state.boot != self._boot:
             raise Unavailable(_FAULTS.get(state.fault, "the machine has restarted: start the server first"))
         try:

@@ -17,15 +17,15 @@ import zlib
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from xxhash import xxh3_64_intdigest
+
 from app.adapters.metadata.wal_frames import (
     FRAME_BYTES,
     FRAME_HEAD_BYTES,
+    LOG_HEAD_BYTES,
     PAGE_BYTES,
-    READ_FRAMES,
     Frame,
     log_bytes,
-    page_checksum,
-    page_offset,
     read_frames,
 )
 from app.adapters.metadata.wal_index import Committed
@@ -42,8 +42,11 @@ _HEAD: Final = struct.Struct("<8s32s16sQQIQI")
 _HEAD_BYTES: Final = 128
 _CRC: Final = struct.Struct("<I")
 _ENTRY: Final = struct.Struct("<IIII")
+_ENTRY_BYTES: Final = _ENTRY.size
+_PAGE_0: Final = _HEAD_BYTES - _ENTRY_BYTES  # where its entry would be; pages count from 1
 _CHECK: Final = 0xA5F5_0000  # above any page number, so that an entry of zeros is invalid
 _LOW_32: Final = (1 << 32) - 1
+_MAPPED_FRAMES: Final = 1_024  # 4 MiB; mapped pages count as memory of the process
 _GROW_BYTES: Final = 64 << 10
 
 
@@ -145,6 +148,30 @@ class PageSums:
         os.close(self.fd)
 
 
+class _MappedLog:
+    """SQLite's log in memory, which saves a system call for each page. Only recently used pages stay mapped."""
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._map: mmap.mmap | None = None
+        self._frames = 0
+        self.view = memoryview(b"")
+
+    def cover(self, done: int, frames: int) -> None:
+        """Called before the frames after `done` are read. Raises OSError."""
+        self._frames += frames - done
+        if log_bytes(frames) > len(self.view) and os.fstat(self._fd).st_size:
+            self._map = mmap.mmap(self._fd, 0, prot=mmap.PROT_READ)
+            self.view = memoryview(self._map)
+        elif self._map is not None and self._frames > _MAPPED_FRAMES:
+            self._map.madvise(mmap.MADV_DONTNEED)
+            self._frames = 0
+
+    def read(self, _fd: int, length: int, offset: int) -> memoryview:
+        """As os.pread."""
+        return self.view[offset : offset + length]
+
+
 class SumsRecorder:
     """Records the pages of each commit, and verifies the versions that they replace. Used under the commit lock.
 
@@ -160,12 +187,16 @@ class SumsRecorder:
         self._table = mmap.mmap(self._sums.fd, 0)
         self._database = os.open(database, os.O_RDONLY | os.O_CLOEXEC)
         self._log = os.open(f"{os.fspath(database)}-wal", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._read_frames = CachedReader(READ_FRAMES * FRAME_BYTES).read
+        self._head: tuple[bytes, SumsHead | None] = b"", None
+        self._mapped_log = _MappedLog(self._log)
         self._read_page = CachedReader(PAGE_BYTES).read
 
     def head(self) -> SumsHead | None:
         """As PageSums.head."""
-        return _decode_head(self._table[:_HEAD_BYTES])
+        data = self._table[:_HEAD_BYTES]
+        if data != self._head[0]:
+            self._head = data, _decode_head(data)
+        return self._head[1]
 
     def record(self, index: Callable[[], Committed], position: int = 0) -> SumsHead:
         """Record the frames that were committed since the last call. `position`: of the last one, 0 if unknown.
@@ -181,24 +212,27 @@ class SumsRecorder:
             raise Corrupt(f"its log is damaged: {committed.frames} of {done} frames are valid")
         if done == committed.frames:
             return head
-        frames = list(read_frames(self._log, committed.salts, (done, committed.frames), head.digest, self._read_frames))
-        self._reserve(max(frame[1] for frame in frames))
+        self._mapped_log.cover(done, committed.frames)
+        span = done, committed.frames
+        frames = list(read_frames(self._log, committed.salts, span, head.digest, self._mapped_log.read))
+        self._reserve(max(frames[-1][2], head.pages))
         damaged = self._damaged_before(frames, committed, done)
         if damaged and index().attempted <= done:  # else a checkpoint has overwritten the old versions meanwhile
             write_whole(self._log, bytes(FRAME_HEAD_BYTES), log_bytes(done))
             os.fdatasync(self._log)
             raise Corrupt(f"page {damaged} of the database does not match its checksum")
-        table, log, size = self._table, committed.salts & _LOW_32, head.pages
+        table, log, size, pack = self._table, committed.salts & _LOW_32, head.pages, _ENTRY.pack_into
         end = len(table) - _ENTRY.size
         for number, page, new_size, checksum, _ in frames:
-            if (begin := _HEAD_BYTES + (page - 1) * _ENTRY.size) <= end:
-                _ENTRY.pack_into(table, begin, checksum, log, number, checksum ^ log ^ number ^ page ^ _CHECK)
+            if (begin := _PAGE_0 + page * _ENTRY_BYTES) <= end:
+                pack(table, begin, checksum, log, number, checksum ^ log ^ number ^ page ^ _CHECK)
             if new_size:
                 if new_size < size:
                     self._sums.forget(range(new_size + 1, size + 1))
                 size = new_size
         head = SumsHead(*head[:2], position or head.position, committed.salts, committed.frames, frames[-1][4], size)
-        table[:_HEAD_BYTES] = _encode_head(head)
+        self._head = _encode_head(head), head
+        table[:_HEAD_BYTES] = self._head[0]
         return head
 
     def close(self) -> None:
@@ -211,20 +245,21 @@ class SumsRecorder:
     def _damaged_before(self, frames: list[Frame], committed: Committed, done: int) -> int:
         """A page whose version before these frames does not match its checksum; 0 if there is none."""
         table, read, own_log = self._table, self._read_page, committed.salts & _LOW_32
-        end = len(table) - _ENTRY.size
+        end, logged, backfilled = len(table) - _ENTRY.size, self._mapped_log.view, committed.backfilled
         for _, page, _, _, _ in frames:
-            if (begin := _HEAD_BYTES + (page - 1) * _ENTRY.size) > end:
+            if (begin := _PAGE_0 + page * _ENTRY_BYTES) > end:
                 continue
             checksum, log, frame, check = _ENTRY.unpack_from(table, begin)
             if checksum ^ log ^ frame ^ page ^ _CHECK != check:
                 continue
-            if log != own_log or frame <= committed.backfilled:
+            if log != own_log or frame <= backfilled:
                 old = read(self._database, PAGE_BYTES, (page - 1) * PAGE_BYTES)
             elif frame <= done:
-                old = read(self._log, PAGE_BYTES, page_offset(frame))
+                end_of_page = LOG_HEAD_BYTES + frame * FRAME_BYTES
+                old = logged[end_of_page - PAGE_BYTES : end_of_page]
             else:  # recorded by a process that was killed before it wrote the head
                 continue
-            if page_checksum(old) != checksum:
+            if xxh3_64_intdigest(old) & _LOW_32 != checksum:
                 return page
         return 0
 
@@ -242,7 +277,7 @@ class SumsRecorder:
 
 
 def _offset(page: int) -> int:
-    return _HEAD_BYTES + (page - 1) * _ENTRY.size
+    return _PAGE_0 + page * _ENTRY_BYTES
 
 
 def _encode_head(head: SumsHead) -> bytes:

@@ -20,6 +20,7 @@ FRAME_HEAD_BYTES: Final = 24
 FRAME_BYTES: Final = FRAME_HEAD_BYTES + PAGE_BYTES
 READ_FRAMES: Final = 64  # per system call
 _FRAME: Final = struct.Struct(">IIQQ")  # page, pages of the database after a commit (else 0), salts, checksum
+_WHOLE_FRAME: Final = struct.Struct(f"{_FRAME.format}{PAGE_BYTES}s")
 _SALTS: Final = slice(16, 24)
 _LOW_32: Final = (1 << 32) - 1
 _LOW_64: Final = (1 << 64) - 1
@@ -62,14 +63,13 @@ def read_frames(fd: int, salts: int, span: tuple[int, int], digest: int = 0, rea
     while number < last:
         length = min(last - number, READ_FRAMES) * FRAME_BYTES
         data = memoryview(read(fd, length, log_bytes(number)))
-        for begin in range(0, length, FRAME_BYTES):
+        if len(data) < length:
+            raise Corrupt(f"the log ends before frame {last}")
+        for page, size, found, chain, contents in _WHOLE_FRAME.iter_unpack(data):
             number += 1
-            if begin + FRAME_BYTES > len(data):
-                raise Corrupt(f"the log ends before frame {number} of {last}")
-            page, size, found, chain = _FRAME.unpack_from(data, begin)
             if found != salts or not page:
                 raise Corrupt(f"frame {number} of the log is damaged")
-            checksum = xxh3_64_intdigest(data[begin + FRAME_HEAD_BYTES : begin + FRAME_BYTES]) & _LOW_32
+            checksum = xxh3_64_intdigest(contents) & _LOW_32
             digest = (digest * 31 + (page << 32) + size + checksum + chain) & _LOW_64
             yield number, page, size, checksum, digest
 

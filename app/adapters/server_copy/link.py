@@ -105,6 +105,11 @@ class CopyLink:
         self._reader = CachedReader(_BYTES)
         self._last = b"", LinkState()
 
+    @property
+    def last(self) -> LinkState:
+        """The last valid state that was read or written here."""
+        return self._last[1]
+
     def read(self) -> LinkState:
         """The state. A file that cannot be decoded reads as DAMAGED: its standbys are unknown, not absent."""
         for _ in range(_READS_MAX):
