@@ -42,6 +42,7 @@ TEST: Final[Mapping[str, Callable[[], bool]]] = {
     "curl": _program("curl"),
     "mariadb-server-core": _program("mariadbd"),
     "mariadb-client-core": _program("mariadb"),
+    "e2fsprogs": _program("mkfs.ext4"),  # disks that fail or hang
     # Applications that keep their data in S3.
     "barman-cli-cloud": _program("barman-cloud-wal-archive"),
     "pgbackrest": _program("pgbackrest"),

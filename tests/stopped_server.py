@@ -3,7 +3,7 @@
 import os
 import shutil
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -38,7 +38,7 @@ def contents(root: Path) -> dict[Path, bytes]:
 class Machine:
     """`root/data` and the devices `root/NAME`. Each counts as a file system of its own."""
 
-    def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch, devices: str = "") -> None:
+    def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch, devices: Sequence[str] = "") -> None:
         self.root, self.devices = root, devices
         self.lines: list[str] = []
         flags = {"dev": "true", "data_dir": str(root / "data"), "s3_bind": "127.0.0.1:0", "admin_bind": "127.0.0.1:0"}
