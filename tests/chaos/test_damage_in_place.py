@@ -50,6 +50,23 @@ def test_a_put_after_the_open_segment_was_deleted_is_durable(tmp_path):
         assert read_all(store, name_of(2).blob_id) == payload_of(2, 100)
 
 
+@pytest.mark.parametrize("contents", [b"", bytes(MIB)], ids=["truncated", "overwritten"])
+def test_a_put_after_the_open_segment_was_damaged_survives_the_return_of_its_saved_version(tmp_path, contents):
+    device = device_at(tmp_path)
+    with opened(device) as store:
+        store.put(name_of(1), memoryview(payload_of(1, 100)))
+        (path,) = segment_files(device)
+        saved = path.read_bytes()
+        path.write_bytes(contents)
+        store.put(name_of(2), memoryview(payload_of(2, 100)))
+    path.write_bytes(saved)
+    with opened(device) as store:
+        assert [read_all(store, name_of(number).blob_id) for number in (1, 2)] == [
+            payload_of(1, 100),
+            payload_of(2, 100),
+        ]
+
+
 def change_marker(disk: Path, **fields: str) -> None:
     path = disk / "device.json"
     path.write_text(json.dumps(json.loads(path.read_text()) | fields))

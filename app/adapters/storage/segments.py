@@ -190,6 +190,7 @@ class OpenSegment:
         self._device = device
         self.head = SegmentHead(int.from_bytes(device.entropy(8), "big"), device.entropy(KEY_BYTES), tuple(replaces))
         self.path = device.path(self.head.segment_id, suffix)
+        self._first_page = encode_segment_head(self.head)
         self.end = PAGE
         self.batch = 0
         self._allocated = PAGE
@@ -201,7 +202,7 @@ class OpenSegment:
             raise store_error(error, "creating a segment") from error
         try:
             try_lock_file(self.fd)
-            write_all(self.fd, [encode_segment_head(self.head)], 0)
+            write_all(self.fd, [self._first_page], 0)
             os.fsync(self.fd)
             os.rename(temporary, self.path)
             sync_directory(device.segments)
@@ -215,10 +216,12 @@ class OpenSegment:
         """Whether a record of `size` bytes fits below the size limit. The first record always does."""
         return self.end == PAGE or self.end + size <= self._device.segment_bytes_max
 
-    def is_deleted(self) -> bool:
-        """Whether another program has deleted or replaced the file. A disk that fails is reported by the next write."""
+    def is_lost(self) -> bool:
+        """Whether another program has deleted, replaced, truncated or overwritten the file. A disk that fails is
+        reported by the next write."""
         with suppress(OSError):
-            return not os.fstat(self.fd).st_nlink
+            found = os.fstat(self.fd)
+            return not found.st_nlink or found.st_size < self.end or os.pread(self.fd, PAGE, 0) != self._first_page
         return False
 
     def reserve(self, size: int) -> None:

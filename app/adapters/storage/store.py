@@ -288,9 +288,12 @@ class SegmentWriter:
             raise segments.store_error(error, "sealing a segment") from error
 
     def _next_group(self, writes: list[BlobWrite], at: int) -> list[BlobWrite]:
-        """The writes from `at` on that fit into one segment. Seals the open one when not even the first fits, or
-        when it was deleted: what is appended to it then would be lost when it is closed."""
-        if self._segment is not None and (not self._segment.has_room(writes[at].size) or self._segment.is_deleted()):
+        """The writes from `at` on that fit into one segment. Seals the open one when not even the first fits. One
+        that another program has changed is left as it is: what is appended to it might never be found again."""
+        if self._segment is not None and self._segment.is_lost():
+            self._segment.close()
+            self._segment = None
+        if self._segment is not None and not self._segment.has_room(writes[at].size):
             with suppress(StoreError):  # every record is durable: maintenance seals the segment later
                 self.seal()
         limit = self._device.segment_bytes_max - (self._segment.end if self._segment else segments.PAGE)
