@@ -39,7 +39,7 @@ def test_a_damaged_object_is_named_with_exit_code_1_and_healed_by_its_bytes_sent
     segment.write_bytes(data)
     done = server.fsck()
     assert done.returncode == 1
-    assert "b'chunk'" in done.stdout
+    assert "object 'chunk' in bucket checked, version null" in done.stdout
     assert "unreadable objects: 1" in done.stdout
     server.start()
     assert server.raw().call("GET", "/checked/inline").body == b"small"
