@@ -26,7 +26,7 @@ from app.cli.output import print_error, print_line
 from app.cli.probes import Probe, warn_about_certificates
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
-from app.core.errors import StoreError
+from app.core.errors import StoreError, Unavailable
 from app.core.limits import READY_SECONDS_MAX
 from app.core.model import make_id
 from app.runtime import service_manager
@@ -203,6 +203,8 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
             database_run.write_witnesses(directory.root)
             copy_keeper.prepare_standbys(settings, print_error, create=not is_failover)
     except (StoreError, MigrationError) as error:
+        if isinstance(error, Unavailable) and (hint := disk_checks.full_disk_hint(directory.root)):
+            raise CannotStart(f"data directory {directory.root}: {error}{hint}") from error
         raise cli_supervisor.refusal_for(error) from error
     except (OSError, sqlite3.Error) as error:
         raise CannotStart(
