@@ -8,7 +8,7 @@ import pytest
 
 from tests.chaos.accidents.client import CHUNKED, INLINE, Client
 from tests.chaos.accidents.layouts import DISKS
-from tests.chaos.accidents.sandbox import call, program, run_in_sandbox
+from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.chaos.disk_pairs import ServerOnLoopDevices
 from tests.integration.processes import eventually
 from tests.integration.server import ROOT
@@ -16,7 +16,7 @@ from tests.integration.server import ROOT
 
 def hang(directory: Path) -> str:
     """In a sandbox. Killed workers cannot end while they wait for a frozen file system, and keep their locks."""
-    server = ServerOnLoopDevices(directory, program(ROOT), DISKS)
+    server = ServerOnLoopDevices(directory, ROOT, DISKS)
     client = Client(server, random.Random(1))
     server.install()
     client.write_first_half()
