@@ -85,6 +85,7 @@ def start_binding(running: WorkerProcess, database: ClusterDatabase, cluster: Cl
     binding = DatabaseBinding(database, cluster, CLOCK_AND_IDS, hooks)
     running.run_every("database", limits.POSITION_REMEMBER_SECONDS, binding.check).run_now()
     running.run_every("database position", limits.POSITION_REMEMBER_SECONDS, binding.record)
+    running.at_end(binding.remember_last)
     return binding
 
 

@@ -136,14 +136,14 @@ def _open_control_state(running: WorkerProcess) -> StateFileWriter:
 
 def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[SqlStore, DatabaseBinding | None]:
     """MySQL or MariaDB is bound and verified as in a cluster. The front process has verified an SQLite database."""
-    settings, binding = running.config.settings, None
-    if settings.metadata_url:
-        store, verified = gateway_database.open_verified(settings, cluster.state)
-        binding = gateway_database.start_binding(running, verified, cluster)
-    else:
+    settings = running.config.settings
+    if not settings.metadata_url:
         store = stores.open_metadata(settings)
-    running.at_end(store.close)
-    return store, binding
+        running.at_end(store.close)
+        return store, None
+    store, verified = gateway_database.open_verified(settings, cluster.state)
+    running.at_end(store.close)  # first, so that it runs after the binding's last use of the store
+    return store, gateway_database.start_binding(running, verified, cluster)
 
 
 def _repair_state_files(running: WorkerProcess, cluster: StateFileWriter) -> None:

@@ -144,3 +144,19 @@ def test_gateway_that_starts_without_its_sqlite_database_serves_nothing(tmp_path
     finally:
         gateway.terminate()
         gateway.wait(60)
+
+
+@pytest.mark.slow
+def test_gateway_records_the_position_of_its_last_write_at_shutdown(tmp_path: Path) -> None:
+    root = tmp_path / "cluster"
+
+    def positions() -> list[int]:
+        return [json.loads(path.read_text())[1] for path in root.rglob("database.json")]
+
+    with running(root, shape=SHAPE) as process:
+        assert client(root).call("PUT", "/kept").status == 200
+        assert eventually(lambda: positions() == [1])  # the next periodic record is a second away
+        assert client(root).call("PUT", "/kept/last", b"acknowledged").status == 200
+        process.terminate()
+        assert process.wait(60) == 0
+    assert positions() == [2]

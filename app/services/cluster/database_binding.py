@@ -67,6 +67,12 @@ class DatabaseBinding:
         self._report("")
         self._hooks.remember(self._current)
 
+    def remember_last(self) -> None:
+        """At shutdown: remember the changes since the last `check`. Raises StoreError."""
+        if self._current.database_id:
+            with suppress(WrongDatabase):
+                self._hooks.remember(self._database.verify())
+
     def record(self) -> None:
         """Record a position that has advanced in the control state, unless any gateway did so within
         POSITION_RECORD_SECONDS. Raises Unavailable."""
