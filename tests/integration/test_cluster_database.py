@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from app.adapters.metadata import mysql
+from tests.chaos.accidents import damage
 from tests.integration.processes import eventually
 from tests.integration.recovery_page import SCENARIOS, run_line
 from tests.integration.server import ROOT, ZAPFS, clean_environment
@@ -54,23 +55,11 @@ class Operator:
         return answer.status, answer.body
 
     def dump(self) -> list[str]:
-        """Statements in the order of mariadb-dump, which the server's package does not include."""
-        statements = []
-        with mysql.cursor(self._database) as cursor:
-            cursor.execute("SHOW TABLES")
-            for (table,) in sorted(cursor.fetchall()):
-                cursor.execute(f"SHOW CREATE TABLE {table}")
-                statements.append(cursor.fetchall()[0][1])
-                cursor.execute(f"SELECT * FROM {table}")
-                if rows := [f"({', '.join(map(mysql.literal, row))})" for row in cursor.fetchall()]:
-                    statements.append(f"INSERT INTO {table} VALUES {', '.join(rows)}")
-        return statements
+        return damage.dump(self._database)
 
     def replace_database(self, dump: list[str]) -> None:
         """The connections of the gateway stay open."""
-        with mysql.cursor(self._database) as cursor:
-            for statement in ("DROP DATABASE zapfs", "CREATE DATABASE zapfs", "USE zapfs", *dump):
-                cursor.execute(statement)
+        damage.load(self._database, dump)
 
 
 def assert_refused(operator: Operator, root: Path, reason: str) -> None:
