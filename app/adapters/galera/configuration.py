@@ -1,0 +1,158 @@
+"""The configuration of a member's MariaDB server, which is written again before every start."""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pymysql.converters import escape_string
+
+from app.core.limits import GIB, MEMBER_PORTS, MIB
+
+ADMINISTRATOR: Final = "zapfs_supervisor"
+
+_READ_WRITE: Final = "SELECT, INSERT, UPDATE, DELETE"
+_MIGRATE: Final = f"{_READ_WRITE}, CREATE, ALTER, DROP, INDEX"
+_FILE_BYTES: Final = (16 * MIB, 2 * GIB)  # least and most, of the redo log and of Galera's cache
+
+
+class MemberAddress(NamedTuple):
+    """`host`: an IPv6 address has brackets. `port`: the first of MEMBER_PORTS."""
+
+    host: str
+    port: int
+
+    @classmethod
+    def of(cls, name: str) -> "MemberAddress":
+        """Parse HOST:PORT."""
+        host, _, port = name.rpartition(":")
+        return cls(host, int(port))
+
+    def at(self, offset: int) -> str:
+        """HOST:PORT of one of the member's ports."""
+        return f"{self.host}:{self.port + offset}"
+
+    @property
+    def supervisor(self) -> tuple[str, int]:
+        """The socket address of the member's supervisor."""
+        return self.host.strip("[]"), self.port + MEMBER_PORTS - 1
+
+
+@dataclass(frozen=True, slots=True)
+class MemberOptions:
+    """`name`, `members`: HOST:PORT. `bind`: the listen address, without a port. `extra`: another options file."""
+
+    name: str
+    members: tuple[str, ...]
+    bind: str
+    memory_bytes: int
+    password: str = field(repr=False)
+    migration_password: str = field(repr=False)
+    extra: Path | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class LocalAccess:
+    """The files of a server, and the password of ADMINISTRATOR, who can connect only through `socket`."""
+
+    root: Path
+    data: Path
+    socket: Path
+    provider: Path
+    password: str = field(repr=False)
+
+
+def server_options(options: MemberOptions, local: LocalAccess, listen: str, cluster_name: str) -> str:
+    """The options file. `listen`: an IP address. The operator's file overrides the tuning, but nothing after it."""
+    own, tls = MemberAddress.of(options.name), local.root / "tls"
+    bind = MemberAddress(f"[{listen}]" if ":" in listen else listen, own.port)
+    least, most = _FILE_BYTES
+    provider = {
+        "pc.recovery": "false",  # Galera's own restart does not wait for the member with the latest writes
+        "gmcast.listen_addr": f"ssl://{bind.at(1)}",
+        "ist.recv_addr": own.at(2),
+        "ist.recv_bind": bind.at(2),
+        "gcache.size": min(max(options.memory_bytes // 2, least), most),
+        "socket.ssl_key": tls / "key.pem",
+        "socket.ssl_cert": tls / "certificate.pem",
+        "socket.ssl_ca": tls / "authority.pem",
+    }
+    tuning = {
+        "innodb_buffer_pool_size": options.memory_bytes,
+        "innodb_log_file_size": min(max(options.memory_bytes // 4 // MIB * MIB, least), most),
+        "max_connections": 4000,
+        "max_allowed_packet": "64M",
+        "wsrep_slave_threads": 4,
+        "log_warnings": 1,  # gateways close connections without a QUIT
+    }
+    required = {
+        **_server_files(local),
+        "bind_address": listen,
+        "port": own.port,
+        "skip_name_resolve": "ON",
+        "read_only": "ON",  # until the supervisor has made the member's copy durable
+        "innodb_flush_log_at_trx_commit": 1,
+        "innodb_autoinc_lock_mode": 2,
+        "binlog_format": "ROW",
+        **_replication(options, local, cluster_name),
+        "wsrep_provider_options": ";".join(f"{name}={value}" for name, value in provider.items()),
+    }
+    transfer = {"ssl-mode": "VERIFY_CA", "encrypt": 3, "sockopt": f",bind={bind.host}"}
+    transfer |= {"tca": tls / "authority.pem", "tcert": tls / "certificate.pem", "tkey": tls / "key.pem"}
+    include = f"!include {options.extra}\n" if options.extra else ""
+    head = "# Written by `zapfs database serve` at every start. Put your own options into database_options.\n"
+    return head + _group("mysqld", tuning) + include + _group("mysqld", required) + _group("sst", transfer)
+
+
+def client_options(local: LocalAccess) -> str:
+    """The options file with which the `mariadb` client connects as the administrator."""
+    return _group("client", {"user": ADMINISTRATOR, "password": local.password, "socket": local.socket})
+
+
+def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
+    """Statements that the server runs at every start. They are not replicated, so each member has the passwords of its
+    own settings."""
+    users = {"zapfs": (options.password, _READ_WRITE if options.migration_password else _MIGRATE)}
+    if options.migration_password:
+        users["zapfs_migrate"] = options.migration_password, _MIGRATE
+    statements = [
+        "SET SESSION wsrep_on = OFF",
+        f"CREATE OR REPLACE USER {ADMINISTRATOR}@localhost IDENTIFIED BY '{local.password}'",
+        f"GRANT ALL ON *.* TO {ADMINISTRATOR}@localhost WITH GRANT OPTION",
+        "CREATE DATABASE IF NOT EXISTS zapfs",
+    ]
+    for user, (password, privileges) in users.items():
+        statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'")
+        statements.append(f"GRANT {privileges} ON zapfs.* TO {user}@'%'")
+    return "".join(f"{statement};\n" for statement in statements)
+
+
+def _server_files(local: LocalAccess) -> dict[str, object]:
+    return {
+        "datadir": local.data,
+        "socket": local.socket,
+        "pid_file": local.root / "mariadbd.pid",
+        "init_file": local.root / "accounts.sql",
+        "ssl_ca": local.root / "tls" / "authority.pem",
+        "ssl_cert": local.root / "tls" / "certificate.pem",
+        "ssl_key": local.root / "tls" / "key.pem",
+    }
+
+
+def _replication(options: MemberOptions, local: LocalAccess, cluster_name: str) -> dict[str, object]:
+    own = MemberAddress.of(options.name)
+    return {
+        "wsrep_on": "ON",
+        "wsrep_provider": local.provider,
+        "wsrep_cluster_name": cluster_name,
+        "wsrep_cluster_address": "gcomm://" + ",".join(MemberAddress.of(name).at(1) for name in options.members),
+        "wsrep_node_name": f"member-{options.members.index(options.name) + 1}",
+        "wsrep_node_address": own.at(1),
+        "wsrep_node_incoming_address": options.name,
+        "wsrep_sst_method": "mariabackup",
+        "wsrep_sst_receive_address": own.at(3),
+        "wsrep_sst_auth": f"{ADMINISTRATOR}:{local.password}",
+    }
+
+
+def _group(name: str, values: dict[str, object]) -> str:
+    return f"[{name}]\n" + "".join(f'{option} = "{value}"\n' for option, value in values.items())

@@ -1,0 +1,127 @@
+"""The files of a member, and what they say about its data.
+
+`zapfs-member.json` in MariaDB's directory holds the lineage. A full state transfer deletes it with everything else,
+and it is written again only when the new copy is durable. `joining.json`, outside that directory, lists the files from
+before a join, so that an interrupted transfer is recognized even if it has deleted only some of them.
+"""
+
+import ctypes
+import json
+import os
+import shutil
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from app.adapters.storage.segments import write_file
+from app.core.database_members import Data, Lineage
+from app.runtime.durable_files import sync_directory
+
+_TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
+_IGNORED: Final = ("lost+found",)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberDirectory:
+    """`root`: the supervisor's own files. `data`: MariaDB's data directory. Methods raise OSError and StoreError."""
+
+    root: Path
+    data: Path
+
+    @property
+    def _marker(self) -> Path:
+        return self.data / "zapfs-member.json"
+
+    @property
+    def _joining(self) -> Path:
+        return self.root / "joining.json"
+
+    @property
+    def _galera_state(self) -> Path:
+        return self.data / "grastate.dat"
+
+    def examine(self) -> tuple[Data, Lineage]:
+        """What the files say. Only a recovery shows whether INTACT and SINGLE data is usable."""
+        try:
+            before = json.loads(self._joining.read_bytes()) if self._joining.exists() else {}
+            is_joining = before.get("directory") == str(self.data.resolve())
+            if is_joining and not all(
+                path.exists() for path in (self._marker, *map(self.data.joinpath, before["files"]))
+            ):
+                return Data.INCOMPLETE, Lineage()
+            if self._marker.exists():
+                return Data.INTACT, Lineage(**json.loads(self._marker.read_bytes()))
+        except (ValueError, TypeError, AttributeError, KeyError):
+            return Data.DAMAGED, Lineage()
+        if (self.data / "ibdata1").exists():
+            return Data.SINGLE, Lineage()
+        return (Data.DAMAGED if self._entries() else Data.EMPTY), Lineage()
+
+    def begin_copy(self) -> None:
+        """Record that the data may be replaced from now on."""
+        self.data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        tables = [str(path.relative_to(self.data)) for pattern in _TABLE_FILES for path in self.data.glob(pattern)]
+        write_file(self._joining, json.dumps({"directory": str(self.data.resolve()), "files": tables}).encode())
+
+    def complete(self, lineage: Lineage) -> None:
+        """Make the data durable, which a state transfer does not do, and then mark it as a member's."""
+        _sync_file_system(self.data)
+        write_file(self._marker, json.dumps(lineage._asdict()).encode())
+        self._joining.unlink(missing_ok=True)
+        sync_directory(self.root)
+
+    def discard_transfer(self) -> None:
+        """Delete what an interrupted transfer had received but not yet moved into place."""
+        with suppress(FileNotFoundError):
+            shutil.rmtree(self.data / ".sst")
+        self.forget_history()
+
+    def has_tables(self) -> bool:
+        """Whether there is anything that could be a database. The next transfer would delete it."""
+        return any(entry.is_dir() or entry.name == "ibdata1" for entry in self._entries())
+
+    def set_aside(self, name: str) -> Path:
+        """Move the data into a new directory, which nothing deletes. Returns that directory."""
+        self.begin_copy()
+        target = self.root / "set-aside" / name
+        target.mkdir(mode=0o700, parents=True)
+        for entry in self._entries():
+            shutil.move(entry, target)
+        _sync_file_system(target)
+        return target
+
+    def saved_position(self, history: str) -> int:
+        """The position that Galera wrote at a clean shutdown in this history; -1 if there is none."""
+        with suppress(FileNotFoundError, KeyError, ValueError):
+            pairs = (line.partition(":") for line in self._galera_state.read_text().splitlines())
+            fields = {name: value.strip() for name, _, value in pairs}
+            if fields["uuid"] == history:
+                return int(fields["seqno"])
+        return -1
+
+    def allow_bootstrap(self, history: str, position: int) -> None:
+        """Tell Galera that this member is the most advanced."""
+        state = f"# GALERA saved state\nversion: 2.1\nuuid:    {history}\nseqno:   {position}\nsafe_to_bootstrap: 1\n"
+        write_file(self._galera_state, state.encode())
+
+    def forget_history(self) -> None:
+        """Make Galera begin a new history at a bootstrap, and request a full copy at a join. No table is changed."""
+        self._galera_state.unlink(missing_ok=True)
+        self.forget_cache()
+
+    def forget_cache(self) -> None:
+        """Delete Galera's cache of recent writes, which only serves other members' joins."""
+        (self.data / "galera.cache").unlink(missing_ok=True)
+
+    def _entries(self) -> list[Path]:
+        return [entry for entry in self.data.iterdir() if entry.name not in _IGNORED] if self.data.exists() else []
+
+
+def _sync_file_system(path: Path) -> None:
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if ctypes.CDLL(None, use_errno=True).syncfs(fd) != 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
+    finally:
+        os.close(fd)

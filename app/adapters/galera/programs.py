@@ -1,0 +1,85 @@
+"""Finds MariaDB's programs, and initializes a data directory. Manual: docs/replicated-database.md."""
+
+import os
+import shutil
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from app.core.errors import Unavailable
+
+SERVER: Final = "mariadbd"
+_INSTALL: Final = "mariadb-install-db"
+_INSTALL_SECONDS_MAX: Final = 300
+_PROVIDERS: Final = ("/usr/lib/galera", "/usr/lib64/galera-4", "/usr/lib64/galera", "/usr/lib/galera-4")
+_MEMBER_PROGRAMS: Final = {
+    SERVER: "mariadb-server",
+    _INSTALL: "mariadb-server",
+    "wsrep_sst_mariabackup": "mariadb-server",
+    "mariadb-backup": "mariadb-backup",
+    "socat": "socat",
+    "openssl": "openssl",
+    "ss": "iproute2",
+}
+
+
+def search_path() -> str:
+    """PATH, and the directories of server programs that an ordinary user's PATH lacks."""
+    return f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/usr/local/sbin:/usr/local/bin"
+
+
+def find_program(name: str) -> str:
+    """The path of a program; "" if it is not installed."""
+    return shutil.which(name, path=search_path()) or ""
+
+
+def find_provider() -> Path | None:
+    """Galera's library."""
+    return next((path for folder in _PROVIDERS if (path := Path(folder, "libgalera_smm.so")).exists()), None)
+
+
+def has_mariadb() -> bool:
+    """Whether a single server can run on this machine."""
+    return all(find_program(name) for name in (_INSTALL, SERVER))
+
+
+def require_galera() -> Path:
+    """Galera's library. Raises Unavailable, naming the packages, unless a member can run on this machine."""
+    missing = {package for name, package in _MEMBER_PROGRAMS.items() if not find_program(name)}
+    provider = find_provider()
+    if missing or provider is None:
+        packages = " ".join(sorted(missing if provider else missing | {"galera-4"}))
+        raise Unavailable(f"a replicated database needs programs that are missing. On Debian, install: {packages}")
+    return provider
+
+
+def user_options() -> Sequence[str]:
+    """Without this option, a server started by root changes to another user, who cannot read its files."""
+    return ["--user=root"] if os.geteuid() == 0 else []
+
+
+def install_database(data: Path, *options: str) -> None:
+    """Create MariaDB's system tables. Raises Unavailable, OSError."""
+    command = [
+        find_program(_INSTALL),
+        "--no-defaults",
+        f"--datadir={data}",
+        *user_options(),
+        "--skip-test-db",
+        *options,
+    ]
+    try:
+        done = subprocess.run(  # noqa: S603 -- found on this machine, with our own arguments
+            command, capture_output=True, text=True, timeout=_INSTALL_SECONDS_MAX, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        raise Unavailable(f"{_INSTALL} did not finish within {_INSTALL_SECONDS_MAX} s") from error
+    if done.returncode != 0:
+        raise Unavailable(f"{_INSTALL} failed: {first_error(done.stderr or done.stdout)}")
+
+
+def first_error(output: str) -> str:
+    """The line of a program's output that most likely names the cause of its failure."""
+    lines = output.strip().splitlines() or ["no output"]
+    return next((line for line in lines if "ERROR" in line), lines[-1])

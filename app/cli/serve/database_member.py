@@ -1,0 +1,233 @@
+"""`zapfs database serve`, `members` and `continue-without`: the commands of the replicated database.
+
+Manual: docs/replicated-database.md.
+"""
+
+import argparse
+import json
+import os
+import signal
+import socket
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from app.adapters.galera import programs
+from app.adapters.galera.configuration import LocalAccess, MemberAddress, MemberOptions
+from app.adapters.galera.directory import MemberDirectory
+from app.adapters.galera.peers import Peers, report_as_json, serve_reports
+from app.adapters.galera.server import MemberServer
+from app.adapters.node_tls import TlsIdentity, create_identity
+from app.cli.output import print_error, print_line
+from app.config.settings import Settings
+from app.core.cluster.database import ACCEPT_COMMAND
+from app.core.database_members import Data, Phase, Report, Reports
+from app.core.errors import StoreError
+from app.runtime import process, service_manager
+from app.runtime.telemetry.log import Log
+from roles.database_member import MemberSupervisor
+from roles.node import data_dir
+from roles.node.data_dir import CannotStart, InvalidSetting
+
+_POLL_SECONDS: Final = 1.0
+_CONTINUE_SECONDS_MAX: Final = 600.0
+_SOCKET_PATH_BYTES_MAX: Final = 107
+_UNQUOTABLE: Final = frozenset("\"';\\\n")  # in MariaDB's options and the scripts of a state transfer
+
+
+def run(given: argparse.Namespace, settings: Settings) -> int:
+    """Returns 0, 1 after a failure, or 2 for a mistake in the settings."""
+    try:
+        if not settings.cluster_secret or not settings.database_members:
+            raise InvalidSetting("cluster_secret and database_members are required; specify the member's --config")
+        identity = _identity(settings)
+        if given.verb == "serve":
+            return _serve(settings, identity)
+        if given.verb == "members":
+            return _show_members(given, settings, identity)
+        return _continue_without(given, settings, identity)
+    except CannotStart as error:
+        print_error(str(error))
+        return error.code
+
+
+def synced_check(settings: Settings) -> Callable[[], bool]:
+    """A function that asks the members, at most once a second, whether all are synced."""
+    peers = Peers(settings.database_members, _identity(settings))
+
+    def is_synced() -> bool:
+        time.sleep(_POLL_SECONDS)
+        return _count_synced(peers.collect()) == len(settings.database_members)
+
+    return is_synced
+
+
+def _identity(settings: Settings) -> TlsIdentity:
+    return create_identity(settings.cluster_secret, "database", settings.cluster_secret_secondary)
+
+
+def _own_name(settings: Settings) -> str:
+    name = settings.advertise.lower()
+    if name not in settings.database_members:
+        raise InvalidSetting(f"advertise must be one of database_members: {', '.join(settings.database_members)}")
+    return name
+
+
+def _serve(settings: Settings, identity: TlsIdentity) -> int:
+    os.umask(0o077)
+    options = _member_options(settings)
+    directory = MemberDirectory(settings.data_dir, settings.database_dir or settings.data_dir / "mysql")
+    if any(_UNQUOTABLE & set(str(path)) for path in (directory.root, directory.data)):
+        raise InvalidSetting("data_dir and database_dir cannot contain quotes, semicolons or backslashes")
+    if directory.root.is_relative_to(directory.data):
+        raise InvalidSetting("data_dir cannot be in database_dir, which a state transfer replaces")
+    try:
+        provider = programs.require_galera()
+    except StoreError as error:
+        raise InvalidSetting(str(error)) from error
+    data_dir.claim(directory.root, "database", time.time_ns() // 1_000_000, "database member")
+    listener = _listen(options)
+    process.adopt_orphans()
+    process.raise_open_file_limit()
+    log = Log(settings.log_level, lambda: time.time_ns() // 1_000_000)
+
+    def write_log(level: str, event: str, reason: str) -> None:
+        log.write(level, event, reason=reason)
+        log.flush()
+        service_manager.show_status(f"{event}: {reason}" if reason else event)
+
+    with _socket_path(directory.root) as path:
+        local = LocalAccess(directory.root, directory.data, path, provider, os.urandom(16).hex())
+        peers = Peers([name for name in options.members if name != options.name], identity)
+        report = Report(options.name, options.members, Phase.CHECKING)
+        supervisor = MemberSupervisor(report, directory, MemberServer(options, local, identity), peers, write_log)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: supervisor.stopping.set())
+        serve_reports(listener, identity, supervisor.respond)
+        service_manager.notify("READY=1")
+        supervisor.run()
+    return 0
+
+
+def _member_options(settings: Settings) -> MemberOptions:
+    name, extra = _own_name(settings), settings.database_options
+    if not settings.database_password:
+        raise InvalidSetting("database_password is required, and must be the password in the gateways' metadata_url")
+    if extra and not (extra.is_file() and os.access(extra, os.R_OK)):
+        raise InvalidSetting(f"database_options: {extra} is not a readable file")
+    bind = settings.database_bind or MemberAddress.of(name).host
+    passwords = settings.database_password, settings.database_migration_password
+    return MemberOptions(name, settings.database_members, bind, settings.database_memory, *passwords, extra)
+
+
+def _listen(options: MemberOptions) -> socket.socket:
+    host, port = MemberAddress(options.bind, MemberAddress.of(options.name).port).supervisor
+    try:
+        family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        return socket.create_server(address, family=family)
+    except OSError as error:
+        raise CannotStart(f"cannot listen on {options.bind}:{port}: {error.strerror}") from error
+
+
+@contextmanager
+def _socket_path(root: Path) -> Iterator[Path]:
+    path = root / "mariadbd.sock"
+    if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX:
+        yield path
+        return
+    with tempfile.TemporaryDirectory(prefix="zapfs-") as short:
+        yield Path(short, path.name)
+
+
+def _show_members(given: argparse.Namespace, settings: Settings, identity: TlsIdentity) -> int:
+    names = [_own_name(settings)] if given.local else settings.database_members
+    peers, deadline = Peers(names, identity), time.monotonic() + given.wait
+    while True:
+        reports = peers.collect()
+        is_healthy = _count_synced(reports) == len(names)
+        if is_healthy or time.monotonic() >= deadline:
+            break
+        time.sleep(_POLL_SECONDS)
+    if given.json:
+        unreachable = {
+            name: {"name": name, "phase": "unreachable", "detail": why} for name, why in peers.failures.items()
+        }
+        members = [unreachable.get(name) or report_as_json(reports[name]) for name in names]
+        print_line(json.dumps({"healthy": is_healthy, "members": members}, indent=2))
+    else:
+        _print_members(names, reports, peers)
+    return int(not is_healthy)
+
+
+def _count_synced(reports: Reports) -> int:
+    """Of the largest group of synced members that have the same database."""
+    lineages = [report.lineage.branch for report in reports.values() if report.phase is Phase.SYNCED]
+    return max(map(lineages.count, lineages), default=0)
+
+
+def _print_members(names: Sequence[str], reports: Reports, peers: Peers) -> None:
+    rows = [("MEMBER", "STATE", "POSITION", "DETAIL")]
+    for name in names:
+        if report := reports.get(name):
+            rows.append((name, report.phase, str(report.position) if report.position >= 0 else "-", report.detail))
+        else:
+            rows.append((name, "unreachable", "-", peers.failures[name]))
+    width = max(len(row[0]) for row in rows)
+    for name, state, position, detail in rows:
+        print_line(f"{name:{width}}  {state:13}  {position:>10}  {detail}".rstrip())
+
+
+def _continue_without(given: argparse.Namespace, settings: Settings, identity: TlsIdentity) -> int:
+    names = settings.database_members
+    without = [_member_named(word, names) for word in given.members]
+    peers = Peers(names, identity)
+    reports = peers.collect()
+    _print_members(names, reports, peers)
+    _require_reason_to_continue(names, without, reports)
+    if not given.new_database and not any(report.data in (Data.INTACT, Data.SINGLE) for report in reports.values()):
+        raise CannotStart(
+            "no remaining member has reported a copy of the database, so nothing was changed. To start with an empty "
+            "database and restore a backup into it, add --new-database"
+        )
+    print_line(
+        f"Writes that only {', '.join(without)} had will be lost. Make sure that these members are stopped and not "
+        "merely unreachable: otherwise two databases accept writes."
+    )
+    if not given.yes:
+        raise CannotStart("nothing was changed; repeat the command with --yes to continue")
+    deadline = time.monotonic() + _CONTINUE_SECONDS_MAX
+    while not _count_synced(reports := peers.collect(without)):
+        if time.monotonic() > deadline:
+            _print_members(names, reports, peers)
+            raise CannotStart(f"no member is synced after {_CONTINUE_SECONDS_MAX:.0f} s; see the members' logs")
+        time.sleep(_POLL_SECONDS)
+    print_line(f"The database is running. If the gateways report that it lacks writes, run `{ACCEPT_COMMAND}`.")
+    return 0
+
+
+def _member_named(word: str, names: Sequence[str]) -> str:
+    """A host is enough if it has one member."""
+    found = [name for name in names if word.strip().lower() in (name, MemberAddress.of(name).host)]
+    if len(found) != 1:
+        raise InvalidSetting(f"{word} does not name one of database_members: {', '.join(names)}")
+    return found[0]
+
+
+def _require_reason_to_continue(names: Sequence[str], without: Sequence[str], reports: Reports) -> None:
+    if _count_synced(reports):
+        raise CannotStart("the database is running, so nothing was changed. A member with an empty directory joins it")
+    if set(names) <= set(without):
+        raise CannotStart("at least one member must remain")
+    has_copy = any(report.data is Data.INTACT for report in reports.values())
+    blocking = (Data.DAMAGED, Data.EMPTY) if has_copy else (Data.DAMAGED,)
+    for name in names:
+        report = reports.get(name)
+        is_waiting = report is not None and report.phase is Phase.WAITING
+        is_unknown = report is None or (is_waiting and report.data in (Data.EMPTY, Data.DAMAGED))
+        if name in without and not is_unknown:
+            raise CannotStart(f"{name} responds and may have the latest writes, so nothing was changed")
+        if name not in without and (report is None or (is_waiting and report.data in blocking)):
+            raise CannotStart(f"the position of {name} is unknown too; repair that member, or name it as well")

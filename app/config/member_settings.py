@@ -1,0 +1,53 @@
+"""The settings of a member of the replicated database; a part of `Settings`."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from app.config import values as form
+from app.config.backup_settings import BackupSettings
+from app.config.declaration import DATABASE_MEMBER, MEMBERS, setting
+from app.core.limits import GIB, MIB
+
+_OF_MEMBER: Final = (MEMBERS, (DATABASE_MEMBER,))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberSettings(BackupSettings):
+    """See docs/replicated-database.md."""
+
+    database_members: tuple[str, ...] = setting(
+        _OF_MEMBER,
+        form.database_members,
+        (),
+        "HOST:PORT,...",
+        "All members of the database, the same on each. The port defaults to 3306, and each member also uses the next "
+        "four ports. `advertise` names this member.",
+    )
+    database_bind: str = setting(
+        _OF_MEMBER, form.listen_host, "", "HOST", "Address to listen on.", shown_default="the host of `advertise`"
+    )
+    database_password: str = setting(
+        _OF_MEMBER, form.secret, "", "text", "Password of the gateways' database user, `zapfs`. Required.", secret=True
+    )
+    database_migration_password: str = setting(
+        _OF_MEMBER,
+        form.secret,
+        "",
+        "text",
+        "Password of the user `zapfs_migrate`, for schema migrations. If unset, `zapfs` may run them.",
+        secret=True,
+    )
+    database_memory: int = setting(
+        _OF_MEMBER, form.size(32 * MIB, 4096 * GIB), GIB, "bytes", "Size of MariaDB's buffer pool."
+    )
+    database_dir: Path | None = setting(
+        _OF_MEMBER, form.path, None, "PATH", "MariaDB's data directory.", shown_default="`mysql` in the data directory"
+    )
+    database_options: Path | None = setting(
+        _OF_MEMBER,
+        form.path,
+        None,
+        "PATH",
+        "An additional MariaDB options file. It cannot override addresses, replication or durability.",
+    )

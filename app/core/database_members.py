@@ -1,0 +1,180 @@
+"""Decides what a member of the replicated database does next, from the reports of all members.
+
+Galera acknowledges a write when it is on the writer's disk and in the memory of the others. After a power failure only
+the most advanced member may therefore have it. The rule is: **a stopped cluster is bootstrapped only when all members
+have reported their position, and only by the most advanced one.** An unknown position blocks the bootstrap until an
+operator decides to continue without that member.
+
+Manual: docs/internals/replicated-database.md.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+CONTINUE_COMMAND: Final = "zapfs database continue-without"
+STALLED_SECONDS: Final = 10.0  # without a majority, before a member stops for a bootstrap
+DETACHED_SECONDS: Final = 60.0  # outside a running cluster, before a member restarts to join it
+
+
+class Phase(StrEnum):
+    """What a member is doing. Only in WAITING is its server stopped, and its position final."""
+
+    CHECKING = "checking"
+    WAITING = "waiting"
+    BOOTSTRAPPING = "bootstrapping"
+    JOINING = "joining"
+    SYNCED = "synced"
+    DETACHED = "detached"  # the server runs, but is not part of a majority or does not respond
+
+
+class Data(StrEnum):
+    """What a member's directory contains."""
+
+    INTACT = "intact"
+    EMPTY = "empty"  # new, or lost with whatever it contained
+    INCOMPLETE = "incomplete"  # a copy from a synced member was interrupted, so this member has no unique writes
+    SINGLE = "single"  # the database of a server that is not a member yet
+    DAMAGED = "damaged"
+
+
+class Lineage(NamedTuple):
+    """Which database a member has. Each time an operator continues without a member, a new `branch` of the next
+    `generation` leaves the branch `parent` at the position `fork`. `is_alone`: no other member has begun to join it."""
+
+    database_id: str = ""
+    branch: str = ""
+    generation: int = 0
+    parent: str = ""
+    fork: int = -1
+    is_alone: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """- `members`: the list that this member is configured with.
+    - `position`: Galera's sequence number of the last applied write; -1 for none.
+    - `token`: random; changes whenever the member enters WAITING.
+    - `detail`: for operators.
+    """
+
+    name: str
+    members: tuple[str, ...]
+    phase: Phase
+    data: Data = Data.EMPTY
+    lineage: Lineage = Lineage()  # noqa: RUF009 -- immutable
+    position: int = -1
+    token: str = ""
+    detail: str = ""
+
+
+Reports = Mapping[str, Report]
+"""By name, the member's own included. A member that did not respond has no entry."""
+
+
+class Action(StrEnum):
+    """What a waiting member does."""
+
+    WAIT = "wait"
+    JOIN = "join"
+    SET_ASIDE = "set aside"  # move the data away, then join
+    BOOTSTRAP = "bootstrap"
+
+
+class Decision(NamedTuple):
+    """`lineage`: of the cluster to join or to bootstrap."""
+
+    action: Action
+    reason: str
+    lineage: Lineage = Lineage()
+
+
+def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[str] = ()) -> Decision:
+    """The next step of a waiting member. `without`: the members that an operator has given up.
+
+    `earlier` was collected completely before `latest` began. Only if both agree was there a moment at which all members
+    were waiting. A single round could miss a cluster that moves from one member to another while it is collected.
+    """
+    if synced := [report for report in latest.values() if report.phase is Phase.SYNCED]:
+        return _decide_join(own, max(synced, key=lambda report: report.lineage.generation))
+    needed = [name for name in own.members if name not in without]
+    if missing := [name for name in needed if name not in latest]:
+        holders = [report for report in latest.values() if report.data is Data.INTACT]
+        waiting = [report for report in latest.values() if report.phase is Phase.WAITING]
+        unknown = [*missing, *(report.name for report in waiting if report.data in (Data.EMPTY, Data.DAMAGED))]
+        return _wait(
+            f"{', '.join(missing)} did not respond, and may have the latest writes", unknown if holders else ()
+        )
+    reports = [latest[name] for name in needed]
+    for report in reports:
+        if sorted(report.members) != sorted(own.members):
+            return _wait(f"{report.name} has other database_members; use the same list on all members")
+        if report.phase is not Phase.WAITING:
+            return _wait(f"{report.name} is {report.phase}")
+    if any(report.name not in earlier or earlier[report.name].token != report.token for report in reports):
+        return _wait("confirming that all members are waiting")
+    return _decide_bootstrap(own, reports, is_forced=bool(without))
+
+
+def stop_reason(own: Report, seconds: float, latest: Reports, without: Collection[str] = ()) -> str:
+    """Why a member stops its running server and returns to WAITING; "" if it does not. `seconds`: for how long neither
+    its phase has changed nor whether another member is synced."""
+    others = [report for report in latest.values() if report.name != own.name]
+    synced = [report for report in others if report.phase is Phase.SYNCED]
+    for report in synced:
+        if report.lineage.database_id == own.lineage.database_id and report.lineage.generation > own.lineage.generation:
+            return f"an operator has continued without this member on {report.name}"
+    if own.phase in (Phase.SYNCED, Phase.BOOTSTRAPPING):
+        return ""
+    if synced:
+        is_stuck = own.phase is Phase.DETACHED and seconds >= DETACHED_SECONDS
+        return "it has not rejoined the running cluster" if is_stuck else ""
+    # While a member is unreachable, a stop gains nothing, and Galera may still recover by itself.
+    if seconds >= STALLED_SECONDS and all(name in latest or name in without for name in own.members):
+        return "no member has a majority, so all restart from the most advanced one"
+    return ""
+
+
+def _decide_join(own: Report, donor: Report) -> Decision:
+    lineage = donor.lineage._replace(is_alone=False)
+    if own.data in (Data.EMPTY, Data.INCOMPLETE):
+        return Decision(Action.JOIN, f"copying the database of {donor.name}", lineage)
+    if own.lineage.database_id != lineage.database_id:
+        return _wait(f"this member has another database than {donor.name}; move it out of database_dir to join")
+    if own.lineage.generation > lineage.generation:
+        return _wait(f"{donor.name} was given up by an operator, and must stop first")
+    if own.data is Data.DAMAGED:
+        return Decision(Action.SET_ASIDE, "its data is damaged", lineage)
+    is_before_fork = own.lineage.branch == lineage.parent and own.position <= lineage.fork
+    if own.lineage.branch != lineage.branch and not is_before_fork:
+        return Decision(Action.SET_ASIDE, "it may have writes that the cluster has continued without", lineage)
+    return Decision(Action.JOIN, f"{donor.name} is synced", lineage)
+
+
+def _decide_bootstrap(own: Report, reports: Collection[Report], *, is_forced: bool) -> Decision:
+    if damaged := [report.name for report in reports if report.data is Data.DAMAGED]:
+        return _wait(f"the data of {', '.join(damaged)} is damaged, and may have had the latest writes", damaged)
+    holders = [report for report in reports if report.data in (Data.INTACT, Data.SINGLE)]
+    if len({report.lineage.database_id or report.name for report in holders}) > 1:
+        names = ", ".join(report.name for report in holders)
+        return _wait(f"{names} do not have the same database; move the unwanted ones out of database_dir")
+    best = min(holders or reports, key=lambda report: (-report.lineage.generation, -report.position, report.name))
+    empty = [report.name for report in reports if report.data is Data.EMPTY]
+    if empty and best.data is Data.INTACT and not best.lineage.is_alone:
+        return _wait(f"the data of {', '.join(empty)} is missing, and may have had the latest writes", empty)
+    if best.name != own.name:
+        return _wait(f"{best.name} bootstraps the cluster")
+    if best.data is not Data.INTACT:
+        reason = "converting the single server" if holders else "creating a new database"
+        return Decision(Action.BOOTSTRAP, reason, Lineage(own.token, own.token, is_alone=True))
+    if is_forced:
+        old = own.lineage
+        lineage = Lineage(old.database_id, own.token, old.generation + 1, old.branch, own.position, is_alone=True)
+        return Decision(Action.BOOTSTRAP, "an operator continues without other members", lineage)
+    return Decision(Action.BOOTSTRAP, "this member is the most advanced", own.lineage)
+
+
+def _wait(reason: str, unknown: Collection[str] = ()) -> Decision:
+    advice = f". If that cannot be fixed, run `{CONTINUE_COMMAND} {' '.join(unknown)}`" if unknown else ""
+    return Decision(Action.WAIT, reason + advice)

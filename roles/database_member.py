@@ -1,0 +1,226 @@
+"""The supervisor of one member of the replicated database. It runs MariaDB, and carries out the decisions of
+app/core/database_members.py.
+
+Manual: docs/replicated-database.md.
+"""
+
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from app.adapters.galera import programs
+from app.adapters.galera.directory import MemberDirectory
+from app.adapters.galera.peers import Peers
+from app.adapters.galera.server import NO_HISTORY, MemberServer, Position
+from app.core.database_members import Action, Data, Decision, Lineage, Phase, Report, Reports, decide, stop_reason
+from app.core.errors import Corrupt, StoreError
+
+ORDER_SECONDS: Final = 15.0
+"""An order to continue without members expires unless the operator's command repeats it."""
+_POLL_SECONDS: Final = 0.5
+_SYNCED_POLL_SECONDS: Final = 1.0
+_SYNCED_COLLECT_SECONDS: Final = 5.0  # each report costs a TLS handshake
+_STALE_SECONDS: Final = 20.0  # a supervisor that hangs for longer no longer reports SYNCED
+_RECHECK_SECONDS: Final = 30.0  # between two recoveries of damaged data
+_RETRY_SECONDS_MAX: Final = 30.0
+_STOP_SECONDS: Final = 60.0
+_UNSYNCED_STOP_SECONDS: Final = 10.0
+_FULL_COPY_AFTER: Final = 2  # failed starts, before a member stops trying an incremental transfer
+
+
+class MemberSupervisor:
+    """`run` needs the main thread, whose death kills the server. `respond` may be called from any thread.
+
+    `log(level, event, reason)` writes a record.
+    """
+
+    def __init__(
+        self,
+        report: Report,
+        directory: MemberDirectory,
+        server: MemberServer,
+        peers: Peers,
+        log: Callable[[str, str, str], None],
+    ) -> None:
+        self.stopping = threading.Event()
+        self._report = report
+        self._reported_at = time.monotonic()
+        self._directory = directory
+        self._server = server
+        self._peers = peers
+        self._log = log
+        self._order: tuple[Sequence[str], float] = (), 0.0
+        self._position = Position()
+        self._failed_starts = 0
+
+    def respond(self, without: Sequence[str]) -> Report:
+        """The member's report. `without`: an operator's order, if not empty."""
+        if without:
+            self._order = without, time.monotonic() + ORDER_SECONDS
+        report = self._report
+        if report.phase is Phase.SYNCED and time.monotonic() - self._reported_at > _STALE_SECONDS:
+            return replace(report, phase=Phase.DETACHED, detail="the supervisor is blocked")
+        return report
+
+    def run(self) -> None:
+        """Run the server, and start it again whenever that is safe, until `stopping` is set."""
+        while not self.stopping.is_set():
+            try:
+                self._check_data()
+                if decision := self._wait_for_decision():
+                    self._failed_starts += 1
+                    self._supervise(self._start(decision))
+            except (StoreError, OSError) as error:
+                self._failed_starts += 1
+                if not self.stopping.is_set():
+                    self._publish(Phase.CHECKING, str(error), "error")
+            finally:
+                self._server.kill()
+            if self._failed_starts:
+                self.stopping.wait(min(2.0 ** min(self._failed_starts - 1, 5), _RETRY_SECONDS_MAX))
+
+    def _check_data(self) -> None:
+        self._publish(Phase.CHECKING, "reading the position")
+        data, lineage = self._directory.examine()
+        self._position, detail = Position(), ""
+        if data in (Data.INTACT, Data.SINGLE):
+            self._server.configure(lineage)
+            try:
+                recovered = self._server.recover(self.stopping.is_set)
+            except Corrupt as error:
+                data, detail = Data.DAMAGED, str(error)
+            else:
+                number = max(recovered.number, self._directory.saved_position(recovered.history))
+                self._position = recovered._replace(number=number) if data is Data.INTACT else Position()
+        elif data is Data.DAMAGED:
+            detail = f"{self._directory.data} is neither empty nor a readable member's directory"
+        if detail:
+            self._log("error", "database member damaged", detail)
+        position, token = self._position.number, os.urandom(8).hex()
+        self._publish(Phase.WAITING, f"the data is {data}", data=data, lineage=lineage, position=position, token=token)
+
+    def _wait_for_decision(self) -> Decision | None:
+        """None if the data must be checked again, because an operator may have changed it."""
+        earlier: Reports = {}
+        began, files = time.monotonic(), self._directory.examine()
+        while not self.stopping.is_set():
+            latest = self._collect()
+            if self._directory.examine() != files:
+                return None
+            decision = decide(self._report, earlier, latest, self._without())
+            if decision.action is not Action.WAIT:
+                return decision
+            failures = "".join(f" ({name}: {why})" for name, why in self._peers.failures.items())
+            self._publish(Phase.WAITING, decision.reason + failures)
+            if self._report.data is Data.DAMAGED and time.monotonic() - began > _RECHECK_SECONDS:
+                return None
+            earlier = latest
+            self.stopping.wait(_POLL_SECONDS)
+        return None
+
+    def _start(self, decision: Decision) -> Lineage:
+        """Returns the lineage that the member has once it is synced."""
+        before, lineage = self._report, decision.lineage
+        is_bootstrap = decision.action is Action.BOOTSTRAP
+        self._publish(Phase.BOOTSTRAPPING if is_bootstrap else Phase.JOINING, decision.reason, lineage=lineage)
+        if is_bootstrap:
+            self._prepare_bootstrap(before, lineage)
+        else:
+            self._prepare_join(before, decision)
+        self._server.configure(lineage)
+        self._server.start(self._position, bootstrap=is_bootstrap)
+        return lineage
+
+    def _prepare_bootstrap(self, before: Report, lineage: Lineage) -> None:
+        directory = self._directory
+        if before.data in (Data.EMPTY, Data.INCOMPLETE):
+            if before.data is Data.INCOMPLETE:  # every complete copy is lost, so an operator may want even this one
+                self._set_aside("no member has a complete copy")
+            directory.begin_copy()
+            programs.install_database(directory.data, "--innodb-log-file-size=16M")
+        if self._failed_starts > 1:
+            directory.forget_cache()
+        if self._position.history == NO_HISTORY:
+            directory.forget_history()
+        else:
+            directory.allow_bootstrap(*self._position)
+        directory.complete(lineage)
+
+    def _prepare_join(self, before: Report, decision: Decision) -> None:
+        if decision.action is Action.SET_ASIDE:
+            self._set_aside(decision.reason)
+        elif before.data is Data.INCOMPLETE:
+            self._directory.discard_transfer()
+            if self._directory.has_tables():  # probably part of a copy, but an operator may have put a database there
+                self._set_aside("the directory has tables from an interrupted copy")
+        if (
+            before.data is not Data.INTACT
+            or decision.action is Action.SET_ASIDE
+            or self._failed_starts > _FULL_COPY_AFTER
+        ):
+            self._position = Position()
+            self._directory.forget_history()
+        self._directory.begin_copy()
+
+    def _set_aside(self, reason: str) -> None:
+        target = self._directory.set_aside(time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
+        self._log("warning", "database set aside", f"{reason}; the files are in {target}, delete them when not needed")
+
+    def _supervise(self, lineage: Lineage) -> None:
+        """Follow the server until it exits or must stop."""
+        is_admitted, situation, since = False, None, time.monotonic()
+        latest: Reports = {}
+        collect_at = since
+        while (code := self._server.exit_code()) is None:
+            is_admitted = self._observe(lineage, is_admitted=is_admitted)
+            if self._report.phase is not Phase.SYNCED or lineage.is_alone or time.monotonic() >= collect_at:
+                latest, collect_at = self._collect(), time.monotonic() + _SYNCED_COLLECT_SECONDS
+            others = [report for report in latest.values() if report.name != self._report.name]
+            if lineage.is_alone and any(report.lineage == lineage._replace(is_alone=False) for report in others):
+                lineage = lineage._replace(is_alone=False)
+                self._directory.complete(lineage)
+            now = self._report.phase, any(report.phase is Phase.SYNCED for report in others)
+            if now != situation:
+                situation, since = now, time.monotonic()
+            reason = stop_reason(self._report, time.monotonic() - since, latest, self._without())
+            is_synced = self._report.phase is Phase.SYNCED
+            if reason or self.stopping.wait(_SYNCED_POLL_SECONDS if is_synced else _POLL_SECONDS):
+                self._publish(Phase.CHECKING, f"stopping: {reason or 'requested'}", "warning" if reason else "info")
+                self._server.stop(_STOP_SECONDS if is_synced else _UNSYNCED_STOP_SECONDS)
+                self._failed_starts = 0
+                return
+        self._publish(Phase.CHECKING, f"mariadbd exited with code {code}; its messages are above", "error")
+
+    def _observe(self, lineage: Lineage, *, is_admitted: bool) -> bool:
+        """Publish the server's state, and admit writes when it is first synced. Returns whether they are admitted."""
+        status = self._server.status()
+        if status is not None and status.is_caught_up:
+            if not is_admitted:
+                self._directory.complete(lineage)
+                self._server.admit_writes()
+                self._failed_starts = 0
+            self._publish(Phase.SYNCED, "", data=Data.INTACT, lineage=lineage, position=status.position)
+            return True
+        if status is not None and status.has_majority:
+            if is_admitted:
+                self._publish(Phase.JOINING, "catching up")
+        elif is_admitted or status is not None:
+            detail = "it is not part of a majority" if status else "mariadbd does not respond"
+            self._publish(Phase.DETACHED, detail, "warning")
+        return is_admitted
+
+    def _collect(self) -> Reports:
+        return self._peers.collect() | {self._report.name: self._report}
+
+    def _without(self) -> Sequence[str]:
+        without, until = self._order
+        return without if time.monotonic() < until and self._report.name not in without else ()
+
+    def _publish(self, phase: Phase, detail: str, level: str = "info", **changes: Any) -> None:
+        if (phase, detail) != (self._report.phase, self._report.detail):
+            self._log(level, f"database member {phase}", detail)
+        self._report = replace(self._report, phase=phase, detail=detail, **changes)
+        self._reported_at = time.monotonic()
