@@ -52,10 +52,12 @@ def load_migrations(dialect: str, directory: Path = DIRECTORY) -> list[Migration
     for path in sorted(directory.glob("*.sql")):
         match = _FILE.fullmatch(path.name)
         if match is None:
-            raise MigrationError(f"{path.name}: a migration is named NNNN_name.sql")
+            raise MigrationError(f"{path.name}: the file name of a schema migration must be NNNN_name.sql")
         found.append(Migration(int(match[1]), match[2], _section(path, dialect)))
     if [migration.number for migration in found] != list(range(1, len(found) + 1)):
-        raise MigrationError(f"migrations must be numbered 1, 2, 3, ...: {[migration.number for migration in found]}")
+        raise MigrationError(
+            f"schema migrations must be numbered 1, 2, 3, ...: {[migration.number for migration in found]}"
+        )
     return found
 
 
@@ -104,15 +106,16 @@ def _applied(connection: sqlite3.Connection, migrations: list[Migration]) -> int
     for (number, name, checksum), migration in zip(rows, migrations, strict=False):
         if (number, checksum) != (migration.number, migration.checksum):
             raise MigrationError(
-                f"migration {number} ({name}) was applied to this database with another text than the program's"
+                f"checksum mismatch in schema migration {number} ({name}): this database was migrated with a "
+                "different version of that file. Use the release that migrated it"
             )
     return len(rows)
 
 
 def _later_release(applied: int, known: int) -> MigrationError:
     return MigrationError(
-        f"the database was migrated by a later release of ZapFS (migration {applied}, this one has {known}). Start "
-        "that release, or restore the backup from before the upgrade"
+        f"the database was migrated by a later release of ZapFS (schema migration {applied}; this release supports up "
+        f"to {known}). Start that release, or restore the backup from before the upgrade"
     )
 
 
@@ -158,7 +161,7 @@ def _split_sqlite(sql: str) -> Iterator[str]:
             yield statement
             statement = ""
     if statement.strip():
-        raise MigrationError(f"a statement is not finished: {statement.strip()[:60]!r}")
+        raise MigrationError(f"unterminated SQL statement: {statement.strip()[:60]!r}")
 
 
 @contextmanager
@@ -191,19 +194,25 @@ class Cursor(Protocol):
     def fetchall(self) -> Any: ...
 
 
-def migrate_mysql(cursor: Cursor) -> int:
-    """Create or update the database; returns the number of the last migration.
+def mysql_tables(up_to: int | None = None) -> list[str]:
+    """The tables of a database with all migrations, or with those up to this number."""
+    script = "\n".join(migration.sql for migration in load_migrations("mysql", DIRECTORY)[:up_to])
+    return ["schema_migration", *re.findall(r"^CREATE TABLE (\w+)", script, re.MULTILINE)]
+
+
+def migrate_mysql(cursor: Cursor, up_to: int | None = None) -> int:
+    """Create or update the database; returns the number of the last migration. `up_to`: the last one to apply.
 
     Processes that call it at once take turns. Raises MigrationError as `migrate_sqlite`, and the driver's own errors.
     """
-    migrations = load_migrations("mysql", DIRECTORY)
+    migrations = load_migrations("mysql", DIRECTORY)[:up_to]
     cursor.execute("SELECT DATABASE()")
     ((database,),) = cursor.fetchall()
     lock = f"zapfs:{database}"[:64]
     cursor.execute("SELECT GET_LOCK(%s, %s)", (lock, LOCK_WAIT_S))
     if cursor.fetchall() != ((1,),):
         raise MigrationPending(
-            f"another process has been migrating this database for {LOCK_WAIT_S} s: end it and start again"
+            f"another process has been migrating this database for {LOCK_WAIT_S} s; stop that process and try again"
         )
     try:
         cursor.execute(_HISTORY)
@@ -230,7 +239,7 @@ def require_current(cursor: Cursor) -> None:
     migrations = load_migrations("mysql", DIRECTORY)
     done = _applied_mysql(cursor, migrations)[0] if is_initialized_mysql(cursor) else 0
     if done < len(migrations):
-        raise MigrationPending(f"the database is at migration {done} of {len(migrations)}: run zapfs migrate")
+        raise MigrationPending(f"the database is at schema migration {done} of {len(migrations)}: run zapfs migrate")
 
 
 def _applied_mysql(cursor: Cursor, migrations: list[Migration]) -> tuple[int, set[int]]:
@@ -243,7 +252,8 @@ def _applied_mysql(cursor: Cursor, migrations: list[Migration]) -> tuple[int, se
     for (number, name, checksum, _), migration in zip(rows, migrations, strict=False):
         if (number, checksum) != (migration.number, migration.checksum):
             raise MigrationError(
-                f"migration {number} ({name}) was applied to this database with another text than the program's"
+                f"checksum mismatch in schema migration {number} ({name}): this database was migrated with a "
+                "different version of that file. Use the release that migrated it"
             )
     return sum(row[3] for row in rows), {row[0] for row in rows if not row[3]}
 

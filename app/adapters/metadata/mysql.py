@@ -1,60 +1,54 @@
-"""MySQL and MariaDB: address, connections, transactions, and the translation of SQLite's statements.
+"""MySQL and MariaDB: transactions, retries, and the store.
 
 - Each change is a transaction of its own connection, retried while that is safe. If the connection is lost during
   COMMIT, the outcome is unknown and nothing is retried.
 - Statements whose results are not read yet wait, and are sent with the next ones in one round trip.
-- Only the primary is used: reads of a replica may be old.
+- Only the primary is used: reads of a replica may be old. mysql_writer.py finds it among several servers.
 
 Manual: docs/internals/metadata.md, sections "One set of statements" and "MySQL and MariaDB".
 """
 
-import re
-import select
-import ssl
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
-from functools import cache, lru_cache
 from time import monotonic
-from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
-from urllib.parse import parse_qs, unquote, urlsplit
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 from zlib import crc32
 
 import gevent
-import gevent.socket as green
-import gevent.ssl as green_ssl
 import pymysql
-from gevent import monkey
 from gevent.event import Event
-from gevent.lock import BoundedSemaphore
-from pymysql.constants import CLIENT
-from pymysql.converters import escape_string
 from pymysql.cursors import Cursor
 
 from app.adapters.metadata.database import SqlSession, Values
+from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
+from app.adapters.metadata.mysql_address import parse_mysql_url as parse_mysql_url
+from app.adapters.metadata.mysql_connection import Connection, Replication, connect_server, limit_idle_transactions
+from app.adapters.metadata.mysql_connection import drop_connection as drop_connection
+from app.adapters.metadata.mysql_dialect import render_statement
+from app.adapters.metadata.mysql_errors import (
+    ReadOnlyServer,
+    is_connection_lost,
+    is_read_only,
+    is_retryable,
+    store_error,
+)
+from app.adapters.metadata.mysql_pool import ConnectionPool
 from app.adapters.metadata.mysql_results import run_statements
+from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
 from app.adapters.metadata.store import SqlStore
-from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, Overloaded, StoreError, Unavailable, WrongDatabase
+from app.core.errors import OutcomeUnknown, Unavailable
 from app.core.limits import (
     BUCKET_TURN_SECONDS_MAX,
     BUCKETS_REMEMBERED_MAX,
     BUCKETS_REMEMBERED_SECONDS,
     CLOCK_DIFFERENCE_MS_MAX,
-    MIB,
     SQL_ANSWER_SECONDS_MAX,
-    SQL_CONNECT_SECONDS_MAX,
-    SQL_IDLE_SECONDS_MAX,
     SQL_KEY_SLOTS,
-    SQL_LOCK_SECONDS_MAX,
     SQL_MIGRATION_SECONDS_MAX,
-    SQL_PACKET_BYTES_MIN,
     SQL_PIPELINE_CHARS_MAX,
-    SQL_POOL_SECONDS_MAX,
-    SQL_PRIMARY_SECONDS,
     SQL_READ_ONLY_RETRY_SECONDS,
     SQL_RETRY_SECONDS_MAX,
-    SQL_STATEMENTS_MAX,
     SQL_SWITCHOVER_SECONDS_MAX,
     SQL_TRIES_MAX,
     SQL_USAGE_SLOTS,
@@ -63,559 +57,6 @@ from app.core.model import Bucket, BucketId
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-PORT = 3306
-
-
-# Error numbers of the servers and the driver.
-
-
-# The server rolled back: row changed meanwhile, lock wait timeout, deadlock, Group Replication certification failed. It
-# refused the statement: a migration changed the table since the transaction began.
-_RETRYABLE: Final = frozenset({1020, 1205, 1213, 1412, 3101})
-# 2000 to 2999 are the driver's own. 3169 and 4031: the session was killed, or idle for too long.
-_LOST: Final = frozenset({1053, 1152, 1158, 1159, 1160, 1161, 1180, 1927, 2006, 2013, 2014, 2027, 2055, 3169, 4031})
-_READ_ONLY_ERRORS: Final = frozenset(
-    {
-        1047,  # Galera: the node is not part of the primary component, or is not synchronized yet
-        1290,  # read_only or super_read_only is on; COMMIT too is refused with it, and undone
-        1792,  # the session's transactions are read-only, as its server gives them to new sessions
-        1836,  # read-only mode (innodb_read_only, innodb_force_recovery, a replica of a cloud's database)
-        1874,  # InnoDB is in read-only mode
-        3032,  # offline_mode is on
-        3100,  # Group Replication refused the commit before it happened: the member left the group
-        3168,  # the server is not available yet, or any more
-        3781,  # Group Replication: a new primary has not applied its backlog in time,
-        3782,  # was stopped before it had,
-        3783,  # or failed over it
-    }
-)
-_NO_TABLES: Final = frozenset({1049, 1146})  # no such database, no such table
-_FULL: Final = frozenset({28, 1021, 1114})
-_CORRUPT: Final = frozenset({126, 127, 1034, 1194, 1195, 1712, 1877})
-
-
-class UnsupportedServer(Unavailable):
-    """The server's configuration does not suit a metadata store. The text names the variable to change."""
-
-
-class ReadOnlyServer(UnsupportedServer):
-    """The server accepts no writes: it is a replica, or a primary that is being replaced."""
-
-
-def is_connection_lost(error: Exception) -> bool:
-    """Whether the connection failed. Its last statement may have been executed."""
-    return isinstance(error, OSError | pymysql.InterfaceError) or error_code(error) in _LOST
-
-
-def is_read_only(error: Exception) -> bool:
-    """Whether the server accepts no writes. The transaction was rolled back then, even if COMMIT got this answer."""
-    return error_code(error) in _READ_ONLY_ERRORS
-
-
-def is_retryable(error: Exception) -> bool:
-    """Whether the transaction failed because of a concurrent one, and may be run again."""
-    return error_code(error) in _RETRYABLE
-
-
-def store_error(error: Exception) -> StoreError:
-    """The store error for an error of the driver. Programming errors are raised again as they are."""
-    number = error_code(error)
-    if number in _NO_TABLES:
-        return _no_tables(error)
-    if number in _FULL:
-        return Full(error_text(error))
-    if number in _CORRUPT:
-        return Corrupt(error_text(error))
-    if isinstance(error, pymysql.IntegrityError):
-        return Conflict(error_text(error))
-    if number not in _READ_ONLY_ERRORS and isinstance(
-        error, pymysql.ProgrammingError | pymysql.DataError | pymysql.NotSupportedError
-    ):
-        raise error
-    return Unavailable(error_text(error))
-
-
-def _no_tables(error: Exception) -> WrongDatabase:
-    return WrongDatabase(
-        f"the metadata database lacks its tables ({error_text(error)}). Restore the right database, and run "
-        "`zapfs migrate` if it is from an earlier release"
-    )
-
-
-def error_code(error: Exception) -> int:
-    """The number of a server's or driver's error, 0 when it has none."""
-    return error.args[0] if error.args and isinstance(error.args[0], int) else 0
-
-
-def error_text(error: Exception) -> str:
-    """The error's number and the first line of its message. The driver's messages never contain the password."""
-    lines = str(error.args[1] if len(error.args) > 1 else error).strip().splitlines()
-    return f"MySQL {error_code(error)}: {lines[0] if lines else type(error).__name__}"
-
-
-@dataclass(frozen=True, slots=True)
-class MysqlAddress:
-    """A database and its user. Neither str() nor repr() shows the password.
-
-    `ca`: a PEM file of certificates, one of which must have signed the server's. "" does not verify the server.
-    """
-
-    host: str
-    port: int
-    user: str
-    password: str = field(repr=False)
-    database: str
-    socket: str = ""
-    ca: str = ""
-
-    def __str__(self) -> str:
-        server = self.socket or f"{self.host}:{self.port}"
-        return f"{server}/{self.database}"
-
-
-def parse_mysql_url(url: str) -> MysqlAddress:
-    """Parse mysql://USER:PASSWORD@HOST:PORT/NAME[?socket=PATH][&ca=PATH], with user, password and name percent-encoded.
-
-    Raises ValueError. Its text quotes nothing of the URL, which contains a password.
-    """
-    try:
-        parts = urlsplit(url)
-        port = parts.port or PORT
-    except ValueError:
-        raise ValueError("the database URL is not mysql://USER:PASSWORD@HOST:PORT/NAME") from None
-    if parts.scheme != "mysql" or not parts.hostname or not parts.username or not parts.path.strip("/"):
-        raise ValueError("the database URL is not mysql://USER:PASSWORD@HOST:PORT/NAME")
-    parameters = {name: values[-1] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
-    if not parameters.keys() <= {"socket", "ca"} or "" in parameters.values():
-        raise ValueError("the database URL may have only the parameters socket and ca, each with a path")
-    user, password, database = map(unquote, (parts.username, parts.password or "", parts.path.strip("/")))
-    return MysqlAddress(parts.hostname, port, user, password, database, **parameters)
-
-
-# Connections: opened, their session variables set, and the server's configuration checked.
-
-
-Connection: TypeAlias = "pymysql.Connection[Cursor]"
-ServerIdentity: TypeAlias = tuple[Any, ...]
-
-_SESSION: Final = (
-    "SET NAMES utf8mb4 COLLATE utf8mb4_bin;"
-    "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;"
-    "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', time_zone = '+00:00', autocommit = 1, "
-    f"innodb_lock_wait_timeout = {SQL_LOCK_SECONDS_MAX};"
-    "SHOW SESSION VARIABLES WHERE Variable_name IN ('version', 'version_comment', 'innodb_flush_log_at_trx_commit', "
-    "'log_bin', 'sync_binlog', 'binlog_format', 'wsrep_on', 'group_replication_single_primary_mode', 'sql_mode', "
-    "'read_only', 'innodb_read_only', 'tx_read_only', 'transaction_read_only', 'offline_mode', 'time_zone', "
-    "'max_allowed_packet', 'character_set_client', 'collation_connection', 'tx_isolation', 'transaction_isolation', "
-    "'group_replication_consistency')"
-)
-_IDENTITY: Final = "SELECT @@hostname, @@port, @@server_id, @@datadir, @@read_only"
-_OFF: Final = ("OFF", "0")
-_READ_ONLY_VARIABLES: Final = ("read_only", "innodb_read_only", "tx_read_only", "transaction_read_only", "offline_mode")
-_SESSION_VARIABLES: Final = {
-    "sql_mode": "STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION",
-    "time_zone": "+00:00",
-    "character_set_client": "utf8mb4",
-    "collation_connection": "utf8mb4_bin",
-    "tx_isolation": "READ-COMMITTED",
-    "transaction_isolation": "READ-COMMITTED",
-}
-# A primary that is cut off from its group would answer reads with old data. BEFORE makes it ask the group first.
-_GROUP_CONSISTENCY: Final = {
-    "EVENTUAL": "BEFORE",
-    "BEFORE_ON_PRIMARY_FAILOVER": "BEFORE",
-    "AFTER": "BEFORE_AND_AFTER",
-}
-_MARIADB_MIN: Final = (10, 6)  # the first with SKIP LOCKED
-_MYSQL_MIN: Final = (8, 0)
-
-
-def connect(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX) -> Connection:
-    """Open a connection in autocommit mode and check the server's configuration. Blocks only the calling greenlet.
-
-    With `address.ca` the connection uses TLS, and the server's certificate and name are verified. Without it, TCP
-    connections use TLS if the server offers it, unverified: that protects against eavesdropping only.
-
-    Raises Unavailable when the server does not answer or refuses the user, UnsupportedServer when it is too old or
-    misconfigured, ReadOnlyServer when it accepts no writes.
-    """
-    try:
-        sock = _open_socket(address)
-        connection: Connection = pymysql.connect(
-            host=address.host,
-            user=address.user,
-            password=address.password.encode(),  # text would be sent as Latin-1
-            database=address.database,
-            charset="utf8mb4",
-            autocommit=None,
-            client_flag=CLIENT.MULTI_STATEMENTS,
-            read_timeout=answer_s,
-            write_timeout=answer_s,
-            defer_connect=True,
-            ssl_disabled=True,
-        )
-        _encrypt(connection, address)
-        connection.connect(sock)
-    except (pymysql.MySQLError, OSError) as error:
-        raise _connect_error(address, error) from error
-    try:
-        server = _set_session(connection)
-        _check_server(server)
-        if consistency := group_consistency(server):
-            connection.cursor().execute(f"SET SESSION group_replication_consistency = '{consistency}'")
-    except (pymysql.MySQLError, OSError) as error:
-        drop_connection(connection)
-        raise _connect_error(address, error) from error
-    except UnsupportedServer as error:
-        drop_connection(connection)
-        raise type(error)(f"{address}: {error}") from error
-    return connection
-
-
-def server_identity(connection: Connection) -> ServerIdentity:
-    """What identifies the server of a connection. Raises ReadOnlyServer, and Unavailable when it does not answer."""
-    try:
-        cursor = connection.cursor()
-        cursor.execute(_IDENTITY)
-        ((*identity, read_only),) = cursor.fetchall()
-    except (pymysql.MySQLError, OSError) as error:
-        raise Unavailable(error_text(error)) from error
-    if str(read_only) not in _OFF:
-        raise ReadOnlyServer("the server has become read-only (read_only is ON)")
-    return tuple(identity)
-
-
-def drop_connection(connection: Connection) -> None:
-    """Close the socket without a QUIT. The server rolls back an open transaction."""
-    connection._force_close()  # type: ignore[attr-defined] # missing in the stubs
-
-
-@contextmanager
-def cursor(address: MysqlAddress) -> Iterator[Cursor]:
-    """A connection of its own for one task, such as a migration, with a long time limit. Raises StoreError."""
-    connection = connect(address, SQL_MIGRATION_SECONDS_MAX)
-    try:
-        yield connection.cursor()
-    except (pymysql.MySQLError, OSError) as error:
-        raise store_error(error) from error
-    finally:
-        drop_connection(connection)
-
-
-def _connect_error(address: MysqlAddress, error: Exception) -> Unavailable:
-    """The store error for a failed connection attempt."""
-    if error_code(error) in _NO_TABLES:
-        return WrongDatabase(f"{address}: {error_text(error)}. Create the database, or restore it if it was lost")
-    return (ReadOnlyServer if is_read_only(error) else Unavailable)(f"{address}: {error_text(error)}")
-
-
-def _open_socket(address: MysqlAddress) -> Any:
-    """A connected gevent socket, also in a process that gevent has not patched."""
-    if address.socket:
-        sock = green.socket(green.AF_UNIX, green.SOCK_STREAM)
-        sock.settimeout(SQL_CONNECT_SECONDS_MAX)
-        sock.connect(address.socket)
-    else:
-        sock = green.create_connection((address.host, address.port), timeout=SQL_CONNECT_SECONDS_MAX)
-        sock.setsockopt(green.IPPROTO_TCP, green.TCP_NODELAY, 1)
-        sock.setsockopt(green.SOL_SOCKET, green.SO_KEEPALIVE, 1)
-    return sock
-
-
-def _encrypt(connection: Connection, address: MysqlAddress) -> None:
-    """Set up TLS with a shared context. The driver would load certificates for each connection, which takes 50 ms.
-
-    `_secure` marks a Unix socket, which the driver recognizes only if it connected the socket itself. MySQL 8 may ask
-    for the plain password, and the driver sends it only over a secure connection.
-    """
-    driver: Any = connection
-    driver._secure = bool(address.socket)
-    if address.ca or not address.socket:
-        driver.ctx, driver.ssl, driver._ssl_required = _context(address.ca), True, bool(address.ca)
-
-
-@cache
-def _context(ca: str) -> ssl.SSLContext:
-    """A TLS context for gevent sockets. Raises OSError when `ca` cannot be read."""
-    context: ssl.SSLContext = green_ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if ca:
-        context.load_verify_locations(ca)
-    else:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    return context
-
-
-def _set_session(connection: Connection) -> dict[str, str]:
-    """Set the session variables; the values the server then has."""
-    cursor = connection.cursor()
-    cursor.execute(_SESSION)
-    rows: list[tuple[Any, ...]] = []
-    while True:
-        rows += cursor.fetchall()
-        if not cursor.nextset():
-            return {str(name): str(value) for name, value in rows}
-
-
-def group_consistency(server: Mapping[str, str]) -> str:
-    """The value that group_replication_consistency must get; "" when it suffices, or the plugin is not loaded."""
-    if "group_replication_single_primary_mode" not in server:
-        return ""
-    return _GROUP_CONSISTENCY.get(server.get("group_replication_consistency", ""), "")
-
-
-def _check_server(server: dict[str, str]) -> None:
-    """Raise UnsupportedServer for the first setting that could lose or corrupt acknowledged changes."""
-    mariadb = "mariadb" in (server["version"] + server.get("version_comment", "")).lower()
-    version = tuple(int(part) for part in server["version"].split("-")[0].split(".")[:2])
-    if version < (_MARIADB_MIN if mariadb else _MYSQL_MIN):
-        raise UnsupportedServer(f"the server is {server['version']}; MariaDB 10.6, MySQL 8.0 or newer is needed")
-    if server["innodb_flush_log_at_trx_commit"] != "1":
-        raise UnsupportedServer("innodb_flush_log_at_trx_commit must be 1, or a crash loses acknowledged changes")
-    if server["log_bin"] == "ON" and server["sync_binlog"] != "1":
-        raise UnsupportedServer("sync_binlog must be 1 while log_bin is ON, or a crash loses acknowledged changes")
-    if server["log_bin"] == "ON" and server.get("binlog_format") == "STATEMENT":
-        raise UnsupportedServer("binlog_format must be ROW or MIXED: transactions are READ COMMITTED")
-    if server.get("wsrep_on") == "ON":
-        raise UnsupportedServer("wsrep_on must be OFF: a cluster with several writers does not share row locks")
-    if server.get("group_replication_single_primary_mode") in _OFF:
-        raise UnsupportedServer(
-            "group_replication_single_primary_mode must be ON: a group with several primaries does not share row locks"
-        )
-    for name in _READ_ONLY_VARIABLES:
-        if server.get(name, "OFF") not in _OFF:
-            raise ReadOnlyServer(f"{name} must be OFF: reads of a replica may be old")
-    if int(server["max_allowed_packet"]) < SQL_PACKET_BYTES_MIN:
-        raise UnsupportedServer(f"max_allowed_packet must be {SQL_PACKET_BYTES_MIN // MIB} MiB or more")
-    for name, required in _SESSION_VARIABLES.items():
-        if server.get(name, required) != required:
-            raise UnsupportedServer(f"the session variable {name} is {server[name]} and cannot be set to {required}")
-
-
-# The connections of one process.
-
-
-_poll: Final[Callable[[], Any]] = monkey.get_original("select", "poll")  # used without a timeout, so it never blocks
-
-
-class ConnectionPool:
-    """At most `size` connections to the primary. The most recently used one is taken first.
-
-    The address may lead to another server after a failover. It is therefore followed again every SQL_PRIMARY_SECONDS,
-    and all connections to a former primary are dropped.
-    """
-
-    def __init__(self, connect: Callable[[], Connection], size: int) -> None:
-        self._connect = connect
-        self._free: list[tuple[Connection, float]] = []
-        self._slots = BoundedSemaphore(size)
-        self._primary: ServerIdentity | None = None
-        self._to_primary: set[Connection] = set()  # free and in use
-        self._checked_at = 0.0  # when a connection was last opened to find the primary
-        self._reachable = True  # whether that succeeded
-        self._answered_at = 0.0  # when a working connection was last returned
-        self._read_only: ReadOnlyServer | None = None  # the last refusal, until a primary is found
-        self._read_only_at = self._read_only_since = 0.0
-
-    @property
-    def awaits_primary(self) -> bool:
-        """Whether the primary became read-only only recently, so that a failover may still be in progress."""
-        return monotonic() - self._read_only_since < SQL_SWITCHOVER_SECONDS_MAX
-
-    def take(self) -> Connection:
-        """Take a working connection to the primary.
-
-        Raises ReadOnlyServer without a primary, Unavailable when no connection becomes free in time or can be opened.
-        """
-        if not self._slots.acquire(timeout=SQL_POOL_SECONDS_MAX):
-            answers = self._reachable and monotonic() - self._answered_at < SQL_POOL_SECONDS_MAX
-            raise (Overloaded if answers else Unavailable)(
-                f"no connection to the database was free within {SQL_POOL_SECONDS_MAX:g} s"
-            )
-        try:
-            if self._free and monotonic() - self._checked_at > SQL_PRIMARY_SECONDS:
-                self._check_primary()
-            while self._free:
-                connection, since = self._free.pop()
-                if self._is_usable(connection, monotonic() - since):
-                    return connection
-                self._drop(connection)
-            return self._open()
-        except BaseException:
-            self._slots.release()
-            raise
-
-    def give(self, connection: Connection, *, sound: bool) -> None:
-        """Return a connection. It is dropped unless it is `sound` (no open transaction) and leads to the primary."""
-        if sound and connection in self._to_primary:
-            self._answered_at = monotonic()
-            self._free.append((connection, monotonic()))
-        else:
-            self._drop(connection)
-        self._slots.release()
-
-    def forget_primary(self) -> None:
-        """Use no present connection again, because the server accepts no writes any more."""
-        self._primary = None
-        self._to_primary.clear()
-        self.close()
-
-    def close(self) -> None:
-        """Close the free connections."""
-        while self._free:
-            self._drop(self._free.pop()[0])
-
-    def _check_primary(self) -> None:
-        """Open a connection to see which server the address leads to now. It replaces the oldest free one."""
-        self._checked_at = monotonic()
-        try:
-            connection = self._open()
-        except UnsupportedServer:
-            self.forget_primary()
-            raise
-        except Unavailable:  # too many connections, or no answer: the present connections may still work
-            self._reachable = False
-            return
-        if self._free:
-            self._drop(self._free.pop(0)[0])
-        self._free.append((connection, monotonic()))
-
-    def _open(self) -> Connection:
-        """A new connection. If it leads to another server than the present ones, those are dropped."""
-        if self._read_only is not None and monotonic() - self._read_only_at < SQL_READ_ONLY_RETRY_SECONDS:
-            raise ReadOnlyServer(str(self._read_only))
-        try:
-            connection = self._connect()
-            identity = self._identity(connection)
-        except ReadOnlyServer as error:
-            if self._read_only is None:
-                self._read_only_since = monotonic()
-            self._read_only, self._read_only_at = error, monotonic()
-            raise
-        if identity != self._primary:
-            self.forget_primary()
-            self._primary = identity
-        self._to_primary.add(connection)
-        self._checked_at, self._reachable, self._read_only = monotonic(), True, None
-        return connection
-
-    def _identity(self, connection: Connection) -> ServerIdentity:
-        """See `server_identity`. The connection is dropped when this fails."""
-        try:
-            return server_identity(connection)
-        except BaseException:
-            self._drop(connection)
-            raise
-
-    def _drop(self, connection: Connection) -> None:
-        self._to_primary.discard(connection)
-        drop_connection(connection)
-
-    def _is_usable(self, connection: Connection, idle_s: float) -> bool:
-        """Whether an idle connection still works and leads to the primary.
-
-        Readable bytes mean that the server closed it. A connection lost without notice (a firewall, a network failure)
-        is found by a query, which is sent only after a longer idle time.
-        """
-        poll = _poll()
-        poll.register(connection._sock.fileno(), select.POLLIN)  # type: ignore[attr-defined]
-        if poll.poll(0):
-            return False
-        if self._reachable and idle_s < SQL_IDLE_SECONDS_MAX:
-            return True
-        try:
-            return self._identity(connection) == self._primary
-        except ReadOnlyServer:
-            self.forget_primary()
-            raise
-        except Unavailable:
-            return False
-
-
-# Translation of SQLite's statements, with values as literals.
-
-
-_MARK: Final = "\0"  # encloses the name of a value; no statement contains it
-_VALUE: Final = re.compile(f"{_MARK}(\\w+){_MARK}")
-_ROWS: Final = re.compile(rf"\(([\w., ]+)\) > \(({_MARK}\w+{_MARK}(?:, {_MARK}\w+{_MARK})*)\)")
-_NAMED: Final = re.compile(r":([a-z_]+)")
-_KEY: Final = re.compile(r"\bkey\b")
-_PRIMARY_INDEX: Final = re.compile(r"INDEXED BY (?:sqlite_autoindex_\w+_1|\w+_copy)\b")  # copies exist only in SQLite
-_INDEX: Final = re.compile(r"INDEXED BY (\w+)")
-_DO_NOTHING: Final = re.compile(r"(INSERT INTO \w+ \((\w+)\b.*) ON CONFLICT DO NOTHING")
-_INCREMENT: Final = re.compile(r"ON CONFLICT \([\w, ]+\) DO UPDATE SET ((?:\w+ = \w+ \+ excluded\.\w+(?:, )?)+)$")
-_EXCLUDED: Final = re.compile(r"excluded\.(\w+)")
-_UPDATE: Final = re.compile(r"ON CONFLICT \(\w+\) DO UPDATE SET (.*) WHERE (.*)")
-
-
-class StatementTemplate(NamedTuple):
-    """A translated statement, split where its values belong: one piece more than values."""
-
-    pieces: tuple[str, ...]
-    values: tuple[str, ...]
-
-
-def render_statement(statement: str, values: Values) -> str:
-    """The statement for MySQL, with its values as literals."""
-    pieces, names = translate_statement(statement)
-    text = [pieces[0]]
-    if isinstance(values, Mapping):
-        for name, piece in zip(names, pieces[1:], strict=True):
-            text += (literal(values[name]), piece)
-    else:
-        for name, piece in zip(names, pieces[1:], strict=True):
-            text += (literal(values[int(name)]), piece)
-    return "".join(text)
-
-
-@lru_cache(maxsize=SQL_STATEMENTS_MAX)
-def translate_statement(statement: str) -> StatementTemplate:
-    """Translate a statement from SQLite's dialect to MySQL's. Cached: the source has a fixed number of statements.
-
-    MySQL assigns the columns of an upsert one after another. So where an upsert has a condition, the column in the
-    condition must be assigned last.
-    """
-    parts = statement.split("?")
-    text = parts[0] + "".join(f"{_MARK}{at}{_MARK}{part}" for at, part in enumerate(parts[1:]))
-    text = _NAMED.sub(rf"{_MARK}\1{_MARK}", text)
-    text = _PRIMARY_INDEX.sub("FORCE INDEX (PRIMARY)", text)
-    text = _INDEX.sub(r"FORCE INDEX (\1)", text)
-    text = _DO_NOTHING.sub(r"\1 ON DUPLICATE KEY UPDATE \2 = \2", text)
-    text = _INCREMENT.sub(lambda match: "ON DUPLICATE KEY UPDATE " + _EXCLUDED.sub(r"VALUES(\1)", match[1]), text)
-    text = _UPDATE.sub(_update, text)
-    text = _ROWS.sub(_range, text)
-    pieces = _VALUE.split(text)
-    return StatementTemplate(tuple(_KEY.sub("`key`", piece) for piece in pieces[::2]), tuple(pieces[1::2]))
-
-
-def literal(value: Any) -> str:
-    """A value as an SQL literal. Bytes are hexadecimal, so that neither quoting nor a character set matters."""
-    if isinstance(value, bytes):
-        return f"x'{value.hex()}'"
-    if isinstance(value, str):
-        return f"'{escape_string(value)}'"
-    if isinstance(value, int):
-        return str(int(value))
-    if value is None:
-        return "NULL"
-    raise TypeError(f"no column has values of type {type(value).__name__}")
-
-
-def _update(match: re.Match[str]) -> str:
-    assignments, condition = match[1].split(", "), match[2]
-    columns = [assignment.partition(" = excluded.")[0] for assignment in assignments]
-    changed = ", ".join(f"{column} = IF({condition}, VALUES({column}), {column})" for column in columns)
-    return f"ON DUPLICATE KEY UPDATE {changed}"
-
-
-def _range(match: re.Match[str]) -> str:
-    """(a, b) > (x, y) as (a > x OR (a = x AND b > y)), for which MySQL uses an index."""
-    columns, values = match[1].split(", "), match[2].split(", ")
-    text = f"{columns[-1]} > {values[-1]}"
-    for column, value in list(zip(columns, values, strict=True))[-2::-1]:
-        text = f"({column} > {value} OR ({column} = {value} AND {text}))"
-    return text
 
 
 # Round trips: statements whose results are not read yet wait, and are sent with the next ones.
@@ -677,6 +118,7 @@ class Pipeline:
         self._results: list[PendingResult] = []
         self._chars = 0
         self._in_transaction = False
+        self._opening = 0  # statements that `begin` added
         self._begun = False  # START TRANSACTION was sent, and no COMMIT or ROLLBACK has succeeded
         self.committing = False  # COMMIT was sent and not answered: its outcome is unknown
 
@@ -701,11 +143,14 @@ class Pipeline:
         """Begin a transaction."""
         self._in_transaction = True
         self._add("START TRANSACTION")
+        if self.connection.replication is Replication.GALERA:
+            self.execute(FENCE, (self.usage_slot,))
+        self._opening = len(self._texts)
 
     def commit(self) -> None:
         """Send the waiting statements and COMMIT. The transaction is durable on return."""
-        if not self._begun and len(self._texts) == 1:
-            return  # only START TRANSACTION is waiting
+        if not self._begun and len(self._texts) == self._opening:
+            return  # the transaction is empty
         self._add("COMMIT")
         self.committing = True
         self.send()
@@ -809,7 +254,7 @@ class MysqlDatabase:
             except _RetryableError as error:
                 tries += 1
                 if tries == SQL_TRIES_MAX or monotonic() > deadline:
-                    raise Unavailable(f"the transaction failed {tries} times, at last with: {error}") from error
+                    raise Unavailable(f"the transaction failed {tries} times; last error: {error}") from error
                 pause_s = 0.001 * tries
             except ReadOnlyServer:
                 if not self._pool.awaits_primary:
@@ -858,6 +303,31 @@ def _caller_error(error: Exception, committing: bool) -> Exception:
     return _RetryableError(outcome) if is_read_only(error) or is_retryable(error) else outcome
 
 
+def connect(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX) -> Connection:
+    """Open one connection to the writer, outside the pool. Raises as WriterLocator.connect."""
+    locator = WriterLocator(address, lambda server: connect_server(server, answer_s))
+    deadline = monotonic() + (SQL_SWITCHOVER_SECONDS_MAX if address.others else 0)
+    while True:
+        try:
+            return locator.connect()
+        except ReadOnlyServer:
+            if monotonic() >= deadline:
+                raise
+        gevent.sleep(SQL_READ_ONLY_RETRY_SECONDS)
+
+
+@contextmanager
+def cursor(address: MysqlAddress) -> Iterator[Cursor]:
+    """A connection of its own for one task, such as a migration, with a long time limit. Raises StoreError."""
+    connection = connect(address, SQL_MIGRATION_SECONDS_MAX)
+    try:
+        yield connection.cursor()
+    except (pymysql.MySQLError, OSError) as error:
+        raise store_error(error) from error
+    finally:
+        drop_connection(connection)
+
+
 class MysqlStore(SqlStore):
     """The MetadataStore on a migrated MySQL or MariaDB database, for any number of gateways. Created after the fork."""
 
@@ -867,9 +337,20 @@ class MysqlStore(SqlStore):
         Opens the first connection. Raises Unavailable, UnsupportedServer, ReadOnlyServer.
         """
         address = parse_mysql_url(url)
-        pool = ConnectionPool(lambda: connect(address), connections)
-        pool.give(pool.take(), sound=True)
-        super().__init__(MysqlDatabase(pool), FreshBucketResolver())
+        locator = WriterLocator(address, connect_server)
+
+        def connect_pooled() -> Connection:
+            connection = locator.connect()
+            limit_idle_transactions(connection)
+            return connection
+
+        pool = ConnectionPool(connect_pooled, connections, fails_over=bool(address.others))
+        database = MysqlDatabase(pool)
+        if address.others:  # a failover may be in progress, and this waits for it
+            database.read(lambda _: None)
+        else:
+            pool.give(pool.take(), sound=True)
+        super().__init__(database, FreshBucketResolver())
 
     def lease_take(self, name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:
         """See MetadataStore. The database's clock counts, so that a host whose clock is ahead takes no lease that

@@ -1,42 +1,224 @@
-"""Asks a MySQL or MariaDB server how many host failures its acknowledged transactions survive."""
+"""Observes the servers of a MySQL or MariaDB database: their states, the writer, and the failures that it survives.
 
-from collections.abc import Mapping
-from contextlib import suppress
+A server counts as a replica only on its own word, or on that of its group's primary. Nothing is written.
+"""
 
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import gevent
 import pymysql
+from pymysql.constants import ER
+from pymysql.cursors import Cursor
 
-from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql_address import MysqlAddress
+from app.adapters.metadata.mysql_connection import Replication, connect_error, connect_server, drop_connection
+from app.adapters.metadata.mysql_dump import as_text, query
+from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
+from app.core.errors import Unavailable
+from app.core.limits import DATABASE_MEMBERS_MAX, DATABASE_PROBE_SECONDS_MAX, NODE_NAME_CHARS_MAX
+from app.core.placement import database_report as states
+from app.core.placement.database_report import DatabaseMember, host_failures_survived
 
-_STATUS = (
-    "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_size', 'wsrep_cluster_status', "
+_STATUS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_status', 'wsrep_cluster_state_uuid', 'wsrep_ready', "
+    "'wsrep_local_state', 'wsrep_incoming_addresses', 'wsrep_local_recv_queue', 'wsrep_last_committed', "
     "'Rpl_semi_sync_master_status', 'Rpl_semi_sync_master_clients', "
     "'Rpl_semi_sync_source_status', 'Rpl_semi_sync_source_clients')"
 )
-_GROUP = "SELECT count(*) FROM performance_schema.replication_group_members WHERE member_state = 'ONLINE'"
+_GROUP: Final = (
+    "SELECT member_id, member_host, member_port, member_state, member_role "
+    "FROM performance_schema.replication_group_members ORDER BY member_host, member_port"
+)
+_GROUP_LAG: Final = (
+    "SELECT member_id, count_transactions_remote_in_applier_queue "
+    "FROM performance_schema.replication_group_member_stats"
+)
+_GALERA_STATES: Final = {"2": states.DONOR, "4": states.SYNCED}  # by wsrep_local_state; the others are joining
+_GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "UNREACHABLE": states.UNREACHABLE}
 
 
-def count_replicas(address: mysql.MysqlAddress) -> int:
-    """See `replicas_of`. Members of Group Replication count only if the user may read them. Raises StoreError."""
-    with mysql.cursor(address) as cursor:
-        cursor.execute(_STATUS)
-        status = {_text(name).lower(): _text(value) for name, value in cursor.fetchall()}
-        members = 0
-        with suppress(pymysql.MySQLError):  # no such table, or no privilege
-            cursor.execute(_GROUP)
-            members = int(cursor.fetchall()[0][0])
-    return replicas_of(status, members)
+class Observation(NamedTuple):
+    """`replication`, `members`: as in DatabaseReport. `replicas`: hosts that may fail at the same time."""
+
+    replication: str
+    members: tuple[DatabaseMember, ...]
+    replicas: int
 
 
-def replicas_of(status: Mapping[str, str], group_members: int) -> int:
-    """`status`: variables by lower-case name. Galera and Group Replication need a majority. Semi-synchronous
-    replication waits for one replica. Asynchronous replicas may lack acknowledged writes, and do not count."""
-    galera = int(status.get("wsrep_cluster_size", "0")) if status.get("wsrep_cluster_status") == "Primary" else 0
-    is_semi_synchronous = any(
+class ServerView(NamedTuple):
+    """The response of one server. `address`: as its cluster knows it. `failure`: why there is no response. `status`:
+    variables by lower-case name. `fence`: the writer that its fence names. `group`: the members of its group."""
+
+    address: str
+    failure: Unavailable | None = None
+    host: str = ""
+    status: Mapping[str, str] = {}
+    fence: str = ""
+    group: tuple[DatabaseMember, ...] = ()
+
+    @property
+    def is_in_galera_majority(self) -> bool:
+        """Whether it is in a primary component."""
+        return self.status.get("wsrep_cluster_status") == "Primary"
+
+
+def observe_database(address: MysqlAddress) -> Observation:
+    """Ask all servers concurrently. Takes at most DATABASE_PROBE_SECONDS_MAX, and raises no store error."""
+    probes = [gevent.spawn(_probe, server) for server in address.servers]
+    try:
+        return observation_of([probe.get() for probe in probes])
+    finally:
+        gevent.killall(probes)
+
+
+def observation_of(views: Sequence[ServerView]) -> Observation:
+    """Asynchronous replicas may lack acknowledged writes and do not count. Semi-synchronous ones count as one."""
+    if any("wsrep_cluster_status" in view.status for view in views):
+        replication, members = states.GALERA, _galera_members(views)
+    elif primary := next((view for view in views if view.group), None):
+        replication, members = states.GROUP_REPLICATION, _group_members(primary, views)
+    else:
+        replication, members = "", [_unreplicated(view, is_first=view is views[0]) for view in views]
+    replicas = host_failures_survived(members) if replication else int(_is_semi_synchronous(views[0].status))
+    return Observation(replication, tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX])), replicas)
+
+
+def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
+    """The membership and the fence are those of the member that has applied the most transactions."""
+    majority = [view for view in views if view.is_in_galera_majority]
+    newest = max(majority, key=lambda view: int(view.status["wsrep_last_committed"]), default=None)
+    voters = newest.status["wsrep_incoming_addresses"].split(",") if newest else []
+    members: dict[str, DatabaseMember] = {}
+    for view in views:
+        member = _galera_member(view, newest, votes=view.address in voters)
+        members.setdefault(member.address, member)
+    for number, voter in enumerate(voters):
+        if voter not in members:
+            name, detail = voter or f"arbitrator {number}", "it is in the cluster, but not in metadata_url"
+            members[name] = DatabaseMember(name, states.UNKNOWN, votes=True, detail=detail)
+    writer = newest.fence if newest else ""
+    return [replace(one, is_writer=one.address == writer and one.lag is not None) for one in members.values()]
+
+
+def _galera_member(view: ServerView, newest: ServerView | None, *, votes: bool) -> DatabaseMember:
+    if view.failure is not None:
+        member = replace(_failed(view), votes=votes)
+        if votes and member.state == states.UNREACHABLE:
+            return replace(member, detail=f"it is in the cluster and may be copying the database; {member.detail}")
+        return member
+    uuid = "wsrep_cluster_state_uuid"
+    if not (newest and votes and view.is_in_galera_majority and view.status[uuid] == newest.status[uuid]):
+        detail = "it is not connected to a majority of the members"
+        return DatabaseMember(view.address, states.PARTITIONED, view.host, votes=votes, detail=detail)
+    state = _GALERA_STATES.get(view.status["wsrep_local_state"], states.JOINING)
+    state = state if view.status["wsrep_ready"] == "ON" else states.JOINING
+    return DatabaseMember(view.address, state, view.host, votes=True, lag=int(view.status["wsrep_local_recv_queue"]))
+
+
+def _group_members(primary: ServerView, views: Sequence[ServerView]) -> list[DatabaseMember]:
+    """An expelled member disappears from the group's table. The URL may have other names for the members than that
+    table, so only the servers by which the URL exceeds the table count as missing."""
+    members = list(primary.group)
+    if 2 * sum(member.state != states.UNREACHABLE for member in members) <= len(members):
+        lost = partial(replace, state=states.PARTITIONED, is_writer=False, detail="the group has lost its majority")
+        members = [one if one.state == states.UNREACHABLE else lost(one) for one in members]
+    names = {member.address for member in members}
+    others = [view for view in views if view is not primary and view.address not in names]
+    others.sort(key=lambda view: isinstance(view.failure, ReadOnlyServer))
+    for view in others[: max(0, len(views) - len(members))]:
+        is_running = view.failure is None or isinstance(view.failure, ReadOnlyServer)
+        outside = DatabaseMember(view.address, states.PARTITIONED, detail="it is not a member of the group")
+        members.append(outside if is_running else _failed(view))
+    return members
+
+
+def _unreplicated(view: ServerView, *, is_first: bool) -> DatabaseMember:
+    if view.failure is not None:
+        return _failed(view)
+    if is_first:
+        return DatabaseMember(view.address, states.SYNCED, view.host, is_writer=True)
+    return DatabaseMember(view.address, states.UNUSABLE, view.host, detail="it is not a member of a cluster")
+
+
+def _failed(view: ServerView) -> DatabaseMember:
+    is_refused = f"MySQL {ER.ACCESS_DENIED_ERROR}:" in str(view.failure)
+    state = states.UNUSABLE if is_refused or isinstance(view.failure, UnsupportedServer) else states.UNREACHABLE
+    return DatabaseMember(view.address, state, detail=str(view.failure).partition(": ")[2])
+
+
+def _is_semi_synchronous(status: Mapping[str, str]) -> bool:
+    return any(
         status.get(f"rpl_semi_sync_{name}_status") == "ON" and status.get(f"rpl_semi_sync_{name}_clients", "0") != "0"
         for name in ("master", "source")
     )
-    return max(int(is_semi_synchronous), (max(galera, group_members) - 1) // 2)
 
 
-def _text(value: object) -> str:
-    return value.decode() if isinstance(value, bytes) else str(value)
+def _bounded(member: DatabaseMember) -> DatabaseMember:
+    most = NODE_NAME_CHARS_MAX
+    return replace(member, address=member.address[:most], host=member.host[:most], detail=member.detail[:most])
+
+
+def _probe(server: MysqlAddress) -> ServerView:
+    listed = server.socket or (f"[{server.host}]" if ":" in server.host else server.host) + f":{server.port}"
+    silent = Unavailable(f"{server}: no response within {DATABASE_PROBE_SECONDS_MAX} s")
+    try:
+        with gevent.Timeout(DATABASE_PROBE_SECONDS_MAX, silent):
+            connection = connect_server(server)
+            try:
+                view = _read_view(connection.cursor(), listed, connection.replication)
+                connection.close()  # the server logs a warning for each connection that ends without QUIT
+                return view
+            finally:
+                drop_connection(connection)
+    except (pymysql.MySQLError, OSError) as error:
+        return ServerView(listed, connect_error(server, error))
+    except Unavailable as error:
+        return ServerView(listed, error)
+
+
+def _read_view(cursor: Cursor, listed: str, replication: Replication) -> ServerView:
+    if replication is Replication.GALERA:
+        cursor.execute("SET SESSION wsrep_sync_wait = 0")  # a member that lags or is partitioned must respond too
+    elif replication is Replication.GROUP:
+        cursor.execute("SET SESSION group_replication_consistency = 'EVENTUAL'")
+    status = {as_text(name).lower(): as_text(value) for name, value in query(cursor, _STATUS)}
+    variables = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('hostname', 'wsrep_node_incoming_address')"
+    own = {as_text(name): as_text(value) for name, value in query(cursor, variables)}
+    if replication is Replication.GALERA:
+        fence = _optional(cursor, "SELECT writer FROM writer_fence ORDER BY slot LIMIT 1")
+        writer = as_text(fence[0][0]) if fence else ""
+        return ServerView(own["wsrep_node_incoming_address"], None, own["hostname"], status, writer)
+    status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
+    group = _read_group(cursor) if replication is Replication.GROUP else ()
+    return ServerView(listed, None, own.get("hostname", ""), status, group=group)
+
+
+def _read_group(cursor: Cursor) -> tuple[DatabaseMember, ...]:
+    """No members if Group Replication is not running, or if the user may not read them."""
+    rows = [[as_text(value) for value in row] for row in _optional(cursor, _GROUP)]
+    lag = {as_text(member_id): int(count) for member_id, count in _optional(cursor, _GROUP_LAG)}
+    return tuple(
+        DatabaseMember(
+            f"{host}:{port}",
+            _GROUP_STATES.get(state, states.PARTITIONED),
+            host,
+            is_writer=role == "PRIMARY" and state == "ONLINE",
+            votes=True,
+            lag=lag.get(member_id) if state == "ONLINE" else None,
+        )
+        for member_id, host, port, state, role in rows
+        if state != "OFFLINE"
+    )
+
+
+def _optional(cursor: Cursor, statement: str) -> list[tuple[Any, ...]]:
+    """No rows if the table is missing, the user lacks the privilege, or the member is not ready."""
+    try:
+        return query(cursor, statement)
+    except pymysql.MySQLError as error:
+        if is_connection_lost(error):
+            raise
+        return []

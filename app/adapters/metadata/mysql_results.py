@@ -1,4 +1,4 @@
-"""Statements sent to MySQL and MariaDB, and their results read from the answer's bytes.
+"""Sends statements to MySQL and MariaDB, and parses the results from the response bytes.
 
 The driver opens connections and authenticates. Its own reader takes more CPU than all else that a small request does:
 it describes each column of each result anew. Here a result whose columns are described by the same bytes as the last
@@ -45,7 +45,7 @@ def run_statements(connection: Any, text: str, statements: Sequence[str]) -> lis
     try:
         outcomes = [answer.outcome(statement) for statement in statements]
     except (ValueError, LookupError) as error:
-        raise pymysql.OperationalError(CR.CR_MALFORMED_PACKET, f"the answer cannot be read: {error!r}") from error
+        raise pymysql.OperationalError(CR.CR_MALFORMED_PACKET, f"the response cannot be parsed: {error!r}") from error
     answer.end()
     return outcomes
 

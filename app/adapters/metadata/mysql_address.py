@@ -1,0 +1,62 @@
+"""The URL of a MySQL or MariaDB database."""
+
+import re
+from dataclasses import dataclass, field, replace
+from typing import Final
+from urllib.parse import parse_qs, unquote, urlsplit
+
+PORT: Final = 3306
+_URL: Final = re.compile(r"(mysql://[^/?#]*@)([^/?#@]*)(/.*)")
+_MALFORMED: Final = "the database URL is not mysql://USER:PASSWORD@HOST:PORT/NAME"
+
+
+@dataclass(frozen=True, slots=True)
+class MysqlAddress:
+    """A database and its user. Neither str() nor repr() shows the password.
+
+    `host`, `port`: the first server. `others`: the other servers of a replicated database.
+    `ca`: a PEM file of certificates, one of which must have signed the server's. "" does not verify the server.
+    """
+
+    host: str
+    port: int
+    user: str
+    password: str = field(repr=False)
+    database: str
+    socket: str = ""
+    ca: str = ""
+    others: tuple[tuple[str, int], ...] = ()
+
+    @property
+    def servers(self) -> tuple["MysqlAddress", ...]:
+        """An address for each server."""
+        listed = ((self.host, self.port), *self.others)
+        return tuple(replace(self, host=host, port=port, others=()) for host, port in listed)
+
+    def __str__(self) -> str:
+        servers = self.socket or ",".join(f"{server.host}:{server.port}" for server in self.servers)
+        return f"{servers}/{self.database}"
+
+
+def parse_mysql_url(url: str) -> MysqlAddress:
+    """Parse mysql://USER:PASSWORD@HOST:PORT[,HOST:PORT...]/NAME[?socket=PATH][&ca=PATH], with user, password and name
+    percent-encoded.
+
+    Raises ValueError. Its text quotes nothing of the URL, which contains a password.
+    """
+    match = _URL.fullmatch(url)
+    try:
+        # One server at a time, because urlsplit accepts only one IPv6 address.
+        each = [urlsplit(f"{match[1]}{server}{match[3]}") for server in match[2].split(",")] if match else []
+        servers = list(dict.fromkeys((parts.hostname or "", parts.port or PORT) for parts in each))
+    except ValueError:
+        raise ValueError(_MALFORMED) from None
+    if not each or not all(host for host, _ in servers) or not each[0].username or not each[0].path.strip("/"):
+        raise ValueError(_MALFORMED)
+    parts = each[0]
+    parameters = {name: values[-1] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
+    if not parameters.keys() <= {"socket", "ca"} or "" in parameters.values():
+        raise ValueError("the database URL may have only the parameters socket and ca, each with a path")
+    user, password, database = map(unquote, (parts.username or "", parts.password or "", parts.path.strip("/")))
+    socket, ca = parameters.get("socket", ""), parameters.get("ca", "")
+    return MysqlAddress(*servers[0], user, password, database, socket, ca, tuple(servers[1:]))

@@ -1,0 +1,289 @@
+"""Opens a connection to one MySQL or MariaDB server, and checks the server's configuration."""
+
+import ssl
+from collections.abc import Mapping
+from contextlib import suppress
+from enum import Enum, auto
+from functools import cache
+from typing import Any, Final, TypeAlias
+
+import gevent.socket as green
+import gevent.ssl as green_ssl
+import pymysql
+from pymysql.constants import CLIENT
+
+from app.adapters.metadata.mysql_address import MysqlAddress
+from app.adapters.metadata.mysql_errors import (
+    NO_TABLES,
+    ReadOnlyServer,
+    UnsupportedServer,
+    error_code,
+    error_text,
+    is_read_only,
+)
+from app.adapters.metadata.vitess import is_vitess, require_unsharded
+from app.core.errors import Unavailable, WrongDatabase
+from app.core.limits import (
+    MIB,
+    SQL_ABANDONED_SECONDS,
+    SQL_ANSWER_SECONDS_MAX,
+    SQL_CONNECT_SECONDS_MAX,
+    SQL_LOCK_SECONDS_MAX,
+    SQL_PACKET_BYTES_MIN,
+)
+
+
+class Replication(Enum):
+    """How a server takes part in a replicated database. GROUP: the plugin is loaded, but may be stopped."""
+
+    NONE = auto()
+    GALERA = auto()
+    GROUP = auto()
+
+
+class Connection(pymysql.Connection):
+    """A connection to a server whose configuration was checked."""
+
+    replication = Replication.NONE
+    is_mariadb = False
+    is_vitess = False
+
+
+ServerIdentity: TypeAlias = tuple[Any, ...]
+
+_SESSION: Final = (
+    "SET NAMES utf8mb4 COLLATE utf8mb4_bin;"
+    "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;"
+    "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', time_zone = '+00:00', autocommit = 1, "
+    f"innodb_lock_wait_timeout = {SQL_LOCK_SECONDS_MAX};"
+    "SHOW SESSION VARIABLES WHERE Variable_name IN ('version', 'version_comment', 'innodb_flush_log_at_trx_commit', "
+    "'log_bin', 'sync_binlog', 'binlog_format', 'wsrep_on', 'group_replication_single_primary_mode', 'sql_mode', "
+    "'read_only', 'innodb_read_only', 'tx_read_only', 'transaction_read_only', 'offline_mode', 'time_zone', "
+    "'max_allowed_packet', 'character_set_client', 'collation_connection', 'tx_isolation', 'transaction_isolation', "
+    "'group_replication_consistency', 'wsrep_provider_options', 'wsrep_osu_method')"
+)
+_IDENTITY: Final = "SELECT @@hostname, @@port, @@server_id, @@datadir, @@read_only"
+_OFF: Final = ("OFF", "0")
+_READ_ONLY_VARIABLES: Final = ("read_only", "innodb_read_only", "tx_read_only", "transaction_read_only", "offline_mode")
+_SESSION_VARIABLES: Final = {
+    "sql_mode": "STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION",
+    "time_zone": "+00:00",
+    "character_set_client": "utf8mb4",
+    "collation_connection": "utf8mb4_bin",
+    "tx_isolation": "READ-COMMITTED",
+    "transaction_isolation": "READ-COMMITTED",
+}
+# A primary that is cut off from its group would answer reads with old data. BEFORE makes it ask the group first.
+_GROUP_CONSISTENCY: Final = {
+    "EVENTUAL": "BEFORE",
+    "BEFORE_ON_PRIMARY_FAILOVER": "BEFORE",
+    "AFTER": "BEFORE_AND_AFTER",
+}
+# A member that is partitioned from its cluster would respond with old data. With these it asks the cluster first.
+_GALERA_SESSION: Final = "SET SESSION wsrep_sync_wait = 1, wsrep_dirty_reads = OFF, wsrep_trx_fragment_size = 0"
+_GALERA_OPTIONS: Final = {
+    "pc.recovery": "members can restart after a power failure without the member that has the latest writes",
+    "pc.ignore_sb": "both sides of a network partition accept writes",
+    "pc.ignore_quorum": "a minority of the members accepts writes",
+}
+_MARIADB_MIN: Final = (10, 6)  # the first with SKIP LOCKED
+_MYSQL_MIN: Final = (8, 0)
+
+
+def connect_server(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX) -> Connection:
+    """Connect to the first server in autocommit mode and check its configuration. Blocks only the calling greenlet.
+
+    With `address.ca` the connection uses TLS, and the server's certificate and name are verified. Without it, TCP
+    connections use TLS if the server offers it, unverified: that protects against eavesdropping only.
+
+    Raises Unavailable when the server does not answer or refuses the user, UnsupportedServer when it is too old or
+    misconfigured, ReadOnlyServer when it accepts no writes.
+    """
+    try:
+        connection = Connection(
+            host=address.host,
+            user=address.user,
+            password=address.password.encode(),  # text would be sent as Latin-1
+            database=address.database,
+            charset="utf8mb4",
+            autocommit=None,
+            client_flag=CLIENT.MULTI_STATEMENTS,
+            read_timeout=answer_s,
+            write_timeout=answer_s,
+            defer_connect=True,
+            ssl_disabled=True,
+        )
+        _encrypt(connection, address)
+        connection.connect(_open_socket(address))
+    except (pymysql.MySQLError, OSError) as error:
+        raise connect_error(address, error) from error
+    try:
+        _prepare_session(connection, address.database)
+    except BaseException as error:
+        drop_connection(connection)
+        if isinstance(error, pymysql.MySQLError | OSError):
+            raise connect_error(address, error) from error
+        if isinstance(error, UnsupportedServer):
+            raise type(error)(f"{address}: {error}") from error
+        raise
+    return connection
+
+
+def _prepare_session(connection: Connection, database: str) -> None:
+    server = _set_session(connection)
+    connection.is_vitess = is_vitess(connection, server)
+    if connection.is_vitess:
+        require_unsharded(connection, database)
+        del server["collation_connection"]  # that of a pooled connection; the columns have their own collations
+    _check_server(server)
+    connection.is_mariadb = _is_mariadb(server)
+    if server.get("wsrep_on") == "ON":
+        connection.replication = Replication.GALERA
+        connection.cursor().execute(_GALERA_SESSION)
+    elif "group_replication_single_primary_mode" in server:
+        connection.replication = Replication.GROUP
+        if consistency := group_consistency(server):
+            connection.cursor().execute(f"SET SESSION group_replication_consistency = '{consistency}'")
+
+
+def limit_idle_transactions(connection: Connection) -> None:
+    """Have the server roll back the transaction of a gateway that has lost power or its network. Its row locks would
+    otherwise block other gateways until TCP keepalive notices, after hours. MySQL has only a limit for all idle
+    connections, which it logs, so only a replicated MySQL gets one. Raises Unavailable, and drops the connection."""
+    if not connection.is_mariadb and connection.replication is Replication.NONE:
+        return
+    variable = "idle_transaction_timeout" if connection.is_mariadb else "wait_timeout"
+    try:
+        connection.cursor().execute(f"SET SESSION {variable} = {SQL_ABANDONED_SECONDS}")
+    except (pymysql.MySQLError, OSError) as error:
+        drop_connection(connection)
+        raise Unavailable(error_text(error)) from error
+
+
+def server_identity(connection: Connection) -> ServerIdentity:
+    """What identifies the server of a connection. Raises ReadOnlyServer, and Unavailable when it does not answer."""
+    try:
+        cursor = connection.cursor()
+        cursor.execute(_IDENTITY)
+        ((*identity, read_only),) = cursor.fetchall()
+    except (pymysql.MySQLError, OSError) as error:
+        raise Unavailable(error_text(error)) from error
+    if str(read_only) not in _OFF:
+        raise ReadOnlyServer("the server has become read-only (read_only is ON)")
+    return tuple(identity)
+
+
+def drop_connection(connection: Connection) -> None:
+    """Close the socket without a QUIT. The server rolls back an open transaction."""
+    connection._force_close()  # type: ignore[attr-defined] # missing in the stubs
+
+
+def interrupt_connection(connection: Connection) -> None:
+    """Make the greenlet that waits for this connection see that it is lost. That greenlet then drops it."""
+    sock = connection._sock  # type: ignore[attr-defined]
+    if sock is not None:  # by a second descriptor, because a TLS socket's own shutdown() breaks a concurrent read
+        with suppress(OSError), green.fromfd(sock.fileno(), sock.family, sock.type) as duplicate:
+            duplicate.shutdown(green.SHUT_RDWR)
+
+
+def connect_error(address: MysqlAddress, error: Exception) -> Unavailable:
+    """The store error for a failed connection attempt."""
+    if error_code(error) in NO_TABLES:
+        return WrongDatabase(f"{address}: {error_text(error)}. Create the database, or restore it if it was lost")
+    return (ReadOnlyServer if is_read_only(error) else Unavailable)(f"{address}: {error_text(error)}")
+
+
+def _open_socket(address: MysqlAddress) -> Any:
+    """A connected gevent socket, also in a process that gevent has not patched."""
+    if address.socket:
+        sock = green.socket(green.AF_UNIX, green.SOCK_STREAM)
+        sock.settimeout(SQL_CONNECT_SECONDS_MAX)
+        sock.connect(address.socket)
+    else:
+        sock = green.create_connection((address.host, address.port), timeout=SQL_CONNECT_SECONDS_MAX)
+        sock.setsockopt(green.IPPROTO_TCP, green.TCP_NODELAY, 1)
+        sock.setsockopt(green.SOL_SOCKET, green.SO_KEEPALIVE, 1)
+    return sock
+
+
+def _encrypt(connection: Connection, address: MysqlAddress) -> None:
+    """Set up TLS with a shared context. The driver would load certificates for each connection, which takes 50 ms.
+
+    `_secure` marks a Unix socket, which the driver recognizes only if it connected the socket itself. MySQL 8 may ask
+    for the plain password, and the driver sends it only over a secure connection.
+    """
+    driver: Any = connection
+    driver._secure = bool(address.socket)
+    if address.ca or not address.socket:
+        driver.ctx, driver.ssl, driver._ssl_required = _context(address.ca), True, bool(address.ca)
+
+
+@cache
+def _context(ca: str) -> ssl.SSLContext:
+    """A TLS context for gevent sockets. Raises OSError when `ca` cannot be read."""
+    context: ssl.SSLContext = green_ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if ca:
+        context.load_verify_locations(ca)
+    else:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def _set_session(connection: Connection) -> dict[str, str]:
+    """Set the session variables; the values the server then has."""
+    cursor = connection.cursor()
+    cursor.execute(_SESSION)
+    rows: list[tuple[Any, ...]] = []
+    while True:
+        rows += cursor.fetchall()
+        if not cursor.nextset():
+            return {str(name).lower(): str(value) for name, value in rows}
+
+
+def group_consistency(server: Mapping[str, str]) -> str:
+    """The value that group_replication_consistency must get; "" when it suffices, or the plugin is not loaded."""
+    if "group_replication_single_primary_mode" not in server:
+        return ""
+    return _GROUP_CONSISTENCY.get(server.get("group_replication_consistency", ""), "")
+
+
+def _is_mariadb(server: Mapping[str, str]) -> bool:
+    return "mariadb" in (server["version"] + server.get("version_comment", "")).lower()
+
+
+def _check_galera(server: Mapping[str, str]) -> None:
+    pairs = (option.partition("=") for option in server.get("wsrep_provider_options", "").split(";"))
+    options = {name.strip(): value.strip().lower() for name, _, value in pairs}
+    for name, risk in _GALERA_OPTIONS.items():
+        if options.get(name) not in ("false", "no", "off", "0"):
+            raise UnsupportedServer(f"{name} must be false in wsrep_provider_options, or {risk}")
+    if server.get("wsrep_osu_method", "TOI") != "TOI":
+        raise UnsupportedServer("wsrep_OSU_method must be TOI, or a schema migration reaches only one member")
+
+
+def _check_server(server: dict[str, str]) -> None:
+    """Raise UnsupportedServer for the first setting that could lose or corrupt acknowledged changes."""
+    version = tuple(int(part) for part in server["version"].split("-")[0].split(".")[:2])
+    if version < (_MARIADB_MIN if _is_mariadb(server) else _MYSQL_MIN):
+        raise UnsupportedServer(f"the server is {server['version']}; MariaDB 10.6, MySQL 8.0 or newer is required")
+    if server["innodb_flush_log_at_trx_commit"] != "1":
+        raise UnsupportedServer("innodb_flush_log_at_trx_commit must be 1, or a crash loses acknowledged changes")
+    if server["log_bin"] == "ON" and server["sync_binlog"] != "1":
+        raise UnsupportedServer("sync_binlog must be 1 while log_bin is ON, or a crash loses acknowledged changes")
+    if server["log_bin"] == "ON" and server.get("binlog_format") == "STATEMENT":
+        raise UnsupportedServer("binlog_format must be ROW or MIXED: transactions are READ COMMITTED")
+    if server.get("wsrep_on") == "ON":
+        _check_galera(server)
+    if server.get("group_replication_single_primary_mode") in _OFF:
+        raise UnsupportedServer(
+            "group_replication_single_primary_mode must be ON: a group with several primaries does not share row locks"
+        )
+    for name in _READ_ONLY_VARIABLES:
+        if server.get(name, "OFF") not in _OFF:
+            raise ReadOnlyServer(f"{name} must be OFF: reads from a replica may be stale")
+    if int(server["max_allowed_packet"]) < SQL_PACKET_BYTES_MIN:
+        raise UnsupportedServer(f"max_allowed_packet must be {SQL_PACKET_BYTES_MIN // MIB} MiB or more")
+    for name, required in _SESSION_VARIABLES.items():
+        if server.get(name, required) != required:
+            raise UnsupportedServer(f"the session variable {name} is {server[name]} and cannot be set to {required}")

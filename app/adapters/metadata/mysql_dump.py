@@ -1,0 +1,125 @@
+"""Reads all rows of a MySQL or MariaDB database from one snapshot, as lines of JSON.
+
+The snapshot locks nothing. FLUSH TABLES and LOCK TABLES must never be used here: they stop a Galera member from
+applying acknowledged writes. The lines are described in docs/internals/backup.md.
+"""
+
+import json
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+import gevent
+from pymysql.cursors import Cursor, SSCursor
+
+from app.adapters.metadata.verified import ID_NOTE, MISSED_SLOT, RESTORING, RESTORING_NOTE
+from app.core.cluster.database import FoundDatabase
+from app.core.errors import Unavailable, WrongDatabase
+from app.core.limits import BACKUP_LOCK_SECONDS, BACKUP_STALL_SECONDS, DATABASE_BACKUP_ROWS_AT_ONCE
+
+NOT_COPIED: Final = frozenset({"schema_migration", "writer_fence", "lease", "key_lock"})
+"""Tables whose rows describe the running database, not its contents."""
+_PAUSE_SECONDS: Final = 0.001  # lets the event loop poll its sockets
+_ENCODER: Final = json.JSONEncoder(separators=(",", ":"), default=lambda value: [b64encode(value).decode()])
+
+
+def query(cursor: Cursor, statement: str, values: Sequence[Any] | None = None) -> list[tuple[Any, ...]]:
+    """The rows of a statement. Raises the driver's errors."""
+    cursor.execute(statement, values)
+    return list(cursor.fetchall())
+
+
+def as_text(value: object) -> str:
+    """A name or a status value. Some servers send these as bytes."""
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+
+
+def existing_tables(cursor: Cursor) -> set[str]:
+    """The tables of the database, including those of other programs."""
+    return {as_text(row[0]) for row in query(cursor, "SHOW TABLES")}
+
+
+class Snapshot:
+    """A read-only transaction on a connection that is used for nothing else. Raises the driver's errors.
+
+    `schema`: the number of the last schema migration.
+    """
+
+    def __init__(self, cursor: Cursor) -> None:
+        self._cursor = cursor
+        with _within_deadline():
+            if getattr(cursor.connection, "is_vitess", False):
+                cursor.execute("SET workload = OLAP")  # streams results, instead of limiting their rows
+            # The server waits for the reader while that writes a part to the destination.
+            cursor.execute(f"SET SESSION net_write_timeout = {BACKUP_LOCK_SECONDS}")
+            cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            cursor.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
+            cursor.execute("SAVEPOINT begun")
+            self.schema = self._finished_schema()
+            self._tables = existing_tables(cursor)
+
+    def identity(self) -> FoundDatabase:
+        """The id and the position as of the snapshot. Raises WrongDatabase during a restore."""
+        with _within_deadline():
+            statement = "SELECT name, document FROM note WHERE name IN (%s, %s)"
+            notes = dict(query(self._cursor, statement, (ID_NOTE, RESTORING_NOTE)))
+            slots: dict[int, int] = {}
+            if "write_position" in self._tables:  # 0.2.0 has none
+                slots = dict(query(self._cursor, "SELECT slot, changes FROM write_position"))
+        if RESTORING_NOTE in notes:
+            raise WrongDatabase(RESTORING)
+        missed = slots.pop(MISSED_SLOT, 0)
+        return FoundDatabase(as_text(notes.get(ID_NOTE, "")), sum(slots.values()), missed)
+
+    def lines(self, tables: Sequence[str]) -> Iterator[bytes]:
+        """The rows of `tables`, without NOT_COPIED. Ends the transaction."""
+        for table in tables:
+            if table not in NOT_COPIED:
+                yield from self._lines_of(table)
+        with _within_deadline():
+            self._cursor.execute("COMMIT")
+            if self._finished_schema() != self.schema:  # an added column is not part of the snapshot
+                raise Unavailable("a schema migration ran during the backup; back up again")
+
+    def _lines_of(self, table: str) -> Iterator[bytes]:
+        stream = _RowStream(self._cursor.connection)
+        with _within_deadline():
+            stream.execute(f"SELECT * FROM `{table}`")
+        yield _line({"table": table, "columns": [column[0] for column in stream.description]})
+        while True:
+            with _within_deadline():
+                rows = stream.fetchmany(DATABASE_BACKUP_ROWS_AT_ONCE)
+            if not rows:
+                break
+            yield from map(_line, rows)
+            gevent.sleep(_PAUSE_SECONDS)
+        with _within_deadline():
+            # Releases the table for schema migrations. Fails if the server has ended the transaction meanwhile.
+            self._cursor.execute("ROLLBACK TO SAVEPOINT begun")
+
+    def _finished_schema(self) -> int:
+        rows = query(self._cursor, "SELECT number, finished FROM schema_migration")
+        if not rows or not all(finished for _, finished in rows):
+            raise Unavailable("a schema migration is not finished; run `zapfs migrate`, then back up again")
+        return int(max(number for number, _ in rows))
+
+
+class _RowStream(SSCursor):
+    """When the driver's objects are freed, they read the remaining rows. After a failure the connection is dropped
+    instead, and that read would fail with a traceback."""
+
+    def __del__(self) -> None:
+        if self._result is not None:  # type: ignore[attr-defined] # missing in the stubs
+            self._result.unbuffered_active = False  # type: ignore[attr-defined]
+
+
+def _line(value: object) -> bytes:
+    return _ENCODER.encode(value).encode() + b"\n"
+
+
+@contextmanager
+def _within_deadline() -> Iterator[None]:
+    stalled = Unavailable(f"the database did not respond for {BACKUP_STALL_SECONDS} s")
+    with gevent.Timeout(BACKUP_STALL_SECONDS, stalled):
+        yield

@@ -1,0 +1,244 @@
+"""Finds the server that accepts the transactions of a database with several servers.
+
+Group Replication elects a primary itself. Galera accepts writes on every member, but its members do not share row
+locks, on which deduplication and garbage collection depend. The table `writer_fence` therefore names one writer. Every
+transaction updates one of its rows and fails on any other member. A takeover updates all rows, so Galera's
+certification aborts the transactions that are still open on the former writer. A takeover is thus always safe, and the
+rules for when to take over affect only availability.
+
+Manual: docs/internals/replicated-database.md.
+"""
+
+from collections.abc import Callable, Sequence
+from time import monotonic
+from typing import Final, NamedTuple
+
+import gevent
+import pymysql
+from gevent.lock import Semaphore
+
+from app.adapters.metadata.mysql_address import MysqlAddress
+from app.adapters.metadata.mysql_connection import Connection, Replication, connect_error, drop_connection
+from app.adapters.metadata.mysql_errors import FENCE_COLUMN, NO_TABLES, ReadOnlyServer, UnsupportedServer, error_code
+from app.core.errors import Unavailable, WrongDatabase
+from app.core.limits import SQL_PROBE_SECONDS_MAX, SQL_TAKEOVER_SECONDS, SQL_USAGE_SLOTS
+
+FENCE: Final = (
+    f"UPDATE writer_fence SET {FENCE_COLUMN} = IF(writer = @@wsrep_node_incoming_address, {FENCE_COLUMN} + 1, NULL) "
+    "WHERE slot = ?"
+)
+"""The first statement of a transaction on Galera. The column is NOT NULL, so it fails on all members but the writer."""
+
+_GALERA_STATUS: Final = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_incoming_addresses')"
+_GROUP_STATUS: Final = (
+    "SELECT count(*), sum(member_state = 'ONLINE'), "
+    "sum(member_id = @@server_uuid AND member_state = 'ONLINE' AND member_role = 'PRIMARY') "
+    "FROM performance_schema.replication_group_members"
+)
+_ACCESS_DENIED: Final = 1142
+
+
+class _Candidate(NamedTuple):
+    """A server that accepts writes. Only a member of Galera may not be the writer. `name`: its own name in the fence.
+    `writer`: the name that the fence has. `is_orphaned`: that writer is not in the cluster."""
+
+    server: MysqlAddress
+    connection: Connection
+    is_writer: bool = True
+    name: str = ""
+    writer: str = ""
+    is_orphaned: bool = False
+
+
+class WriterLocator:
+    """Opens connections to the writer of `address`. `connect_server` opens one to a single server."""
+
+    def __init__(self, address: MysqlAddress, connect_server: Callable[[MysqlAddress], Connection]) -> None:
+        self._servers = address.servers
+        self._connect_server = connect_server
+        self._writer: MysqlAddress | None = None
+        self._searching = Semaphore()
+        self._searches = 0
+        self._failure: Unavailable | None = None  # of the last search
+        self._unusable: tuple[str, float] | None = None  # a writer that is in its cluster, and since when it fails
+
+    def connect(self) -> Connection:
+        """A connection to the writer. Concurrent callers share one search.
+
+        Raises ReadOnlyServer while there is no writer, UnsupportedServer if a server's settings are the reason, and for
+        a single server what `connect_server` raises.
+        """
+        searches = self._searches
+        if connection := self._connect_known():
+            return connection
+        with self._searching:
+            if searches == self._searches:
+                return self._search_and_record()
+            failure = self._failure
+        if failure is not None:
+            raise type(failure)(str(failure))
+        return self._connect_known() or self.connect()
+
+    def _connect_known(self) -> Connection | None:
+        server = self._writer
+        if server is None:
+            return None
+        found = self._probe(server)
+        if isinstance(found, _Candidate):
+            if found.is_writer:
+                return found.connection
+            drop_connection(found.connection)
+        elif len(self._servers) == 1:
+            raise found
+        if self._writer == server:
+            self._writer = None
+        return None
+
+    def _search_and_record(self) -> Connection:
+        self._failure = None
+        try:
+            found = self._search()
+        except Unavailable as error:
+            self._failure = error
+            raise
+        finally:
+            self._searches += 1
+        self._writer, self._unusable = found.server, None
+        return found.connection
+
+    def _search(self) -> _Candidate:
+        """Ask all servers concurrently, so that one that does not respond delays no takeover."""
+        outcomes: list[_Candidate | Unavailable] = []
+        probes = [gevent.spawn(lambda at=server: outcomes.append(self._probe(at))) for server in self._servers]
+        chosen = None
+        try:
+            with gevent.iwait(probes) as finished:
+                for probe in finished:
+                    probe.get()
+                    if any(isinstance(one, _Candidate) and (one.is_writer or one.is_orphaned) for one in outcomes):
+                        break
+            chosen = self._choose(outcomes)
+        finally:
+            gevent.killall(probes)
+            for one in outcomes:
+                if isinstance(one, _Candidate) and one is not chosen:
+                    drop_connection(one.connection)
+        return chosen
+
+    def _choose(self, outcomes: Sequence[_Candidate | Unavailable]) -> _Candidate:
+        candidates = [one for one in outcomes if isinstance(one, _Candidate)]
+        failures = [one for one in outcomes if isinstance(one, Unavailable)]
+        if not candidates:
+            raise failures[0] if len(self._servers) == 1 else _no_writer(failures)
+        best = max(candidates, key=lambda one: (one.is_writer, one.is_orphaned))
+        if best.is_writer:
+            return best
+        if self._unusable is None or self._unusable[0] != best.writer:
+            self._unusable = best.writer, monotonic()
+        if not best.is_orphaned and monotonic() - self._unusable[1] < SQL_TAKEOVER_SECONDS:
+            reasons = "; ".join(map(str, failures)) or "metadata_url does not list it"
+            raise ReadOnlyServer(f"the database's writer {best.writer} cannot be used: {reasons}")
+        try:
+            with gevent.Timeout(SQL_PROBE_SECONDS_MAX, TimeoutError("no response")):
+                _take_over(best)
+        except (pymysql.MySQLError, OSError) as error:
+            raise ReadOnlyServer(f"the takeover failed: {connect_error(best.server, error)}") from error
+        return best
+
+    def _probe(self, server: MysqlAddress) -> _Candidate | Unavailable:
+        """The time limit includes the greeting, because the kernel accepts connections for a frozen server."""
+        seconds = SQL_PROBE_SECONDS_MAX if len(self._servers) > 1 else None
+        try:
+            with gevent.Timeout(seconds, Unavailable(f"{server}: no response within {seconds} s")):
+                connection = self._connect_server(server)
+                try:
+                    return self._examine(server, connection)
+                except BaseException:
+                    drop_connection(connection)
+                    raise
+        except (pymysql.MySQLError, OSError) as error:
+            return connect_error(server, error)
+        except Unavailable as error:
+            return error
+
+    def _examine(self, server: MysqlAddress, connection: Connection) -> _Candidate:
+        if connection.replication is Replication.GALERA:
+            return _examine_galera(server, connection)
+        if connection.replication is Replication.GROUP and len(self._servers) > 1:
+            _require_group_primary(server, connection)
+        elif server != self._servers[0]:  # the first may be a single server that is about to be converted
+            raise UnsupportedServer(
+                f"{server}: wsrep_on must be ON, or Group Replication must run: metadata_url lists several servers, "
+                "and nothing else prevents writes to two of them"
+            )
+        return _Candidate(server, connection)
+
+
+def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
+    cursor = connection.cursor()
+    cursor.execute("SELECT @@wsrep_node_incoming_address")
+    name = str(cursor.fetchall()[0][0])
+    try:
+        writer = _named_writer(connection, "")  # before the members, which are then at least as new
+    except pymysql.MySQLError as error:
+        if error_code(error) not in NO_TABLES:
+            raise
+        writer = None
+    cursor.execute(_GALERA_STATUS)
+    status = {str(variable): str(value) for variable, value in cursor.fetchall()}
+    if status["wsrep_ready"] != "ON":
+        raise ReadOnlyServer(f"{server}: the member is not synced with a majority (wsrep_ready is OFF)")
+    members = status["wsrep_incoming_addresses"].split(",")
+    if members.count(name) != 1 or name in ("", "AUTO"):
+        raise UnsupportedServer(f"{server}: wsrep_node_incoming_address must be this member's own HOST:PORT")
+    if writer is None:  # before the schema migration, and without the table no transaction can begin
+        return _Candidate(server, connection)
+    return _Candidate(server, connection, writer == name, name, writer, not writer or writer not in members)
+
+
+def _named_writer(connection: Connection, locking: str) -> str:
+    """The writer that all rows of the fence name; "" if one is missing."""
+    cursor = connection.cursor()
+    cursor.execute(f"SELECT count(*), min(writer), max(writer) FROM writer_fence{locking}")
+    ((rows, first, last),) = cursor.fetchall()
+    return str(first) if rows == SQL_USAGE_SLOTS and first == last else ""
+
+
+def _take_over(candidate: _Candidate) -> None:
+    """Make the candidate the writer, unless another gateway has moved the fence to a third member meanwhile."""
+    cursor = candidate.connection.cursor()
+    cursor.execute("START TRANSACTION")
+    writer = _named_writer(candidate.connection, " FOR UPDATE")
+    if writer not in (candidate.writer, candidate.name):
+        raise ReadOnlyServer(f"the database's writer has just changed to {writer}")
+    if writer != candidate.name:
+        cursor.executemany(
+            f"INSERT INTO writer_fence (slot, writer, {FENCE_COLUMN}) VALUES (%s, %s, %s) "
+            "ON DUPLICATE KEY UPDATE writer = VALUES(writer)",
+            [(slot, candidate.name, 0) for slot in range(SQL_USAGE_SLOTS)],
+        )
+    cursor.execute("COMMIT")
+
+
+def _require_group_primary(server: MysqlAddress, connection: Connection) -> None:
+    """A primary that is partitioned from its group stays writable for some time, and its commits hang."""
+    cursor = connection.cursor()
+    try:
+        cursor.execute(_GROUP_STATUS)
+    except pymysql.MySQLError as error:
+        if error_code(error) != _ACCESS_DENIED:
+            raise
+        raise UnsupportedServer(
+            f"{server}: the user needs SELECT on performance_schema.replication_group_members to find the primary"
+        ) from error
+    ((members, online, is_primary),) = cursor.fetchall()
+    if not is_primary or 2 * online <= members:
+        raise ReadOnlyServer(f"{server}: it is not the primary of a group with a majority of members online")
+
+
+def _no_writer(failures: Sequence[Unavailable]) -> Unavailable:
+    """Callers wait for a writer only after ReadOnlyServer, so a cause that cannot pass by itself keeps its type."""
+    for failure in failures:
+        if type(failure) in (UnsupportedServer, WrongDatabase):
+            return failure
+    return ReadOnlyServer(f"no database server accepts writes: {'; '.join(sorted(map(str, failures)))}")

@@ -1,0 +1,44 @@
+"""Recognizes Vitess, and rejects a sharded keyspace.
+
+Vitess enforces unique keys and commits atomically only within one shard. On several shards most statements would still
+succeed, and one bucket name could be created twice. See docs/internals/metadata.md, section "Sharding".
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from app.adapters.metadata.mysql_errors import UnsupportedServer
+from app.core.errors import Unavailable
+
+
+def is_vitess(connection: Any, server: Mapping[str, str]) -> bool:
+    """`server`: the session's variables. They come from the MySQL server behind vtgate, but the greeting does not."""
+    greeting = str(connection.server_version)
+    if "vitess" in greeting.lower():
+        return True
+    if greeting.endswith(server["version"]):
+        return False
+    cursor = connection.cursor()  # an operator can change the version in the greeting, but not the comment
+    cursor.execute("SELECT @@version_comment")
+    return re.match(r"Version: \d.*Git revision", str(cursor.fetchall()[0][0])) is not None
+
+
+def require_unsharded(connection: Any, database: str) -> None:
+    """Raises UnsupportedServer unless the keyspace has exactly one shard, and the driver's errors."""
+    keyspace = database.removesuffix("@primary")
+    if re.search(r"[@:/\[]", keyspace):  # a replica responds with stale data
+        raise UnsupportedServer(
+            f"the database must be a Vitess keyspace without a shard or tablet type, not {database}"
+        )
+    cursor = connection.cursor()
+    cursor.execute("SHOW VITESS_SHARDS")
+    names = [str(row[0]).partition("/") for row in cursor.fetchall()]
+    shards = [shard for name, _, shard in names if name == keyspace]
+    if not shards:
+        raise Unavailable(f"Vitess lists no shard of the keyspace {keyspace}; check its name and its primary tablet")
+    if len(shards) > 1:
+        raise UnsupportedServer(
+            f"the Vitess keyspace {keyspace} has {len(shards)} shards, but it must be unsharded: unique keys and "
+            "transactions do not span shards"
+        )
