@@ -1,4 +1,4 @@
-"""Puts a metadata checkpoint in place of a stopped server's database, and finds out what is lost by that.
+"""Replaces a stopped server's database with a metadata checkpoint, and determines which objects are lost.
 
 Everything is prepared and assessed in `recovering/` of the data directory. What is replaced moves to `set-aside/`. No
 object data is changed.
@@ -21,7 +21,7 @@ from app.adapters.backup.chunk_map import ChunkMap, finish_database, newer_objec
 from app.adapters.backup.files import private_opener
 from app.adapters.backup.snapshot import Snapshot
 from app.adapters.cluster.local import StateFileFollower
-from app.adapters.server_copy.set_aside import new_folder
+from app.adapters.standby.set_aside import new_folder
 from app.adapters.storage import recovery
 from app.adapters.storage.segments import DeviceFiles
 from app.config.settings import Settings
@@ -36,15 +36,17 @@ from app.ports.storage import ChunkStore
 from app.runtime.durable_files import sync_directory
 from app.runtime.tasks import ThreadPool
 from app.services.backup.chunks import is_readable
-from roles import credentials, data_dir, known_devices, server_places
 from roles.backup import master_keys, offline, stored_checkpoints
 from roles.backup.offline import ObjectList
-from roles.data_dir import CannotStart, DataDir, DataDirInUse
-from roles.database_recovery import accept_database
-from roles.disk_preparation import recover_storage
-from roles.known_devices import REMOVED, KnownDevices
-from roles.process import new_id, now_ms
-from roles.root_keys import root_account
+from roles.control import credentials
+from roles.control.root_keys import root_account
+from roles.database.database_recovery import accept_database
+from roles.node import data_dir, server_places
+from roles.node.data_dir import CannotStart, DataDir, DataDirInUse
+from roles.node.process import new_id, now_ms
+from roles.storage import known_devices
+from roles.storage.disk_preparation import recover_storage
+from roles.storage.known_devices import REMOVED, KnownDevices
 
 _STAGE: Final = "recovering"
 _LOST: Final = "lost-objects.jsonl"
@@ -110,7 +112,9 @@ def restore_control_state(settings: Settings, request: RecoveryRequest) -> bool:
     whether the control state was replaced. Raises as `restore_checkpoint`."""
     root = settings.data_dir
     if (current := stored_checkpoints.database_directory(settings)).resolve() != root.resolve():
-        raise CannotStart(f"the database is in {current} since a failover; `zapfs database status` shows the next step")
+        raise CannotStart(
+            f"the database has been in {current} since a failover; `zapfs database status` shows the next step"
+        )
     with _stopped(settings, root) as stage:
         if not DataDir(root).database.exists():
             raise CannotStart(f"{root} has no database to keep: repeat the command without --keep-database")
@@ -120,7 +124,9 @@ def restore_control_state(settings: Settings, request: RecoveryRequest) -> bool:
         is_replaced = not surviving or surviving[0][0].version != state.version
         in_layout = {device.device_id for device in state.placement.devices.values()}
         if is_replaced and set(stored_checkpoints.known_devices(settings).values()) - in_layout - {REMOVED}:
-            raise CannotStart("disks were added after this checkpoint, so its control state does not fit the database")
+            raise CannotStart(
+                "disks were added after this checkpoint, so its control state does not match the database"
+            )
         if not request.dry_run:
             kept = new_folder(root, now_ms())
             for name in (_KEY, "cluster") if is_replaced else (_KEY,):
@@ -144,7 +150,7 @@ def _stopped(settings: Settings, current: Path) -> Iterator[DataDir]:
     if names and not names & {data_dir.MARKER, _STAGE, checkpoints.FOLDER, "metadata", "cluster", "server.json"}:
         raise CannotStart(f"{root} is not empty and not a ZapFS data directory")
     if original := server_places.survey_places(settings, is_accepting=True).original:
-        raise CannotStart(f"{root} is a copy of {original}: start `zapfs server` on it once first")
+        raise CannotStart(f"{root} is a copy of {original}; start `zapfs server` on it first")
     with ExitStack() as stack:
         for directory in dict.fromkeys([root.resolve(), current.resolve()]):
             stack.callback(os.close, data_dir.take_lock(directory))
@@ -213,7 +219,9 @@ def _stage_control_state(
         )
         if surviving and (newest := surviving[0][0]).version > state.version:
             state = replace(state, version=newest.version + 1, cluster_id=newest.cluster_id, placement=newest.placement)
-        request.say("control state: using the checkpoint's; later changes of accounts, keys and policies are lost")
+        request.say(
+            "control state: restoring it from the checkpoint; later changes to accounts, keys and policies are lost"
+        )
     offline.write_control_state(stage.cluster, state)
     if not master_keys.is_key_configured(settings):
         data_dir.write_durably(stage.root / _KEY, master_keys.key_file_content(keys))
@@ -270,9 +278,9 @@ def _stage_devices(
     absent = {path: each for path, each in recorded.items() if path not in present and each not in present.values()}
     absent = {path: each for path, each in absent.items() if each in ids or each == REMOVED}
     if ids and not present:
-        raise CannotStart("none of the devices of this checkpoint was found: mount them and name them with --devices")
+        raise CannotStart("none of the devices of this checkpoint was found: mount them and list them with --devices")
     for path in (path for path, each in absent.items() if each != REMOVED):
-        say(f"device {path} is missing; objects that need it count as lost")
+        say(f"device {path} is missing; objects that depend on it are reported as lost")
     KnownDevices(staged.data_dir).write(present | absent)
     recover_storage(staged)
     return staged

@@ -22,9 +22,9 @@ from app.runtime.telemetry.metrics import Readings
 from app.services.backup.jobs import Job, Jobs
 from roles.backup import master_keys
 from roles.backup.source import MetadataCopy, MetadataSource
-from roles.process import CLOCK_AND_IDS, now_ms
-from roles.root_keys import root_account
-from roles.server_disks import ServerDisks
+from roles.control.root_keys import root_account
+from roles.node.process import CLOCK_AND_IDS, now_ms
+from roles.storage.server_disks import ServerDisks
 
 T = TypeVar("T")
 _RETENTION: Final = Retention(limits.CHECKPOINTS_NEWEST, limits.CHECKPOINT_DAYS, limits.CHECKPOINT_WEEKS)
@@ -78,7 +78,7 @@ class Checkpoints:
                 (now_ms() - last_ms) / 1000 if last_ms else math.inf,
             ),
             "zapfs_checkpoint_interval_seconds": (
-                "Seconds between two metadata checkpoints; 0 without a schedule.",
+                "Seconds between metadata checkpoints; 0 without a schedule.",
                 self._settings.checkpoint_interval_s,
             ),
             "zapfs_checkpoint_failures_total": ("Metadata checkpoints that failed.", self._failures),
@@ -133,7 +133,10 @@ class Checkpoints:
             with self._source.copy(job, directory, offload) as copy:
                 job.progress.begin("compressing")
                 if shutil.disk_usage(directory).free - copy.database.file_bytes < self._settings.disk_reserve_bytes:
-                    raise Full("the disk of the data directory has no room to compress the copy of the database")
+                    raise Full(
+                        "the disk of the data directory does not have enough free space to compress the copy of the "
+                        "database"
+                    )
                 packed = offload.call(
                     checkpoints.pack_files, copy.snapshot.path, self._small_files(copy), directory / "new"
                 )

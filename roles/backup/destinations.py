@@ -10,16 +10,16 @@ from app.adapters.backup.repository import Repository
 from app.adapters.backup.watchdog import Watchdog, WatchedFiles
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.remotes import RemoteClients
-from app.adapters.server_copy import records
+from app.adapters.standby import records
 from app.config.settings import Settings
 from app.core.backup.destination import Destination
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote
 from app.core.errors import Conflict, Corrupt, Unavailable
 from app.ports.remotes import Remotes, RemoteStore
-from roles import disk_paths
-from roles.known_devices import KnownDevices
-from roles.remotes import CLOCKS
+from roles.jobs.remotes import CLOCKS
+from roles.storage import disk_paths
+from roles.storage.known_devices import KnownDevices
 
 
 def open_repository(
@@ -80,4 +80,4 @@ def _require_outside_places(path: Path, database_directory: Path) -> None:
         found = records.read_record(database_directory)
         for place in found.record.places.values() if found else ():
             if path.is_relative_to(place.path):
-                raise Conflict(f"{path} is inside {place.path}, which it should back up: use another disk")
+                raise Conflict(f"{path} is inside {place.path}, which is part of the data to back up; use another disk")

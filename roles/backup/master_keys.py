@@ -11,8 +11,8 @@ from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer, key_id_of
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
-from roles import credentials
-from roles.data_dir import CannotStart, DataDir
+from roles.control import credentials
+from roles.node.data_dir import CannotStart, DataDir
 
 
 def is_key_configured(settings: Settings) -> bool:
@@ -73,8 +73,8 @@ def decrypt_state(document: bytes, keys: Iterable[bytes], key_ids: Sequence[str]
     if not select_keys(keys, key_ids[:1]):
         given = f"; the available keys are {', '.join(map(key_id_of, keys))}" if keys else ""
         raise CannotStart(
-            f"master key {key_ids[0]} is needed{given}. "
-            "Name its file with --master-key-file, or add it to the configured keys"
+            f"master key {key_ids[0]} is needed{given}. Specify its file with --master-key-file, or add it to the "
+            "configured keys"
         )
     state = BackupFormat(Sealer(chosen[0], os.urandom, chosen[1:])).decode(document)
     if problem := credentials.undecryptable(state, chosen):

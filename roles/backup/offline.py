@@ -1,4 +1,4 @@
-"""What restoring a backup and restoring a checkpoint share: the devices of a stopped server, and lists of objects."""
+"""Code shared by backup and checkpoint restores: the devices of a stopped server, and lists of objects."""
 
 import json
 from collections.abc import Iterable, Iterator
@@ -11,11 +11,12 @@ from app.adapters.backup.files import private_opener
 from app.adapters.cluster.state_journal import STATE_FILE, JournaledStateWriter
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
+from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.limits import OBJECTS_SHOWN_MAX
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
-from roles import server_disks, stores
-from roles.server_disks import ServerDisks, uses_disks
+from roles.storage import server_disks, stores
+from roles.storage.server_disks import ServerDisks, uses_disks
 
 
 @dataclass(slots=True)
@@ -45,10 +46,10 @@ def write_object_list(objects: Iterable[NamedObject], path: Path) -> ObjectList:
 
 
 def write_control_state(directory: Path, state: ClusterState) -> None:
-    """Write a control state into a directory that has none, durably. Raises StoreError, OSError."""
+    """Write a restored control state into a directory that has none, durably. Raises StoreError, OSError."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     with closing(JournaledStateWriter(directory / STATE_FILE)) as files:
-        files.replace(state)
+        files.replace(with_unconfirmed_deletions(state))
 
 
 @contextmanager

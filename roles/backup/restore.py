@@ -47,13 +47,15 @@ from app.ports.storage import BlobName, ChunkStore
 from app.runtime.durable_files import sync_directory
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE
-from roles import credentials, data_dir, stores
 from roles.backup import master_keys, offline
 from roles.backup.offline import ObjectList
 from roles.backup.server_backups import OWNER_NOTE
-from roles.data_dir import RESTORING, CannotStart, DataDir
-from roles.disk_preparation import prepare_storage
-from roles.process import CLOCK_AND_IDS, new_id, now_ms
+from roles.control import credentials
+from roles.node import data_dir
+from roles.node.data_dir import RESTORING, CannotStart, DataDir
+from roles.node.process import CLOCK_AND_IDS, new_id, now_ms
+from roles.storage import stores
+from roles.storage.disk_preparation import prepare_storage
 
 _PLAN = "plan.json"
 _IGNORED = frozenset({"lost+found", data_dir.LOCK})
@@ -137,7 +139,7 @@ def _require_empty(settings: Settings, manifest: BackupManifest) -> None:
         ignored = _IGNORED | ({RESTORING} if root == settings.data_dir else set())
         for path in root.iterdir() if root.exists() else ():
             if path.name not in ignored and not (path.is_dir() and _only_holds(path, devices)):
-                raise CannotStart(f"{root} is not empty (it has {path.name}): a restore needs empty directories")
+                raise CannotStart(f"{root} is not empty (it contains {path.name}): a restore needs empty directories")
 
 
 def _only_holds(path: Path, devices: Sequence[Path]) -> bool:
@@ -183,7 +185,9 @@ def _require_configured_keys(settings: Settings, state: ClusterState) -> None:
     if master_keys.is_key_configured(settings):
         keys = credentials.master_keys(settings, DataDir(settings.data_dir), create=False)
         if problem := credentials.undecryptable(state, keys):
-            raise CannotStart(f"the master key of {master_keys.key_location(settings)} is not the backup's: {problem}")
+            raise CannotStart(
+                f"the master key in {master_keys.key_location(settings)} does not match the backup: {problem}"
+            )
 
 
 def _prepare_server(
@@ -222,7 +226,10 @@ def _restore_profiles(settings: Settings, original: Placement, say: Callable[[st
             if name == STANDARD and profile in defaults:
                 continue
             if profile.width > disks:
-                say(f"the redundancy of storage class {name} needs {profile.width} devices; it gets the default one")
+                say(
+                    f"the redundancy of storage class {name} needs {profile.width} devices; the default redundancy is "
+                    "used instead"
+                )
                 default = profile_for_disks(max(1, disks))
                 profile = replace(profile, data=default.data, parity=default.parity, erasure=default.erasure)
             if disks:

@@ -1,4 +1,4 @@
-"""What is wrong with the scheduled server backups, kept across restarts, and when the next one is due."""
+"""Tracks failures of scheduled server backups across restarts, and when the next backup is due."""
 
 import json
 from contextlib import suppress

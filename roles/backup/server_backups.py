@@ -39,7 +39,7 @@ from roles.backup.copying import BackupWriter
 from roles.backup.destinations import DestinationAccess
 from roles.backup.schedule_state import ScheduleState
 from roles.backup.source import MetadataSource
-from roles.process import CLOCK_AND_IDS, now_ms
+from roles.node.process import CLOCK_AND_IDS, now_ms
 
 OWNER_NOTE: Final = "backup/owner"
 """Of a restored server, whose database has a new id: the id that owns the destination of the original."""
@@ -78,7 +78,7 @@ class ServerBackups:
     def destination(self, text: str) -> Destination:
         """The destination of a request; "" for the scheduled one."""
         if not text and not self._settings.server_backup_to:
-            raise CommandRefused("InvalidInput", "Name a destination, or set server_backup_to.")
+            raise CommandRefused("InvalidInput", "Specify a destination, or set server_backup_to.")
         try:
             return parse_destination(text or self._settings.server_backup_to)
         except ValueError as error:
@@ -215,7 +215,7 @@ class ServerBackups:
         if not manifest.is_complete:
             raise Corrupt(
                 f"backup {manifest.name} is incomplete: {manifest.counts.missing_chunks} chunks could not be read "
-                f"({writer.first_error}). `zapfs fsck` names the objects"
+                f"({writer.first_error}). `zapfs fsck` lists the affected objects"
             )
 
     def _pace(self, job: Job, lock: DestinationLock) -> Throttle:

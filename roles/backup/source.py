@@ -19,8 +19,8 @@ from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.services.backup.jobs import Job
-from roles.data_dir import DataDir
-from roles.process import WorkerProcess, now_ms
+from roles.node.data_dir import DataDir
+from roles.node.process import WorkerProcess, now_ms
 
 
 class MetadataCopy(NamedTuple):

@@ -9,9 +9,9 @@ from app.config.settings import Settings
 from app.core.errors import Corrupt, StoreError
 from app.core.limits import DEVICE_CALL_SECONDS_MAX
 from app.runtime.side_thread import call_within
-from roles import server_places
-from roles.data_dir import CannotStart
-from roles.known_devices import KnownDevices
+from roles.node import server_places
+from roles.node.data_dir import CannotStart
+from roles.storage.known_devices import KnownDevices
 
 
 class FoundCheckpoints(NamedTuple):

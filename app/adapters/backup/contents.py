@@ -123,7 +123,7 @@ def prune_backups(
     unless the contents of every remaining backup are known and the newest complete one has all its blocks."""
     backups, unreadable = repository.list_backups()
     if unreadable:
-        raise Corrupt(f"nothing was pruned: {unreadable[0]}. Put the file back, or delete it to give up that backup")
+        raise Corrupt(f"nothing was pruned: {unreadable[0]}. Restore the file, or delete it to discard that backup")
     complete = _kept([backup for backup in backups if backup.is_complete], retention)
     kept = complete + _kept([backup for backup in backups if not backup.is_complete], retention)
     blocks.catalog.want_nothing()

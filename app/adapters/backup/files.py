@@ -71,7 +71,9 @@ def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Pa
     with translating_os_errors(path):
         for directory in own:
             if path.resolve().is_relative_to(directory.resolve()):
-                raise Conflict(f"{path} is inside {directory.resolve()}, which it should back up: use another disk")
+                raise Conflict(
+                    f"{path} is inside {directory.resolve()}, which is part of the data to back up; use another disk"
+                )
         for point in mount_points:
             if path.resolve().is_relative_to(point) and not point.is_mount():
                 raise Unavailable(f"the disk of {path} is not mounted: mount {point} first")

@@ -64,8 +64,8 @@ def take_snapshot(database: Path, target: Path, reserve_bytes: int, should_stop:
                     raise Unavailable("the copy of the database was stopped")
                 if shutil.disk_usage(target.parent).free - remaining * page_bytes < reserve_bytes:
                     raise Full(
-                        f"the disk of the data directory has no room for a temporary copy of the database "
-                        f"({pages * page_bytes // MIB + 1} MiB, besides disk_reserve_bytes)"
+                        "the disk of the data directory does not have enough free space for a temporary copy of the "
+                        f"database ({pages * page_bytes // MIB + 1} MiB, in addition to disk_reserve_bytes)"
                     )
 
             check(0, pages, pages)
@@ -133,7 +133,7 @@ class Snapshot:
         try:
             tiered = sum(not attributes_of(*row).is_here for row in rows)
         except (ValueError, TypeError) as error:
-            raise Corrupt("the attributes of an object do not parse") from error
+            raise Corrupt("the attributes of an object cannot be parsed") from error
         note = self._db.execute("SELECT document FROM note WHERE name = ?", (DATABASE_NOTE,)).fetchone()
         database_id = note[0].decode(errors="replace") if note else ""
         size = self.path.stat().st_size

@@ -1,4 +1,4 @@
-"""The arguments of `zapfs backup` and `zapfs checkpoint`."""
+"""The arguments of `zapfs backup`, `zapfs checkpoint`, and the verbs of `zapfs database` that concern backups."""
 
 import argparse
 from collections.abc import Callable
@@ -10,16 +10,17 @@ from app.core.backup.destination import FORMS
 AddSettings = Callable[[argparse.ArgumentParser, list[str]], None]
 ONLINE_VERBS: Final = frozenset({"create", "status", "cancel", "prune", "promote"})
 """These send requests to the admin API of a running server. The others read files themselves."""
+DATABASE_VERBS: Final = frozenset({"backup", "backups", "verify", "restore"})
 _JSON: Final = "print JSON"
 
 
 def add_commands(commands: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
     """`commands`: the subparsers of `zapfs`. `connection`: has the flags for reaching the admin API."""
     _add_backup(
-        _verbs(commands, "backup", "back up a whole server with its objects, or restore one"), connection, add_settings
+        _verbs(commands, "backup", "back up or restore a server, including its objects"), connection, add_settings
     )
     _add_checkpoint(
-        _verbs(commands, "checkpoint", "manage dated copies of a server's metadata"), connection, add_settings
+        _verbs(commands, "checkpoint", "manage point-in-time copies of a server's metadata"), connection, add_settings
     )
 
 
@@ -42,24 +43,29 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     listing.add_argument("--json", action="store_true", help=_JSON)
     verify = _parser(verbs, "verify", "read backups and verify every checksum")
     verify.add_argument("--name", help="verify this backup only")
-    prune = _parser(verbs, "prune", "delete the backups that the server's retention settings do not keep", connection)
+    prune = _parser(verbs, "prune", "delete backups that are outside the server's retention settings", connection)
     restore = _parser(verbs, "restore", "restore a backup into an empty data directory and empty devices")
     restore.add_argument("--name", help="the backup to restore (default: the newest complete one)")
     _add_key_file(restore, "the master key file of the server that was backed up")
-    _parser(verbs, "promote", "let a restored server write to the original's tiers, targets and backups", connection)
+    _parser(
+        verbs,
+        "promote",
+        "allow a restored server to write to the original server's tiers, targets and backups",
+        connection,
+    )
     for parser in (create, listing, verify, prune, restore):
         parser.add_argument(
             "destination", nargs="?", metavar="DESTINATION", help=f"{FORMS} (default: server_backup_to)"
         )
     for parser in (create, prune):
-        parser.add_argument("--no-wait", action="store_true", help="return as soon as the server has started")
+        parser.add_argument("--no-wait", action="store_true", help="start the job and do not wait for its result")
     for parser in (listing, verify, restore):
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
         add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), "region", "backup_access_key"])
 
 
 def _add_checkpoint(verbs: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
-    create = _parser(verbs, "create", "take a checkpoint of the running server now", connection)
+    create = _parser(verbs, "create", "create a checkpoint of the running server now", connection)
     create.set_defaults(no_wait=False)
     _parser(verbs, "status", "show the schedule and the latest results", connection)
     listing = _parser(verbs, "list", "list the checkpoints on the server's disks")
@@ -67,17 +73,38 @@ def _add_checkpoint(verbs: Any, connection: argparse.ArgumentParser, add_setting
     verify = _parser(verbs, "verify", "read checkpoints and verify every checksum")
     verify.add_argument("name", nargs="?", metavar="NAME", help="a checkpoint (default: all)")
     restore = _parser(
-        verbs, "restore", "replace the database of a stopped server by a checkpoint, and list what is lost"
+        verbs, "restore", "replace the database of a stopped server with a checkpoint, and list the lost objects"
     )
     restore.add_argument("name", nargs="?", metavar="NAME", help="a checkpoint (default: the newest intact one)")
-    restore.add_argument("--dry-run", action="store_true", help="only list what would be lost")
+    restore.add_argument("--dry-run", action="store_true", help="only list the objects that would be lost")
     restore.add_argument(
-        "--with-control-state", action="store_true", help="also return accounts, keys and policies to the checkpoint"
+        "--with-control-state",
+        action="store_true",
+        help=("also restore accounts, keys and policies from the checkpoint"),
     )
     restore.add_argument("--keep-database", action="store_true", help="restore only a lost master key or control state")
     _add_key_file(restore, "the master key file, if neither the settings nor the disks have the key")
     for parser in (listing, verify, restore):
         add_settings(parser, ["data_dir", "devices"])
+
+
+def add_database_verbs(verbs: Any, add_settings: AddSettings) -> None:
+    """Add DATABASE_VERBS to the subparsers of `zapfs database`."""
+    backup = _parser(verbs, "backup", "back up the MySQL or MariaDB database of a cluster now, and verify the backup")
+    listing = _parser(verbs, "backups", "list the database backups at a destination")
+    verify = _parser(verbs, "verify", "read database backups and verify every checksum")
+    verify.add_argument("name", nargs="?", metavar="NAME", help="a backup (default: all)")
+    restore = _parser(verbs, "restore", "restore a database backup into a database that has no buckets")
+    restore.add_argument("name", nargs="?", metavar="NAME", help="a backup (default: the newest)")
+    restore.add_argument("--if-empty", action="store_true", help="exit with 0 if the database has buckets")
+    for parser in (backup, listing, verify, restore):
+        flag, text = "--to" if parser is backup else "--from", f"{FORMS} (default: database_backup_to)"
+        parser.add_argument(flag, dest="destination", metavar="DESTINATION", help=text)
+        if parser is not backup:
+            parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
+        if parser is not verify:
+            parser.add_argument("--json", action="store_true", help=_JSON)
+        add_settings(parser, ["data_dir", "iam_master_key_file", "region", "backup_access_key"])
 
 
 def _add_key_file(parser: argparse.ArgumentParser, text: str) -> None:

@@ -15,7 +15,7 @@ from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from roles.backup import master_keys, stored_checkpoints
 from roles.backup.checkpoint_restore import RecoveryReport, RecoveryRequest, restore_checkpoint, restore_control_state
-from roles.data_dir import CannotStart
+from roles.node.data_dir import CannotStart
 
 _THREADS = 2
 _COLUMNS = ("name", "created_ms", "objects", "bytes", "copies", "master_keys", "key_included")
@@ -30,7 +30,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         _list(found, as_json=given.json)
         return int(bool(problems))
     if not found:
-        raise Missing(f"no checkpoints were found in {settings.data_dir} or on devices: give --data-dir and --devices")
+        raise Missing(
+            f"no checkpoints were found in {settings.data_dir} or on the devices; specify --data-dir and --devices"
+        )
     chosen = [each for each in found if given.name in (None, each.manifest.name)]
     if not chosen:
         raise Missing(f"there is no checkpoint {given.name}; `zapfs checkpoint list` shows the names")
@@ -72,7 +74,7 @@ def _verify(chosen: Sequence[Checkpoint]) -> int:
 
 def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Checkpoint]) -> int:
     if len({each.manifest.database.database_id for each in chosen}) > 1:
-        raise CannotStart("the checkpoints are of different databases: name one from `zapfs checkpoint list`")
+        raise CannotStart("the checkpoints belong to different databases; specify one from `zapfs checkpoint list`")
     keys = master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
     settings = master_keys.with_keys_loaded(settings)
     owner = chosen[0].copies[0].stat()
@@ -116,12 +118,13 @@ def _report_lines(report: RecoveryReport) -> list[str]:
         else:
             lines += object_lines(title, objects.count, objects.first, objects.file if is_done else None)
     lines.append(
-        f"newer data without a name: {report.unnamed_chunks} chunks, {format_size(report.unnamed_bytes)} on disk"
+        f"newer data that belongs to no object: {report.unnamed_chunks} chunks, {format_size(report.unnamed_bytes)} "
+        "on disk"
     )
     if report.lost.count and report.has_tiers:
         lines.append(
-            "An object that moved to a tier after the checkpoint counts as gone, but the tier has its only copy, which "
-            "`zapfs fsck` lists as an orphan. Do not delete those."
+            "An object that moved to a tier after the checkpoint is reported as gone. The tier holds its only copy, "
+            "which `zapfs fsck` lists as an orphan. Do not delete those orphans."
         )
     if is_done:
         lines += [

@@ -11,8 +11,8 @@ from app.cli.backup.reports import CLUSTER_REFUSAL
 from app.cli.output import print_error
 from app.config.settings import Settings
 from app.core.errors import CommandRefused, StoreError
-from roles import data_dir
-from roles.data_dir import CannotStart
+from roles.node import data_dir
+from roles.node.data_dir import CannotStart
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
@@ -32,7 +32,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     except OSError as error:
         print_error(f"{error.filename or settings.data_dir}: {error.strerror or error}")
     except ValueError as error:
-        print_error(f"wrong arguments: {error}")
+        print_error(f"invalid arguments: {error}")
         return 2
     return 1
 

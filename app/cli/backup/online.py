@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from app.cli import admin
-from app.cli.admin import AdminClient, RequestRefused, ServerUnavailable
+from app.cli.admin import client as admin
+from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.backup.reports import CLUSTER_REFUSAL, shown_progress, tier_lines
 from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, format_table, print_error, print_lines
 from app.config.settings import Settings
@@ -58,14 +58,16 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
     try:
         job = _wait(client, path, job)
     except KeyboardInterrupt:
-        print_error(f"no longer waiting; the {job['kind']} continues, and `zapfs {given.command} status` shows it")
+        print_error(
+            f"stopped waiting; the {job['kind']} continues, and `zapfs {given.command} status` shows its progress"
+        )
         return EXIT_INTERRUPTED
     except RequestRefused as error:
         if not str(error).startswith("AccessDenied"):
             raise
         print_error(
-            f"the {job['kind']} was started, but this user cannot follow it, so its result is unknown. Allow the "
-            f"action below, or use --no-wait.\n{error}"
+            f"the {job['kind']} was started, but its result is unknown because this user cannot read its status. "
+            f"Allow the action below, or use --no-wait.\n{error}"
         )
         return 1
     print_lines([json.dumps(job, indent=1)] if given.json else _result_lines(job))

@@ -47,4 +47,4 @@ def object_lines(title: str, count: int, first: Sequence[str], file: Path | None
 
 def tier_lines(count: int) -> list[str]:
     """A warning about objects whose data is at a tier."""
-    return [f"{count} objects have their data at a tier only; it is not included or checked here"] if count else []
+    return [f"{count} objects have their data only in a tier; that data is not included or verified"] if count else []

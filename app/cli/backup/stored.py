@@ -21,15 +21,16 @@ from app.config.settings import Settings
 from app.core.backup.destination import parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import Missing, StoreError
+from app.core.typed_text import decode_text
 from app.ports.remotes import Remotes
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATED
-from roles import credentials
 from roles.backup import destinations, master_keys, restore, stored_checkpoints
-from roles.data_dir import CannotStart, DataDir
-from roles.process import now_ms
-from roles.remotes import remote_clients
+from roles.control import credentials
+from roles.jobs.remotes import remote_clients
+from roles.node.data_dir import CannotStart, DataDir
+from roles.node.process import now_ms
 
 _THREADS = 2
 
@@ -38,9 +39,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     """Returns the exit code. Raises CannotStart, StoreError, OSError, ValueError, sqlite3.Error."""
     text = settings.server_backup_to if given.destination is None else given.destination
     if not text:
-        raise ValueError("name a destination, or set server_backup_to")
+        raise ValueError("specify a destination, or set server_backup_to")
     destination = parse_destination(text, str(Path.cwd()))
-    authorities = Path(given.ca_file).read_text() if given.ca_file else ""
+    authorities = decode_text(Path(given.ca_file).read_bytes()) if given.ca_file else ""
     with closing(ThreadPool(_THREADS)) as offload:
         repository = destinations.open_repository(
             destination, settings, lambda: _remotes(settings), offload.call, authorities
@@ -65,8 +66,8 @@ def _remotes(settings: Settings) -> Remotes:
     directory = DataDir(settings.data_dir)
     if not directory.cluster.exists():
         raise CannotStart(
-            f"remotes are defined in a server's data directory, and {directory.root} has none. Name the bucket by its "
-            "URL instead, with ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"
+            f"remotes are defined in a server's data directory, and {directory.root} has none. Specify the bucket by "
+            "its URL instead, and set ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"
         )
     keys = credentials.master_keys(settings, directory, create=False)
     return remote_clients(StateFileFollower(directory.cluster), Sealer(keys[0], os.urandom, keys[1:]))
@@ -116,7 +117,10 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadabl
     try:
         blocks.record_damage()
         repository.report_damage(damaged, now_ms())
-        print_error("damage was found. The next backup copies again what the server still has; then verify again")
+        print_error(
+            "damage was found. The next backup replaces the damaged data if the server still has it. Verify again "
+            "after that backup"
+        )
     except StoreError as error:
         print_error(f"damage was found, and could not be recorded for the next backup to repair: {error}")
     return 1
@@ -143,10 +147,10 @@ def _restore(
     print_line(f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}.")
     print_line(f"Note: {ISOLATED}.")
     print_line(
-        "Garbage collection and lifecycle rules are paused. Check the rules, which are those of the backup; "
-        "`zapfs backup promote` or `zapfs admin gc resume` ends the pause."
+        "Garbage collection and lifecycle rules are paused. Review the lifecycle rules, which were restored from the "
+        "backup. To end the pause, run `zapfs backup promote` or `zapfs admin gc resume`."
     )
     if lost.count:
-        print_lines(object_lines("objects whose data the backup lacks", lost.count, lost.first, lost.file))
+        print_lines(object_lines("objects whose data is missing from the backup", lost.count, lost.first, lost.file))
         print_error("the restore is incomplete")
     return int(bool(lost.count))

@@ -122,12 +122,12 @@ def decode_document(document: bytes) -> dict[str, Any]:
     try:
         found = json.loads(document)
         if found["format"] != FORMAT:
-            raise LaterRelease(f"it has format {found['format']}, of a later release of ZapFS")
+            raise LaterRelease(f"it was written by a later release of ZapFS (format {found['format']})")
         if found["sha256"] != _digest(found["content"]):
             raise Corrupt("checksum mismatch")
         return dict(found["content"])
     except (ValueError, LookupError, TypeError) as error:
-        raise Corrupt("it does not parse") from error
+        raise Corrupt("it cannot be parsed") from error
 
 
 def _digest(content: object) -> str:
