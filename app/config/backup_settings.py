@@ -1,15 +1,17 @@
-"""The settings of server backups, metadata checkpoints and control state backups; a part of `Settings`."""
+"""The settings of server backups, checkpoints, database backups and control state backups; a part of `Settings`."""
 
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from app.config import values as form
-from app.config.declaration import BACKUPS, MANAGER, SERVER, setting
+from app.config.declaration import BACKUPS, GATEWAY, MANAGER, SERVER, setting
 from app.core import limits
 
 _ADMIN: Final = (SERVER, MANAGER)
 _OF_SERVER: Final = (BACKUPS, (SERVER,))
+_OF_GATEWAY: Final = (BACKUPS, (GATEWAY,))
+_CREDENTIALS: Final = (BACKUPS, (SERVER, MANAGER, GATEWAY))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,27 +24,37 @@ class BackupSettings:
         form.backup_destination,
         "",
         "DESTINATION",
-        "Destination of scheduled backups of the whole server, object data included: a directory, "
+        "Destination of scheduled server backups, which include object data: a directory, "
         "remote:NAME/BUCKET[/PREFIX], or the URL of a bucket. See docs/backup.md.",
     )
     server_backup_interval_s: int = setting(
-        _OF_SERVER, form.whole_number(1, 2_678_400), 86_400, "seconds", "Time between two server backups.", rare=True
+        _OF_SERVER, form.whole_number(1, 2_678_400), 86_400, "seconds", "Interval between server backups.", rare=True
     )
     server_backup_keep: int = setting(
-        _OF_SERVER, form.whole_number(1, 400), 3, "backups", "Number of newest server backups that are kept.", rare=True
+        _OF_SERVER, form.whole_number(1, 400), 3, "backups", "Number of most recent server backups to keep.", rare=True
     )
     server_backup_keep_days: int = setting(
-        _OF_SERVER, form.whole_number(0, 400), 7, "days", "Days of which the last server backup is kept.", rare=True
+        _OF_SERVER,
+        form.whole_number(0, 400),
+        7,
+        "days",
+        "Number of days for which the last server backup of each day is kept.",
+        rare=True,
     )
     server_backup_keep_weeks: int = setting(
-        _OF_SERVER, form.whole_number(0, 400), 4, "weeks", "Weeks of which the last server backup is kept.", rare=True
+        _OF_SERVER,
+        form.whole_number(0, 400),
+        4,
+        "weeks",
+        "Number of weeks for which the last server backup of each week is kept.",
+        rare=True,
     )
     server_backup_bytes_per_s: int = setting(
         _OF_SERVER,
-        form.whole_number(0, limits.TIB),
+        form.size(0, limits.TIB),
         0,
         "bytes per second",
-        "Rate at which a server backup reads object data; 0 for no limit.",
+        "Maximum rate at which a server backup reads object data. 0 means no limit.",
         rare=True,
     )
 
@@ -52,7 +64,7 @@ class BackupSettings:
         form.whole_number(0, 2_678_400),
         3_600,
         "seconds",
-        "Time between two metadata checkpoints; 0 turns the schedule off.",
+        "Interval between metadata checkpoints. 0 disables the schedule.",
         rare=True,
     )
     checkpoint_space_percent: int = setting(
@@ -60,37 +72,66 @@ class BackupSettings:
         form.whole_number(1, 50),
         5,
         "percent",
-        "Share of each disk above which older metadata checkpoints are deleted.",
+        "Maximum share of each disk for metadata checkpoints. Above it, older checkpoints are deleted.",
+        rare=True,
+    )
+
+    # --- backups of the MySQL or MariaDB database of a cluster
+    database_backup_to: str = setting(
+        _OF_GATEWAY,
+        form.backup_destination,
+        "",
+        "DESTINATION",
+        "Destination of scheduled backups of the database in metadata_url: the URL of a bucket, "
+        "remote:NAME/BUCKET[/PREFIX], or a directory that all gateways mount. See docs/database-backups.md.",
+    )
+    database_backup_interval_s: int = setting(
+        _OF_GATEWAY, form.whole_number(1, 2_678_400), 21_600, "seconds", "Interval between database backups.", rare=True
+    )
+    database_backup_keep: int = setting(
+        _OF_GATEWAY,
+        form.whole_number(1, 400),
+        4,
+        "backups",
+        "Number of most recent database backups to keep.",
+        rare=True,
+    )
+    database_backup_keep_days: int = setting(
+        _OF_GATEWAY,
+        form.whole_number(0, 400),
+        7,
+        "days",
+        "Number of days for which the last database backup of each day is kept.",
         rare=True,
     )
 
     # --- backups of the control state (accounts, policies, layout)
     backup_dir: Path | None = setting(
-        (BACKUPS, _ADMIN), form.path, None, "PATH", "Directory in which scheduled control state backups are kept."
+        (BACKUPS, _ADMIN), form.path, None, "PATH", "Directory for scheduled control state backups."
     )
     backup_bucket: str = setting(
         (BACKUPS, _ADMIN),
         form.bucket_url,
         "",
         "http(s)://HOST[:PORT]/BUCKET[/PREFIX]",
-        "Bucket of another S3 server in which scheduled control state backups are kept.",
+        "Bucket on another S3 server for scheduled control state backups.",
     )
     backup_access_key: str = setting(
-        (BACKUPS, _ADMIN),
+        _CREDENTIALS,
         form.access_key,
         "",
         "text",
-        "Access key for backup_bucket and for a server backup destination that is a URL.",
+        "Access key for backup_bucket and for a server or database backup destination that is a URL.",
     )
     backup_secret_key: str = setting(
-        (BACKUPS, _ADMIN), form.secret, "", "text", "Secret key that belongs to backup_access_key.", secret=True
+        _CREDENTIALS, form.secret, "", "text", "Secret key for backup_access_key.", secret=True
     )
     backup_interval_s: int = setting(
         (BACKUPS, _ADMIN),
         form.whole_number(1, 2_678_400),
         3_600,
         "seconds",
-        "Time between two control state backups.",
+        "Interval between control state backups.",
         rare=True,
     )
     backup_keep: int = setting(
@@ -98,7 +139,7 @@ class BackupSettings:
         form.whole_number(1, 400),
         48,
         "backups",
-        "Number of newest control state backups that are kept.",
+        "Number of most recent control state backups to keep.",
         rare=True,
     )
     backup_keep_days: int = setting(
@@ -106,7 +147,7 @@ class BackupSettings:
         form.whole_number(0, 400),
         30,
         "days",
-        "Days for which the newest control state backup of each day is kept.",
+        "Number of days for which the last control state backup of each day is kept.",
         rare=True,
     )
     restore_from: Path | None = setting(

@@ -10,10 +10,13 @@ GATEWAY: Final = "metadata"
 FILE_HOST: Final = "file"
 ROLES: Final = (SERVER, MANAGER, GATEWAY, FILE_HOST)
 """The commands that read settings. Below, each setting names those that do."""
+DATABASE_MEMBER: Final = "database serve"
+"""Reads the settings that name it, and data_dir and log_level."""
 
 ADDRESSES: Final = "Data and addresses"
 TLS: Final = "Encrypted connections (TLS)"
 CLUSTER: Final = "Cluster"
+MEMBERS: Final = "Members of the replicated database"
 KEYS: Final = "Root account and master keys"
 BUCKETS: Final = "Buckets and objects"
 LOGS: Final = "Logs, metrics and notifications"
@@ -22,7 +25,7 @@ RESOURCES: Final = "Resources and shutdown"
 TASKS: Final = "Background tasks"
 LDAP: Final = "Login with an LDAP directory"
 OIDC: Final = "Sign-in to the web console with an OIDC provider"
-SUBJECTS: Final = (ADDRESSES, TLS, CLUSTER, KEYS, BUCKETS, LOGS, BACKUPS, RESOURCES, TASKS, LDAP, OIDC)
+SUBJECTS: Final = (ADDRESSES, TLS, CLUSTER, MEMBERS, KEYS, BUCKETS, LOGS, BACKUPS, RESOURCES, TASKS, LDAP, OIDC)
 """In the order of the help. Within a subject, settings stand in the order of their fields: the most used first."""
 
 

@@ -1,4 +1,5 @@
-"""Every setting: roles that read it, subject, default, unit and explanation; and how the sources are combined.
+"""Declares every setting with its roles, subject, default, unit and description, and combines the sources of
+settings.
 
 A flag wins over an environment variable (ZAPFS_NAME), that over the TOML file, that over a systemd credential, and that
 over the default. Only roles/ and app/cli read settings. `zapfs ROLE --help` and docs/settings.md are made from the data
@@ -8,7 +9,7 @@ here (reference.py): write the page anew after a change.
 import base64
 import difflib
 import ipaddress
-import tomllib
+import re
 from collections.abc import Mapping
 from dataclasses import Field, dataclass, fields
 from pathlib import Path
@@ -16,8 +17,19 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from app.config import values as form
-from app.config.backup_settings import BackupSettings
-from app.config.declaration import ADDRESSES, BUCKETS, CLUSTER, KEYS, LDAP, LOGS, OIDC, RESOURCES, TASKS, TLS
+from app.config.declaration import (
+    ADDRESSES,
+    BUCKETS,
+    CLUSTER,
+    DATABASE_MEMBER,
+    KEYS,
+    LDAP,
+    LOGS,
+    OIDC,
+    RESOURCES,
+    TASKS,
+    TLS,
+)
 from app.config.declaration import FILE_HOST as FILE_HOST
 from app.config.declaration import GATEWAY as GATEWAY
 from app.config.declaration import MANAGER as MANAGER
@@ -25,9 +37,11 @@ from app.config.declaration import ROLES as ROLES
 from app.config.declaration import SERVER as SERVER
 from app.config.declaration import SUBJECTS as SUBJECTS
 from app.config.declaration import setting as _setting
+from app.config.member_settings import MemberSettings
 from app.config.secret_files import FILE_SUFFIX, SettingsLayer, read_secret_files, read_systemd_credentials
 from app.config.values import Bind
 from app.core import limits
+from app.core.typed_text import parse_toml
 from app.runtime import processors
 
 ENVIRONMENT_PREFIX: Final = "ZAPFS_"
@@ -36,7 +50,7 @@ CLIENT_VARIABLES: Final = frozenset(
     f"ZAPFS_{name}"
     for name in ("ENDPOINT", "PROFILE", "PROFILES", "CA_FILE", "ACCESS_KEY", "SECRET_KEY", "SESSION_TOKEN", "TOKEN")
 )
-"""Variables of `zapfs admin` (app/cli/admin.py). A server started in the same shell ignores them."""
+"""Variables of `zapfs admin` (app/cli/admin/client.py). A server started in the same shell ignores them."""
 DEV_ACCESS_KEY: Final = "AKIAIOSFODNN7EXAMPLE"
 DEV_SECRET_KEY: Final = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"  # noqa: S105 -- the example key of AWS's own documentation
 
@@ -63,20 +77,20 @@ class SettingsError(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings(BackupSettings):
+class Settings(MemberSettings):
     """The settings of one start. Made by `resolve_settings`; every value is checked."""
 
     # --- data and addresses
     data_dir: Path = _setting(
-        (ADDRESSES, ROLES), form.path, Path("data"), "PATH", "Directory for everything this node keeps on disk."
+        (ADDRESSES, ROLES), form.path, Path("data"), "PATH", "Directory in which this node stores its state."
     )
     devices: tuple[str, ...] = _setting(
         (ADDRESSES, (SERVER, FILE_HOST)),
         form.paths,
         (),
         "PATH,...",
-        "Directories in which objects are stored, one for each disk. A file host needs them. A server that has several "
-        "survives the loss of a disk, see docs/disks.md.",
+        "Directories in which objects are stored, one per disk. Required on a file host. A server with several "
+        "devices survives the loss of a disk; see docs/disks.md.",
         old="device",
     )
     s3_bind: Bind = _setting(
@@ -84,7 +98,7 @@ class Settings(BackupSettings):
         form.bind,
         Bind("127.0.0.1", 8082),
         "HOST:PORT",
-        "Address of the S3 API. 0.0.0.0:8082 accepts other machines.",
+        "Address of the S3 API. Use 0.0.0.0:8082 to accept connections from other machines.",
     )
     admin_bind: Bind = _setting(
         (ADDRESSES, _ADMIN),
@@ -98,9 +112,8 @@ class Settings(BackupSettings):
         form.origin_url,
         "",
         "http(s)://HOST:PORT",
-        "Address at which people reach S3, for the links that they share from the web console. Without it: the host of "
-        "the console with the port of S3; in a cluster a gateway.",
-        rare=True,
+        "Public URL of the S3 API, for links and client settings in the web console. Required behind a proxy or a "
+        "mapped port. If unset, the console uses its own host with the S3 port, or a gateway in a cluster.",
     )
     blob_bind: Bind = _setting(
         (ADDRESSES, (FILE_HOST,)),
@@ -114,7 +127,7 @@ class Settings(BackupSettings):
         form.bind,
         Bind("127.0.0.1", 8085),
         "HOST:PORT",
-        "Address of health checks and metrics; on a gateway also of the admin API for buckets.",
+        "Address of health checks and metrics. On a gateway, it also serves the admin API for buckets.",
     )
     grpc_bind: Bind = _setting(
         (ADDRESSES, (MANAGER,)),
@@ -131,18 +144,18 @@ class Settings(BackupSettings):
         "Address at which the managers replicate their log (Raft).",
     )
     advertise: str = _setting(
-        (ADDRESSES, _CLUSTER),
+        (ADDRESSES, (*_CLUSTER, DATABASE_MEMBER)),
         form.address,
         "",
         "HOST:PORT",
-        "Address that other nodes use to reach this one. Needed if it is not the address it listens on.",
+        "Address that other nodes use to reach this node. Required if it differs from the listen address.",
     )
     workers: int = _setting(
         (ADDRESSES, _WORKERS),
         form.whole_number(1, limits.WORKERS_MAX),
         min(4, processors.usable()),
         "processes",
-        "Worker processes. One per CPU core is fastest.",
+        "Number of worker processes. One per CPU core is fastest.",
         shown_default="one per CPU core, at most 4",
     )
     dev: bool = _setting(
@@ -150,7 +163,7 @@ class Settings(BackupSettings):
         form.flag,
         False,
         _BOOLEAN,
-        "Use the public development credentials. Only loopback addresses are allowed then.",
+        "Use the public development credentials. The server can then listen only on loopback addresses.",
     )
 
     # --- TLS, see docs/tls.md
@@ -159,55 +172,80 @@ class Settings(BackupSettings):
         form.files,
         (),
         "PATH,...",
-        "PEM files, each with a certificate and its chain. Clients get the one for the name that they ask for, else "
-        "the first. Without any, connections are not encrypted. Changed files are used without a restart.",
+        "PEM files, each with a certificate and its chain. A client receives the certificate for the host name that "
+        "it requests, or else the first one. If unset, connections are not encrypted. Changed files are reloaded "
+        "without a restart.",
     )
     tls_keys: tuple[str, ...] = _setting(
         (TLS, ROLES),
         form.files,
         (),
         "PATH,...",
-        "PEM files with the private keys of tls_certificates, in the same order. Not needed if every certificate file "
-        "holds its key too.",
+        "PEM files with the private keys of tls_certificates, in the same order. Not required if every certificate "
+        "file also contains its key.",
     )
     tls_listeners: tuple[str, ...] = _setting(
         (TLS, ROLES),
         form.some_of(*TLS_LISTENERS),
         TLS_LISTENERS,
         "LISTENER,...",
-        "Addresses that use TLS when there are certificates: s3 (s3_bind), admin (admin_bind), operations (ops_bind).",
+        "Listeners that use TLS when certificates are configured: s3 (s3_bind), admin (admin_bind), operations "
+        "(ops_bind).",
     )
     hsts_max_age_s: int = _setting(
         (TLS, ROLES),
         form.whole_number(0, 63_072_000),
         0,
         "seconds",
-        "Time for which browsers use only HTTPS for this host name (Strict-Transport-Security). 0: no such header.",
+        "Time for which browsers use only HTTPS for this host name (Strict-Transport-Security). 0 omits the header.",
         rare=True,
     )
 
     # --- a cluster of several machines; `zapfs server` needs none of these
     node_id: str = _setting(
-        (CLUSTER, _CLUSTER), form.node_id, "", "name", "Name of this node in the cluster. Needed; it can never change."
+        (CLUSTER, _CLUSTER),
+        form.node_id,
+        "",
+        "name",
+        "Name of this node in the cluster. Required, and cannot be changed later.",
     )
     cluster_secret: bytes = _setting(
-        (CLUSTER, _CLUSTER),
+        (CLUSTER, (*_CLUSTER, DATABASE_MEMBER)),
         form.key32,
         b"",
         "BASE64",
-        "32 random bytes with which nodes prove that they belong to the cluster. Needed, the same on every node.",
+        "32 random bytes with which the nodes of a cluster authenticate each other. Required, and must be the same on "
+        "every node.",
         secret=True,
+    )
+    cluster_secret_secondary: bytes = _setting(
+        (CLUSTER, (*_CLUSTER, DATABASE_MEMBER)),
+        form.optional_key32,
+        b"",
+        "BASE64",
+        "A second cluster secret that this node accepts from other nodes but does not use itself. Set it only while "
+        "you rotate cluster_secret.",
+        secret=True,
+    )
+    node_tls: str = _setting(
+        (CLUSTER, (GATEWAY, FILE_HOST)),
+        form.node_tls,
+        "off",
+        "off|prefer|require",
+        "Mutual TLS for connections to file hosts. With prefer, this node uses TLS with every file host that supports "
+        "it. With require (or true), it neither sends nor accepts plaintext. In a running cluster, set prefer on all "
+        "nodes first.",
     )
     managers: tuple[str, ...] = _setting(
         (CLUSTER, (GATEWAY, FILE_HOST)),
         form.addresses,
         (),
         "HOST:PORT,...",
-        "Control plane addresses of the managers. Needed.",
+        "Control plane addresses of the managers. Required.",
     )
     zone: str = _setting(
         (CLUSTER, (FILE_HOST,)),
-        form.node_id,
+        form.zone,
         "default",
         "name",
         "Failure zone of this file host, such as its rack. Copies are spread over zones.",
@@ -217,7 +255,8 @@ class Settings(BackupSettings):
         form.metadata_url,
         "",
         "mysql://USER:PASSWORD@HOST:PORT/NAME",
-        "MySQL or MariaDB database that all gateways share. Without it a single gateway uses SQLite.",
+        "MySQL or MariaDB database that all gateways share. For a replicated database, list all its servers, separated "
+        "by commas. If unset, a single gateway uses SQLite.",
         secret=True,
     )
     metadata_connections: int = _setting(
@@ -225,7 +264,7 @@ class Settings(BackupSettings):
         form.whole_number(1, 256),
         16,
         "connections",
-        "Most connections that one worker opens to the database at a time.",
+        "Maximum number of concurrent database connections per worker.",
         rare=True,
     )
     metadata_replicas: int = _setting(
@@ -233,8 +272,8 @@ class Settings(BackupSettings):
         form.whole_number(0, 16),
         0,
         "hosts",
-        "How many hosts of the database may fail without losing an acknowledged write, for the status. 0 asks the "
-        "database. Set it for a managed database, whose replicas a client cannot see.",
+        "Number of database hosts that can fail without losing an acknowledged write, as reported in the status. 0 "
+        "queries the database. Set it for a managed database whose replicas are not visible to clients.",
         rare=True,
     )
     bootstrap: bool = _setting(
@@ -242,7 +281,8 @@ class Settings(BackupSettings):
         form.flag,
         False,
         _BOOLEAN,
-        "Start a new cluster with this manager. If the cluster exists already, the manager continues with it.",
+        "Bootstrap a new cluster with this manager. If the cluster already exists, the manager continues as its "
+        "member.",
     )
     join_manager: str = _setting(
         (CLUSTER, (MANAGER,)),
@@ -260,8 +300,8 @@ class Settings(BackupSettings):
         form.whole_number(0, 604_800),
         900,
         "seconds",
-        "A file host that is silent for this long, or a disk of a server that is down, is taken out, and its data is "
-        "rebuilt on the others. 0 turns it off.",
+        "Time after which an unreachable file host, or an unavailable disk of a server, is marked out and its data is "
+        "rebuilt on the others. 0 disables this.",
         old="out_after_s",
     )
     raft_election_ms: int = _setting(
@@ -269,7 +309,8 @@ class Settings(BackupSettings):
         form.whole_number(100, 10_000),
         300,
         "milliseconds",
-        "A manager calls an election when the leader has been silent for this long, or up to twice as long.",
+        "Minimum time without a message from the leader before a manager starts an election. The actual timeout is up "
+        "to twice as long.",
         rare=True,
     )
 
@@ -279,18 +320,18 @@ class Settings(BackupSettings):
         form.access_key,
         "",
         "text",
-        "Access key of the root account. Without it the first start generates a key pair, and says where it is.",
+        "Access key of the root account. If unset, the first start generates a key pair and prints it or its location.",
     )
     root_secret_key: str = _setting(
-        (KEYS, _ADMIN), form.secret, "", "text", "Secret key that belongs to root_access_key.", secret=True
+        (KEYS, _ADMIN), form.secret, "", "text", "Secret key for root_access_key.", secret=True
     )
     iam_master_key: bytes = _setting(
         (KEYS, _KEYS),
         form.key32,
         b"",
         "BASE64",
-        "Key of 32 bytes that encrypts all stored secrets. A server generates one at its first start; in a cluster it "
-        "is needed, the same on every manager and gateway.",
+        "32-byte key that encrypts all stored secrets. A single server generates one at its first start. In a cluster "
+        "it is required, and must be the same on every manager and gateway.",
         secret=True,
     )
     iam_master_key_file: Path | None = _setting(
@@ -298,15 +339,15 @@ class Settings(BackupSettings):
         form.path,
         None,
         "PATH",
-        "File with one master key per line: the first encrypts, all of them decrypt. Changes are applied without a "
-        "restart.",
+        "File with one master key per line. The first key encrypts, and all keys decrypt. Changes are applied without "
+        "a restart.",
     )
     iam_master_keys_decrypt_only: tuple[bytes, ...] = _setting(
         (KEYS, _KEYS),
         form.keys32,
         (),
         "BASE64,...",
-        "Additional master keys that only decrypt, while the master key is being replaced.",
+        "Additional master keys that are used only for decryption during a key rotation.",
         secret=True,
         rare=True,
         old="iam_master_keys_more",
@@ -316,7 +357,7 @@ class Settings(BackupSettings):
         form.kms_services,
         (),
         "NAME URL TOKEN_FILE,...",
-        "Key services outside ZapFS, such as Vault, that hold KMS keys, see docs/administration.md.",
+        "External key services, such as Vault, that hold KMS keys. See docs/encryption-keys.md.",
         rare=True,
     )
     iam_seed: Path | None = _setting(
@@ -330,14 +371,18 @@ class Settings(BackupSettings):
 
     # --- buckets and objects
     region: str = _setting(
-        (BUCKETS, _KEYS), form.region, "us-east-1", "name", "Region of the buckets. Requests may be signed for any."
+        (BUCKETS, _KEYS),
+        form.region,
+        "us-east-1",
+        "name",
+        "Region of the buckets. Requests may be signed for any region.",
     )
     s3_domain: tuple[str, ...] = _setting(
         (BUCKETS, _S3),
         form.host_names,
         (),
         "DOMAIN,...",
-        "Domains under which buckets are subdomains: BUCKET.DOMAIN. Path-style requests always work.",
+        "Domains for virtual-hosted-style requests (BUCKET.DOMAIN). Path-style requests always work.",
     )
     website_domain: tuple[str, ...] = _setting(
         (BUCKETS, _S3),
@@ -347,12 +392,13 @@ class Settings(BackupSettings):
         "Domains under which buckets are served as websites: BUCKET.DOMAIN.",
     )
     trusted_proxies: tuple[str, ...] = _setting(
-        (BUCKETS, _S3),
+        (ADDRESSES, ROLES),
         form.networks,
         (),
         "NETWORK,...",
-        "Networks of reverse proxies, such as 10.0.0.0/8. Only their X-Forwarded-For and X-Forwarded-Proto headers are "
-        "used.",
+        "Networks of reverse proxies, such as 10.0.0.5/32. X-Forwarded-For and X-Forwarded-Proto headers are accepted "
+        "only from these networks. This applies to S3, the admin API and the console. Each listed peer can claim any "
+        "client address.",
     )
     encrypt_by_default: bool = _setting(
         (BUCKETS, _S3),
@@ -363,7 +409,7 @@ class Settings(BackupSettings):
         "takes more CPU time.",
     )
     block_public_access: bool = _setting(
-        (BUCKETS, _S3), form.flag, True, _BOOLEAN, "New buckets refuse public ACLs and public policies."
+        (BUCKETS, _S3), form.flag, True, _BOOLEAN, "New buckets block public ACLs and public policies."
     )
     object_ownership: str = _setting(
         (BUCKETS, _S3),
@@ -386,12 +432,12 @@ class Settings(BackupSettings):
         form.storage_classes,
         _STORAGE_CLASSES,
         "CLASS,...",
-        "Storage classes that objects may have. `zapfs server` stores all of them in the same way.",
+        "Storage classes that objects may have. Without `devices`, `zapfs server` stores all of them in the same way.",
         rare=True,
     )
     inline_bytes: int = _setting(
         (BUCKETS, _S3),
-        form.whole_number(0, limits.INLINE_BYTES_MAX),
+        form.size(0, limits.INLINE_BYTES_MAX),
         limits.INLINE_BYTES_MAX,
         "bytes",
         "Objects up to this size are stored in the metadata database.",
@@ -402,7 +448,7 @@ class Settings(BackupSettings):
         form.flag,
         False,
         _BOOLEAN,
-        "Accept encryption keys of customers (SSE-C) without TLS. --dev always does.",
+        "Accept customer-provided encryption keys (SSE-C) without TLS. Always enabled with --dev.",
         rare=True,
     )
 
@@ -412,7 +458,7 @@ class Settings(BackupSettings):
         form.one_of(*_LEVELS),
         "info",
         "|".join(_LEVELS),
-        "Least severe level that is logged. info includes a line for each S3 request.",
+        "Minimum level of logged messages. The info level includes a line for each S3 request.",
     )
     metrics_token: str = _setting(
         (LOGS, ROLES), form.secret, "", "text", "Bearer token with which a scraper can read /metrics.", secret=True
@@ -422,7 +468,7 @@ class Settings(BackupSettings):
         form.path,
         None,
         "PATH",
-        "File for the audit log: a line of JSON for each administrative request.",
+        "File for the audit log, with one line of JSON per administrative request.",
     )
     audit_webhook: str = _setting(
         (LOGS, _KEYS),
@@ -433,22 +479,22 @@ class Settings(BackupSettings):
         rare=True,
     )
     audit_s3: bool = _setting(
-        (LOGS, _S3), form.flag, False, _BOOLEAN, "Write every S3 request to the audit log too.", rare=True
+        (LOGS, _S3), form.flag, False, _BOOLEAN, "Also write every S3 request to the audit log.", rare=True
     )
     notification_targets: tuple[str, ...] = _setting(
         (LOGS, _S3),
         form.notification_targets,
         (),
         "ARN URL [TOKEN_FILE],...",
-        "Webhooks and message brokers that bucket notifications can name by ARN, see docs/events.md. TOKEN_FILE has a "
-        "bearer token or a password.",
+        "Webhooks and message brokers that bucket notifications can refer to by ARN. TOKEN_FILE contains a bearer "
+        "token or a password. See docs/events.md.",
     )
     notification_retention_days: int = _setting(
         (LOGS, _S3),
         form.whole_number(1, 365),
         4,
         "days",
-        "An event is dropped when its target has not accepted it for this long.",
+        "Time after which an event is dropped if its target has not accepted it.",
         rare=True,
         old="notification_days",
     )
@@ -457,7 +503,7 @@ class Settings(BackupSettings):
         form.whole_number(1, 86_400),
         300,
         "seconds",
-        "Time between two objects that a worker writes for the access log of a bucket.",
+        "Interval at which each worker writes an object to the access log of a bucket.",
         rare=True,
         old="access_log_roll_s",
     )
@@ -473,14 +519,15 @@ class Settings(BackupSettings):
     # --- resources and shutdown
     disk_reserve_bytes: int = _setting(
         (RESOURCES, (SERVER, FILE_HOST)),
-        form.whole_number(0, limits.TIB),
+        form.size(0, limits.TIB),
         limits.DISK_RESERVE_BYTES,
         "bytes",
-        "Uploads are refused when less disk space than this is free. Deleting needs some free space too.",
+        "Uploads are rejected when free disk space falls below this size. The reserve is necessary because deleting "
+        "objects also needs space.",
     )
     buffer_pool_bytes: int = _setting(
         (RESOURCES, _S3),
-        form.whole_number(32 * limits.MIB, limits.TIB),
+        form.size(32 * limits.MIB, limits.TIB),
         limits.BUFFER_BUDGET_BYTES,
         "bytes",
         "Memory that one worker uses to buffer uploads and downloads.",
@@ -491,7 +538,7 @@ class Settings(BackupSettings):
         form.whole_number(0, 3_600),
         30,
         "seconds",
-        "Time that running requests have to finish when the process is stopped.",
+        "Time allowed for running requests to finish at shutdown.",
         old="shutdown_seconds",
     )
     backlog: int = _setting(
@@ -499,7 +546,7 @@ class Settings(BackupSettings):
         form.whole_number(16, 65_535),
         1_024,
         "connections",
-        "Most connections that wait to be accepted at one address.",
+        "Maximum number of pending connections per listen address.",
         rare=True,
     )
     worker_class: str = _setting(
@@ -507,31 +554,32 @@ class Settings(BackupSettings):
         form.one_of("lean", "gevent"),
         "lean",
         "lean|gevent",
-        "HTTP implementation of the workers. gevent is gunicorn's own; it is slower and answers the same.",
+        "HTTP implementation of the workers. gevent selects gunicorn's own worker, which is slower and returns the "
+        "same responses.",
         rare=True,
     )
 
     # --- background tasks
     heal_bytes_per_s: int = _setting(
         (TASKS, (SERVER, FILE_HOST)),
-        form.whole_number(limits.MIB, limits.TIB),
+        form.size(limits.MIB, limits.TIB),
         64 * limits.MIB,
         "bytes per second",
-        "Most data that a file host, or a server with several disks, repairs or moves each second.",
+        "Maximum rate at which a file host, or a server with several disks, repairs or moves data.",
     )
     scrub_days: int = _setting(
         (TASKS, (SERVER, FILE_HOST)),
         form.whole_number(1, 3_650),
         30,
         "days",
-        "Time in which all stored data is read and verified once.",
+        "Time for one scrub pass, which reads and verifies all stored data.",
     )
     gc_interval_s: int = _setting(
         (TASKS, _S3),
         form.whole_number(1, 86_400),
         10,
         "seconds",
-        "Pause between two garbage collections of unreferenced chunks.",
+        "Interval between garbage collections of unreferenced chunks.",
         rare=True,
     )
     gc_grace_s: int = _setting(
@@ -539,7 +587,7 @@ class Settings(BackupSettings):
         form.whole_number(0, 604_800),
         limits.BLOB_GRACE_SECONDS,
         "seconds",
-        "Time that an unreferenced chunk stays on disk, because running requests may still read it.",
+        "Time for which an unreferenced chunk is kept, because running requests may still read it.",
         rare=True,
     )
     gc_quarantine_days: int = _setting(
@@ -547,7 +595,8 @@ class Settings(BackupSettings):
         form.whole_number(0, 3_650),
         limits.QUARANTINE_DAYS,
         "days",
-        "Time that a blob stays on disk when the database does not know it, in case the database is the wrong one.",
+        "Time for which an orphaned blob (one that is not in the database) is kept, in case the database is the wrong "
+        "one.",
         rare=True,
     )
     lifecycle_interval_s: int = _setting(
@@ -555,15 +604,15 @@ class Settings(BackupSettings):
         form.whole_number(1, 86_400),
         60,
         "seconds",
-        "Pause between two checks for lifecycle rules and inventories that are due.",
+        "Interval between checks for lifecycle rules and inventories that are due.",
         rare=True,
     )
     lifecycle_transition_bytes_min: int = _setting(
         (TASKS, _S3),
-        form.whole_number(0, limits.TIB),
+        form.size(0, limits.TIB),
         limits.TRANSITION_BYTES_MIN,
         "bytes",
-        "Smaller objects keep their storage class, unless a lifecycle rule has a filter by size.",
+        "Minimum object size for lifecycle transitions, unless the rule has a size filter.",
         rare=True,
         old="transition_bytes_min",
     )
@@ -572,7 +621,7 @@ class Settings(BackupSettings):
         form.whole_number(0, 86_400),
         0,
         "seconds",
-        "Length of a day in lifecycle rules, for tests only. 0: real days, which end at midnight UTC.",
+        "Length of a day in lifecycle rules, for tests only. 0 means real days, which end at midnight UTC.",
         rare=True,
     )
 
@@ -590,7 +639,7 @@ class Settings(BackupSettings):
         form.one_of(*_LDAP_TLS_MODES),
         "starttls",
         "|".join(_LDAP_TLS_MODES),
-        "Encryption of the connection. none is only allowed on loopback addresses and with --dev.",
+        "Encryption of the LDAP connection. The value none is allowed only for a loopback address or with --dev.",
         rare=True,
     )
     ldap_bind_dn: str = _setting(
@@ -598,30 +647,30 @@ class Settings(BackupSettings):
         form.text,
         "",
         "DN",
-        "Entry as which ZapFS logs in to search for users. Without it the search is anonymous.",
+        "DN that ZapFS binds as to search for users. If unset, the search is anonymous.",
         rare=True,
     )
     ldap_bind_password: str = _setting(
         (LDAP, _S3), form.text, "", "text", "Password of ldap_bind_dn.", secret=True, rare=True
     )
-    ldap_user_base: str = _setting((LDAP, _S3), form.text, "", "DN", "Entry below which users are.", rare=True)
+    ldap_user_base: str = _setting((LDAP, _S3), form.text, "", "DN", "Base DN for user searches.", rare=True)
     ldap_user_filter: str = _setting(
         (LDAP, _S3),
         form.text,
         "(uid={user})",
         "filter",
-        "Filter that finds a user. {user} stands for the name the user typed.",
+        "Filter that finds a user. {user} is replaced by the login name.",
         rare=True,
     )
     ldap_group_base: str = _setting(
-        (LDAP, _S3), form.text, "", "DN", "Entry below which groups are. Without it groups are not used.", rare=True
+        (LDAP, _S3), form.text, "", "DN", "Base DN for group searches. If unset, groups are not used.", rare=True
     )
     ldap_group_filter: str = _setting(
         (LDAP, _S3),
         form.text,
         "(member={dn})",
         "filter",
-        "Filter that finds the groups of a user. {dn} stands for the user's entry.",
+        "Filter that finds the groups of a user. {dn} is replaced by the user's DN.",
         rare=True,
     )
     ldap_role_map: tuple[str, ...] = _setting(
@@ -629,29 +678,29 @@ class Settings(BackupSettings):
         form.ldap_roles,
         (),
         "DN ROLE_ARN;...",
-        "Role for the members of a group, or for a user. The first pair that matches counts.",
+        "Maps the DN of a group or a user to a role. The first matching pair applies.",
         rare=True,
         old="ldap_role_of",
     )
 
-    # --- signing in to the web console, see docs/administration.md
+    # --- signing in to the web console, see docs/external-identity.md
     oidc_issuer: str = _setting(
         (OIDC, _ADMIN),
         form.issuer_url,
         "",
         "https://HOST/PATH",
-        "Issuer at which people can sign in to the web console.",
+        "URL of the OIDC issuer for signing in to the web console.",
         rare=True,
     )
     oidc_client_id: str = _setting(
-        (OIDC, _ADMIN), form.text, "", "text", "Client id of ZapFS at the issuer.", rare=True
+        (OIDC, _ADMIN), form.text, "", "text", "Client ID of ZapFS at the issuer.", rare=True
     )
     oidc_client_secret: str = _setting(
         (OIDC, _ADMIN),
         form.text,
         "",
         "text",
-        "Secret that belongs to oidc_client_id. Not needed for a public client.",
+        "Client secret for oidc_client_id. Not required for a public client.",
         secret=True,
         rare=True,
     )
@@ -660,21 +709,22 @@ class Settings(BackupSettings):
         form.role_arns,
         (),
         "ROLE_ARN,...",
-        "Roles with which people can use the console. Whoever chooses none gets the first that trusts them.",
+        "Roles that console users can assume. A user who does not choose a role gets the first one whose trust policy "
+        "allows them.",
         rare=True,
     )
     oidc_button: str = _setting(
         (OIDC, _ADMIN), form.text, "Single sign-on", "text", "Text of the button on the sign-in page.", rare=True
     )
     oidc_scopes: str = _setting(
-        (OIDC, _ADMIN), form.text, "openid profile email", "text", "Scopes that ZapFS asks for.", rare=True
+        (OIDC, _ADMIN), form.text, "openid profile email", "text", "Scopes that ZapFS requests.", rare=True
     )
     public_console_url: str = _setting(
         (OIDC, _ADMIN),
         form.origin_url,
         "",
         "http(s)://HOST:PORT",
-        "Address at which people reach the console, if a proxy adds TLS. The issuer sends them back to it.",
+        "Public URL of the console, if a proxy terminates TLS. The issuer redirects users to it after sign-in.",
         rare=True,
     )
 
@@ -756,7 +806,10 @@ def resolve_settings(flags: Mapping[str, str], environ: Mapping[str, str], confi
             except ValueError as error:
                 mistakes.append(f"{source}: {error}")
     settings = Settings(**values)
-    mistakes += _contradictions(settings)
+    # A setting that was rejected has its default here, so a contradiction that names it would be a false report.
+    named = {name.removesuffix(FILE_SUFFIX) for layer in (file, environment, *layers) for name in layer}
+    rejected = {OLD_NAMES.get(name, name) for name in named} - values.keys()
+    mistakes += [text for text in _contradictions(settings) if rejected.isdisjoint(re.findall(r"\w+", text))]
     if mistakes:
         raise SettingsError(mistakes)
     return settings
@@ -768,7 +821,9 @@ def _with_new_names(layer: SettingsLayer, mistakes: list[str]) -> SettingsLayer:
     for old in sorted(layer.keys() & OLD_NAMES.keys()):
         new = OLD_NAMES[old]
         if new in layer:
-            mistakes.append(f"{layer[old][0]}: this is the old name of {layer[new][0]}, which is given too; remove it")
+            mistakes.append(
+                f"{layer[old][0]}: this is the old name of {layer[new][0]}, which is also set; remove the old name"
+            )
         else:
             found[new] = layer[old]
     return found
@@ -776,7 +831,7 @@ def _with_new_names(layer: SettingsLayer, mistakes: list[str]) -> SettingsLayer:
 
 def _unknown(source: str, name: str, known: list[str]) -> str:
     near = difflib.get_close_matches(name, known, n=1)
-    return f"{source}: no such setting" + (f" (is {near[0]} meant?)" if near else "")
+    return f"{source}: no such setting" + (f" (did you mean {near[0]}?)" if near else "")
 
 
 def _file_layer(config: Path | None, environ: Mapping[str, str], mistakes: list[str]) -> SettingsLayer:
@@ -784,12 +839,11 @@ def _file_layer(config: Path | None, environ: Mapping[str, str], mistakes: list[
     if path is None:
         return {}
     try:
-        with path.open("rb") as file:
-            content = tomllib.load(file)
+        content = parse_toml(path.read_bytes())
     except OSError as error:
         mistakes.append(f"{path}: {error.strerror}")
         return {}
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except ValueError as error:
         mistakes.append(f"{path}: {error}")
         return {}
     mistakes += [_unknown(f"{path}: {name}", name, list(_NAMES)) for name in content if name not in ACCEPTED_NAMES]
@@ -823,55 +877,58 @@ def _contradictions(settings: Settings) -> list[str]:
     if settings.s3_bind == settings.admin_bind and settings.s3_bind.port:
         mistakes.append(f"s3_bind and admin_bind: both are {settings.s3_bind}; choose another port for one of them")
     if settings.iam_master_key and settings.iam_master_key_file:
-        mistakes.append("iam_master_key and iam_master_key_file: give one of them")
+        mistakes.append("iam_master_key and iam_master_key_file: set only one of them")
     if settings.backup_bucket and not (settings.backup_access_key and settings.backup_secret_key):
-        mistakes.append("backup_bucket: backup_access_key and backup_secret_key are needed too")
-    if settings.server_backup_to.startswith("http") and not (settings.backup_access_key and settings.backup_secret_key):
-        mistakes.append("server_backup_to: a URL needs backup_access_key and backup_secret_key")
+        mistakes.append("backup_bucket: requires backup_access_key and backup_secret_key")
+    for name in ("server_backup_to", "database_backup_to"):
+        if getattr(settings, name).startswith("http") and not (
+            settings.backup_access_key and settings.backup_secret_key
+        ):
+            mistakes.append(f"{name}: a URL requires backup_access_key and backup_secret_key")
     if bool(settings.root_access_key) != bool(settings.root_secret_key):
-        mistakes.append("root_access_key and root_secret_key: give both or neither")
+        mistakes.append("root_access_key and root_secret_key: set both or neither")
     if not settings.dev and settings.root_access_key == DEV_ACCESS_KEY:
-        mistakes.append("root_access_key: the development credentials are public; they need --dev")
+        mistakes.append("root_access_key: the development credentials are public and require --dev")
     if settings.tls_keys and len(settings.tls_keys) != len(settings.tls_certificates):
         mistakes.append(
-            f"tls_keys: names {len(settings.tls_keys)} files, and tls_certificates {len(settings.tls_certificates)}; "
-            "name one key for each certificate, in the same order"
+            f"tls_keys: lists {len(settings.tls_keys)} files, but tls_certificates lists "
+            f"{len(settings.tls_certificates)}; specify one key for each certificate, in the same order"
         )
     return mistakes + _ldap_mistakes(settings) + _oidc_mistakes(settings)
 
 
 def _ldap_mistakes(settings: Settings) -> list[str]:
     if not settings.ldap_url:
-        return ["ldap_role_map: ldap_url is needed too"] if settings.ldap_role_map else []
+        return ["ldap_role_map: requires ldap_url"] if settings.ldap_role_map else []
     mistakes = []
     parts = urlsplit(settings.ldap_url)
     if (parts.scheme == "ldaps") is not (settings.ldap_tls == "ldaps"):
-        mistakes.append(f"ldap_url and ldap_tls: {parts.scheme}:// does not go with {settings.ldap_tls}")
+        mistakes.append(f"ldap_url and ldap_tls: {parts.scheme}:// cannot be combined with {settings.ldap_tls}")
     if settings.ldap_tls == "none" and not settings.dev and not _is_loopback(parts.hostname or ""):
-        mistakes.append("ldap_tls: none would send passwords unencrypted; it needs a loopback address or --dev")
+        mistakes.append("ldap_tls: none would send passwords unencrypted; it requires a loopback address or --dev")
     if not settings.ldap_user_base:
-        mistakes.append("ldap_user_base: needed with ldap_url, to search for users below it")
+        mistakes.append("ldap_user_base: required with ldap_url, as the base DN for user searches")
     if "{user}" not in settings.ldap_user_filter:
         mistakes.append("ldap_user_filter: must contain {user}")
     if bool(settings.ldap_bind_dn) is not bool(settings.ldap_bind_password):
-        mistakes.append("ldap_bind_dn and ldap_bind_password: give both or neither")
+        mistakes.append("ldap_bind_dn and ldap_bind_password: set both or neither")
     if not settings.ldap_role_map:
-        mistakes.append("ldap_role_map: needed with ldap_url, or no user of the directory has a role")
+        mistakes.append("ldap_role_map: required with ldap_url, to assign roles to directory users")
     return mistakes
 
 
 def _oidc_mistakes(settings: Settings) -> list[str]:
     if not settings.oidc_issuer:
         named = (name for name in ("oidc_client_id", "oidc_client_secret", "oidc_roles") if getattr(settings, name))
-        return [f"{name}: oidc_issuer is needed too" for name in named]
+        return [f"{name}: requires oidc_issuer" for name in named]
     mistakes = []
     parts = urlsplit(settings.oidc_issuer)
     if parts.scheme == "http" and not (settings.dev and _is_loopback(parts.hostname or "")):
         mistakes.append("oidc_issuer: must begin with https://; http:// is only for loopback addresses with --dev")
     if not settings.oidc_client_id:
-        mistakes.append("oidc_client_id: needed with oidc_issuer")
+        mistakes.append("oidc_client_id: required with oidc_issuer")
     if not settings.oidc_roles:
-        mistakes.append("oidc_roles: needed with oidc_issuer, or nobody who signs in may do anything")
+        mistakes.append("oidc_roles: required with oidc_issuer, to grant permissions to users who sign in")
     if "openid" not in settings.oidc_scopes.split():
         mistakes.append("oidc_scopes: must contain openid")
     return mistakes

@@ -9,7 +9,9 @@ import binascii
 import ipaddress
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -18,6 +20,7 @@ from app.core import limits
 from app.core.backup.destination import parse_destination
 from app.core.key_services import parse_service_url
 from app.core.s3.event_targets import AMQP, KAFKA, parse_broker_url
+from app.core.sizes import parse_size
 
 UNITS: Final = {"": 1, "KiB": limits.KIB, "MiB": limits.MIB, "GiB": limits.GIB, "TiB": limits.TIB}
 
@@ -46,7 +49,7 @@ class Bind:
 
 def text(value: object) -> str:
     if not isinstance(value, str):
-        raise ValueError("must be text")
+        raise ValueError("must be a string")
     return value
 
 
@@ -59,50 +62,69 @@ def path(value: object) -> Path:
 def bind(value: object) -> Bind:
     match = re.fullmatch(r"(\[[0-9a-fA-F:.]+\]|[^:\[\]]+):(\d{1,5})", text(value))
     if match is None or int(match[2]) > 65_535:
-        raise ValueError("must be HOST:PORT with a port of 0..65535")
+        raise ValueError("must be HOST:PORT with a port between 0 and 65535")
     host = match[1].strip("[]")
     if host != "localhost":
         try:
             ipaddress.ip_address(host)
         except ValueError:
-            raise ValueError("must name an IP address or localhost") from None
+            raise ValueError("must use an IP address or localhost as the host") from None
     return Bind(host, int(match[2]))
 
 
 def flag(value: object) -> bool:
     if isinstance(value, bool):
         return value
-    lowered = text(value).lower()
+    lowered = text(value).strip().lower()
     if lowered not in ("1", "0", "true", "false", "yes", "no"):
         raise ValueError("must be true or false")
     return lowered in ("1", "true", "yes")
 
 
 def whole_number(low: int, high: int) -> Callable[[object], int]:
-    """Parses a whole number within [low, high]; text may have a unit of bytes: 64MiB."""
+    """Parses a whole number within [low, high]. Units such as "m" are rejected: they could mean minutes."""
+
+    def parse(value: object) -> int:
+        # Releases up to 0.2.0 accept the units KiB to TiB for every number.
+        if isinstance(value, str) and not re.fullmatch(r"\d{1,19}\s*([KMGT]iB)?", value.strip()):
+            raise ValueError("must be a whole number")
+        return size(low, high)(value)
+
+    return parse
+
+
+def size(low: int, high: int) -> Callable[[object], int]:
+    """Parses a number of bytes within [low, high]; text may have a unit: 64MiB."""
 
     def parse(value: object) -> int:
         if isinstance(value, bool) or not isinstance(value, int | str):
             raise ValueError("must be a whole number")
-        if isinstance(value, str):
-            match = re.fullmatch(r"(\d{1,19})\s*(|KiB|MiB|GiB|TiB)", value)
-            if match is None:
-                raise ValueError("must be a whole number, of bytes also as 64KiB, 8MiB, 1GiB")
-            value = int(match[1]) * UNITS[match[2]]
-        if not low <= value <= high:
-            raise ValueError(f"must lie in {low}..{high}")
-        return value
+        count = parse_size(value) if isinstance(value, str) else value
+        if not low <= count <= high:
+            raise ValueError(f"must be between {low} and {high}")
+        return count
 
     return parse
 
 
 def one_of(*choices: str) -> Callable[[object], str]:
+    """Parses one of the choices; letter case and surrounding spaces do not matter."""
+
     def parse(value: object) -> str:
-        if value not in choices:
-            raise ValueError(f"must be one of {', '.join(choices)}")
-        return str(value)
+        for choice in choices:
+            if choice.lower() == str(value).strip().lower():
+                return choice
+        raise ValueError(f"must be one of {', '.join(choices)}")
 
     return parse
+
+
+def node_tls(value: object) -> str:
+    """Parses off, prefer or require. A boolean means off or require."""
+    word = str(value).strip().lower()
+    if word in ("0", "false", "no"):
+        return "off"
+    return "require" if word in ("1", "true", "yes", "on") else one_of("off", "prefer", "require")(value)
 
 
 def some_of(*choices: str) -> Callable[[object], tuple[str, ...]]:
@@ -114,7 +136,7 @@ def some_of(*choices: str) -> Callable[[object], tuple[str, ...]]:
             raise ValueError(f"must be a list of {', '.join(choices)}")
         names = dict.fromkeys(item.strip().lower() for item in items if item.strip())
         if not names or not names.keys() <= set(choices):
-            raise ValueError(f"must name one or more of {', '.join(choices)}")
+            raise ValueError(f"must contain one or more of {', '.join(choices)}")
         return tuple(names)
 
     return parse
@@ -127,7 +149,7 @@ def host_names(value: object) -> tuple[str, ...]:
         raise ValueError("must be a list of names")
     names = tuple(item.strip().lower() for item in items if item.strip())
     if not all(re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?", name) for name in names):
-        raise ValueError("contains something that is not a host or region name")
+        raise ValueError("contains an entry that is not a host or region name")
     return names
 
 
@@ -139,7 +161,7 @@ def networks(value: object) -> tuple[str, ...]:
     try:
         return tuple(str(ipaddress.ip_network(item.strip())) for item in items if item.strip())
     except ValueError:
-        raise ValueError("contains something that is not a network like 10.0.0.0/8") from None
+        raise ValueError("contains an entry that is not a network such as 10.0.0.0/8") from None
 
 
 def storage_classes(value: object) -> tuple[str, ...]:
@@ -149,7 +171,7 @@ def storage_classes(value: object) -> tuple[str, ...]:
         raise ValueError("must be a list of storage classes")
     names = tuple(str(item).strip() for item in items)
     if not all(re.fullmatch(r"[A-Z][A-Z0-9_]{0,63}", name) for name in names):
-        raise ValueError("contains something that is not a storage class like STANDARD_IA")
+        raise ValueError("contains an entry that is not a storage class such as STANDARD_IA")
     return tuple(dict.fromkeys(("STANDARD", *names)))
 
 
@@ -161,7 +183,7 @@ def notification_targets(value: object) -> tuple[str, ...]:
     targets = tuple(" ".join(item.split()) for item in items if item.strip())
     for target in targets:
         if not re.fullmatch(r"arn:[^ ]+:[^ ]+ [A-Za-z]+://[^ /]+[^ ]*( [^ ]+)?", target):
-            raise ValueError("contains something that is not ARN URL [TOKEN_FILE]")
+            raise ValueError("contains an entry that is not ARN URL [TOKEN_FILE]")
         arn, url, *files = target.split(" ")
         if not re.match(r"https?://", url):
             _check_broker(arn, url, has_file=bool(files))
@@ -172,11 +194,13 @@ def _check_broker(arn: str, url: str, *, has_file: bool) -> None:
     try:
         address = parse_broker_url(url)
     except ValueError as error:
-        raise ValueError(f"has a mistake for {arn}: {error}") from None
+        raise ValueError(f"has an invalid entry for {arn}: {error}") from None
     if address.user and not has_file:
-        raise ValueError(f"has a mistake for {arn}: its URL names a user, so TOKEN_FILE must have the password")
+        raise ValueError(
+            f"has an invalid entry for {arn}: its URL includes a user, so TOKEN_FILE must contain the password"
+        )
     if has_file and not address.user and address.kind in (KAFKA, AMQP):
-        raise ValueError(f"has a mistake for {arn}: its URL must name the user of the password, as in USER@HOST")
+        raise ValueError(f"has an invalid entry for {arn}: a password requires a user in the URL, as in USER@HOST")
 
 
 def kms_services(value: object) -> tuple[str, ...]:
@@ -187,14 +211,14 @@ def kms_services(value: object) -> tuple[str, ...]:
     services = tuple(" ".join(item.split()) for item in items if item.strip())
     for service in services:
         if not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,63} [^ ]+ [^ ]+", service):
-            raise ValueError("contains something that is not NAME URL TOKEN_FILE")
+            raise ValueError("contains an entry that is not NAME URL TOKEN_FILE")
         name, url, _ = service.split(" ")
         try:
             parse_service_url(url)
         except ValueError as error:
-            raise ValueError(f"has a mistake for {name}: {error}") from None
+            raise ValueError(f"has an invalid entry for {name}: {error}") from None
     if len({service.split(" ")[0] for service in services}) < len(services):
-        raise ValueError("names a service twice")
+        raise ValueError("lists a service twice")
     return tuple(_with_absolute_path(service, 2) for service in services)
 
 
@@ -221,13 +245,13 @@ def region(value: object) -> str:
 
 def access_key(value: object) -> str:
     if not re.fullmatch(r"[A-Za-z0-9_.-]{3,128}", text(value)):
-        raise ValueError("must be 3..128 letters, digits, '_', '.' or '-'")
+        raise ValueError("must be 3 to 128 letters, digits, '_', '.' or '-'")
     return text(value)
 
 
 def secret(value: object) -> str:
     if not re.fullmatch(r"[\x21-\x7e]{8,128}", text(value)):
-        raise ValueError("must be 8..128 printable ASCII characters without spaces")
+        raise ValueError("must be 8 to 128 printable ASCII characters without spaces")
     return text(value)
 
 
@@ -241,6 +265,11 @@ def key32(value: object) -> bytes:
     if len(key) != 32:
         raise ValueError("must be 32 bytes in base64")
     return key
+
+
+def optional_key32(value: object) -> bytes:
+    """As `key32`, but an empty value means that there is no key."""
+    return b"" if value == "" else key32(value)
 
 
 def keys32(value: object) -> tuple[bytes, ...]:
@@ -265,9 +294,16 @@ def backup_destination(value: object) -> str:
 
 
 def node_id(value: object) -> str:
-    """Name of a node or zone."""
+    """Name of a node."""
     if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?", text(value)):
-        raise ValueError("must be 1..64 lower-case letters, digits or inner hyphens")
+        raise ValueError("must be 1 to 64 lower-case letters, digits or inner hyphens")
+    return text(value)
+
+
+def zone(value: object) -> str:
+    """Name of a zone. It may be a host name, such as that of a Kubernetes node."""
+    if not re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?", text(value)):
+        raise ValueError("must be 1 to 253 lower-case letters, digits, inner hyphens or inner dots")
     return text(value)
 
 
@@ -287,6 +323,31 @@ def addresses(value: object) -> tuple[str, ...]:
     return tuple(dict.fromkeys(address(item.strip()) for item in items if item.strip()))
 
 
+def database_members(value: object) -> tuple[str, ...]:
+    """A list of HOST[:PORT], or text with commas between them. The port defaults to MariaDB's."""
+    items = value.split(",") if isinstance(value, str) else value
+    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+        raise ValueError("must be a list of HOST:PORT")
+    named = [item.strip().lower() for item in items if item.strip()]
+    members = tuple(address(item if re.search(r":\d+$", item) else f"{item}:3306") for item in named)
+    ports = sorted((host, int(port)) for host, _, port in (member.rpartition(":") for member in members))
+    if any(port + limits.MEMBER_PORTS > 65_536 for _, port in ports) or any(
+        host == other and following - port < limits.MEMBER_PORTS for (host, port), (other, following) in pairwise(ports)
+    ):
+        raise ValueError(f"must give each member {limits.MEMBER_PORTS} consecutive ports of its own")
+    return members
+
+
+def listen_host(value: object) -> str:
+    """A name or an IP address without a port. An IPv6 address gets brackets."""
+    host = text(value).strip()
+    with suppress(ValueError):
+        return f"[{ipaddress.IPv6Address(host.strip('[]'))}]"
+    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}", host):
+        raise ValueError("must be a host name or an IP address, without a port")
+    return host
+
+
 def paths(value: object) -> tuple[str, ...]:
     """A list of directories, or text with commas between them. The result is absolute."""
     items = value.split(",") if isinstance(value, str) else value
@@ -303,18 +364,23 @@ def files(value: object) -> tuple[str, ...]:
     return tuple(str(path(text(item).strip())) for item in items if text(item).strip())
 
 
+_SQL_SERVER: Final = r"([^:@/?#,\s\[\]]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?"
 _METADATA_URL: Final = (
-    r"mysql://[^:@/?#\s]+(:[^:@/?#\s]*)?@([^:@/?#\s\[\]]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?/[^:@/?#\s]+"
-    r"(\?(socket|ca)=/[^?&#\s]+(&(socket|ca)=/[^?&#\s]+)?)?"
+    rf"mysql://[^:@/?#\s]+(:[^:@/?#\s]*)?@{_SQL_SERVER}(?P<others>(,{_SQL_SERVER})*)/[^:@/?#\s]+"
+    r"(?P<query>(\?(socket|ca)=/[^?&#\s]+(&(socket|ca)=/[^?&#\s]+)?)?)"
 )
 
 
 def metadata_url(value: object) -> str:
-    """URL of a MySQL or MariaDB database, with user and password."""
-    if not re.fullmatch(_METADATA_URL, text(value)):
+    """URL of a MySQL or MariaDB database on one or several servers, with user and password."""
+    match = re.fullmatch(_METADATA_URL, text(value))
+    if match is None:
         raise ValueError(
-            "must be mysql://USER:PASSWORD@HOST:PORT/NAME[?ca=PATH], with user, password and name percent-encoded"
+            "must be mysql://USER:PASSWORD@HOST:PORT[,HOST:PORT...]/NAME[?ca=PATH] without spaces, with user, password "
+            "and name percent-encoded"
         )
+    if match["others"] and re.search("[?&]socket=", match["query"]):
+        raise ValueError("cannot have both several servers and a socket")
     return text(value)
 
 
@@ -323,14 +389,16 @@ def ldap_url(value: object) -> str:
     if not re.fullmatch(r"ldaps?://[A-Za-z0-9.:\[\]-]{1,260}", text(value)):
         raise ValueError("must be ldap://HOST:PORT or ldaps://HOST:PORT")
     if not urlsplit(text(value)).hostname:
-        raise ValueError("must name a host")
+        raise ValueError("must include a host")
     return text(value)
 
 
 def origin_url(value: object) -> str:
     """URL of a server without a path."""
     if not re.fullmatch(r"https?://([A-Za-z0-9.-]{1,253}|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?/?", text(value)):
-        raise ValueError("must be http://HOST:PORT or https://HOST:PORT, without a path")
+        raise ValueError(
+            "must be http://HOST:PORT or https://HOST:PORT, without a path: ZapFS cannot be served under a path prefix"
+        )
     return text(value).rstrip("/")
 
 
@@ -348,7 +416,7 @@ def role_arns(value: object) -> tuple[str, ...]:
         raise ValueError("must be a list of roles")
     found = tuple(item.strip() for item in items if item.strip())
     if not all(re.fullmatch(r"arn:aws:iam::[0-9]{12}:role/\S+", item) for item in found):
-        raise ValueError("contains something that is not the ARN of a role")
+        raise ValueError("contains an entry that is not the ARN of a role")
     return found
 
 
@@ -359,5 +427,5 @@ def ldap_roles(value: object) -> tuple[str, ...]:
         raise ValueError("must be a list of DN ROLE_ARN")
     found = tuple(" ".join(item.split()) for item in items if item.strip())
     if not all(re.fullmatch(r"[^=]+=.+ arn:aws:iam::[0-9]{12}:role/\S+", item) for item in found):
-        raise ValueError("contains something that is not DN ROLE_ARN")
+        raise ValueError("contains an entry that is not DN ROLE_ARN")
     return found

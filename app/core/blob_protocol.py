@@ -24,6 +24,14 @@ BLOCKS_HEADER: Final = "zapfs-blocks"
 ERROR_HEADER: Final = "zapfs-error"
 """Name of the StoreError that the host raised. A refusal without it means Unavailable."""
 
+TLS_HEADER: Final = "zapfs-tls"
+"""In the response to /health: the host's node_tls. Absent if the host does not accept TLS."""
+
+TLS_OFF: Final = "off"
+TLS_PREFER: Final = "prefer"
+TLS_REQUIRE: Final = "require"
+"""The values of the setting node_tls; see docs/tls.md."""
+
 ID_BYTES: Final = 16
 NAME_BYTES: Final = 64
 HEX_ID: Final = re.compile(r"[0-9a-f]{32}")
@@ -108,13 +116,13 @@ def sign_request(key: bytes, node_id: str, time_ms: int, request: tuple[str, str
     return f"{node_id} {time_ms} {_mac(key, node_id, time_ms, request)}"
 
 
-def verify_request(key: bytes, proof: str, now_ms: int, request: tuple[str, str, str]) -> str:
-    """The node id of the sender. Raises PeerRefused."""
+def verify_request(key: bytes, proof: str, now_ms: int, request: tuple[str, str, str], secondary: bytes = b"") -> str:
+    """The node id of the sender. `secondary`: a second key that is accepted, if any. Raises PeerRefused."""
     found = _PROOF.fullmatch(proof)
     if found is None:
         raise PeerRefused("the request has no proof of membership")
     node_id, time_ms, mac = found[1], int(found[2]), found[3]
-    if not hmac.compare_digest(mac, _mac(key, node_id, time_ms, request)):
+    if not any(hmac.compare_digest(mac, _mac(one, node_id, time_ms, request)) for one in (key, secondary) if one):
         raise PeerRefused(
             "the proof of membership is invalid: the nodes have different cluster secrets, or the request was altered"
         )
@@ -130,7 +138,7 @@ def check_protocol(version: str) -> None:
     """Raises PeerRefused unless PROTOCOL_HEADER has this node's version."""
     if version != str(PROTOCOL):
         shown = version if version.isascii() and version.isdigit() and len(version) <= 9 else "none"
-        raise PeerRefused(f"the caller speaks internal protocol {shown}, this node speaks {PROTOCOL}")
+        raise PeerRefused(f"the caller uses internal protocol {shown}, but this node uses {PROTOCOL}")
 
 
 _SKEW_S: Final = INTERNAL_SKEW_MS // 1000

@@ -19,13 +19,13 @@ def verify_inline(data: bytes, size: int, checksum: Checksum | None, etag: str) 
     authenticated when they are decrypted, and for digests of several parts, which a rename keeps.
     """
     if len(data) != size:
-        raise Corrupt(f"an inline content has {len(data)} bytes instead of {size}")
+        raise Corrupt(f"the inline data has {len(data)} bytes instead of {size}")
     by_checksum = None if checksum is None else _matches_checksum(data, checksum)
     if by_checksum:
         return
     by_etag = _matches_etag(data, etag)
     if not by_etag and False in (by_checksum, by_etag):
-        raise Corrupt("the bytes of an inline content do not match their checksum")
+        raise Corrupt("the inline data does not match its checksum")
 
 
 def _matches_checksum(data: bytes, checksum: Checksum) -> bool | None:
@@ -50,4 +50,4 @@ def verify_chunk_list(page: ContentPage, size: int, following: ContentPage | Non
     end = page.start + sum(entry.length for entry in page.chunks)
     expected = size if following is None else following.start
     if end != expected or end > size or (page.start and not page.page):
-        raise Corrupt(f"a chunk list covers bytes {page.start} to {end} of a content of {size} bytes")
+        raise Corrupt(f"a chunk list covers bytes {page.start} to {end}, but the content has {size} bytes")

@@ -98,7 +98,7 @@ class FrameCipher:
                 decrypt(index.to_bytes(12, "big"), frame, _LAST if index == last else _MORE, plain[filled:end])
                 filled = end
         except (InvalidTag, ValueError):
-            raise Corrupt(f"frame {index} of an encrypted content does not open") from None
+            raise Corrupt(f"frame {index} of the encrypted content cannot be decrypted") from None
         return filled
 
 
@@ -154,7 +154,7 @@ def wrap_data_key(wrapping_key: bytes, version: int, binding: KeyBinding, seal_i
 def wrapping_version(wrapped: bytes) -> int:
     """The version number of the wrapping key that unwraps `wrapped`. Raises Corrupt for an unknown format."""
     if len(wrapped) != _HEAD_BYTES + KEY_BYTES + TAG_BYTES or not wrapped.startswith(_FORM):
-        raise Corrupt("a wrapped data key is not in a known form")
+        raise Corrupt("a wrapped data key has an unknown format")
     return int.from_bytes(wrapped[1 : 1 + _VERSION_BYTES], "big")
 
 
@@ -167,7 +167,9 @@ def unwrap_data_key(wrapping_key: bytes, binding: KeyBinding, wrapped: bytes) ->
             _NONCE, sealed, _associated_data(head, binding)
         )
     except InvalidTag:
-        raise Corrupt("a data key does not open: wrapped by another key, for another object, or altered") from None
+        raise Corrupt(
+            "a data key cannot be decrypted: it was wrapped with another key or for another object, or it was altered"
+        ) from None
 
 
 def _wrapping_cipher(wrapping_key: bytes, seal_id: bytes) -> AESGCM:

@@ -29,7 +29,8 @@ S3_ERRORS: Mapping[str, tuple[int, str]] = {
     "BucketNotEmpty": (409, "The bucket you tried to delete is not empty."),
     "ConditionalRequestConflict": (
         409,
-        "The object was written or deleted since this upload began: its condition cannot hold. Begin another upload.",
+        "The object was written or deleted after this upload began, so its condition cannot be met. Start a new "
+        "upload.",
     ),
     "CrossLocationLoggingProhibitted": (403, "Cross S3 location logging not allowed."),
     "EntityTooLarge": (400, "Your proposed upload exceeds the maximum allowed object size."),
@@ -243,7 +244,11 @@ class Conflict(StoreError):
     """A precondition checked in the transaction does not hold: exists already, not empty, changed, or aborted."""
 
 
-class PlaceTaken(Conflict):
+class Outdated(Conflict):
+    """The caller read a state that has changed since. Only the caller can resolve this, by reading it again."""
+
+
+class PlaceTaken(Outdated):
     """A version of another store has no place among those of its key: it is here already, or another one is."""
 
 
@@ -283,6 +288,10 @@ class RemoteUnavailable(Unavailable):
     """Bytes that lie at another S3 server cannot be read now. The text is for clients."""
 
 
+class ArchivedAtRemote(RemoteUnavailable):
+    """The remote has archived the object, and returns it only after a restore."""
+
+
 _STORE_ERRORS: Final[tuple[tuple[type[StoreError], str, str | None], ...]] = (
     (Overloaded, "SlowDown", None),
     (
@@ -310,10 +319,20 @@ _STORE_ERRORS: Final[tuple[tuple[type[StoreError], str, str | None], ...]] = (
 """The first match decides. Messages are fixed: the text of a store error names hosts and paths."""
 
 
+def describe_error(error: BaseException) -> str:
+    """The type and text of any exception, for status and logs. Never raises."""
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001 -- a library's __str__
+        return type(error).__name__
+
+
 def s3_error_of(error: StoreError) -> S3Error:
     """The response to a store error. Its text goes to the log as the reason."""
     if isinstance(error, RemoteUnavailable):
-        return S3Error("ServiceUnavailable", str(error))
+        return S3Error(
+            "InvalidObjectState" if isinstance(error, ArchivedAtRemote) else "ServiceUnavailable", str(error)
+        )
     found = ((code, message) for kind, code, message in _STORE_ERRORS if isinstance(error, kind))
     code, message = next(found, ("InternalError", None))
     return S3Error(code, message, reason=f"{type(error).__name__}: {error}")

@@ -30,7 +30,7 @@ class Pause(NamedTuple):
             fields = json.loads(document)
             return cls(str(fields["reason"]), int(fields["since_ms"]), bool(fields.get("lifecycle")))
         except (ValueError, TypeError, LookupError):
-            return cls("the record of the pause is damaged", 0, lifecycle=True)
+            return cls("the pause record is damaged", 0, lifecycle=True)
 
 
 class QuarantinedBlob(NamedTuple):

@@ -36,7 +36,7 @@ def held_material(stored: bytes) -> HeldMaterial | None:
     try:
         return HeldMaterial(**json.loads(stored[1:]))
     except (ValueError, TypeError) as error:
-        raise Corrupt("key material of a key service does not parse") from error
+        raise Corrupt("the key material from a key service cannot be parsed") from error
 
 
 class ServiceAddress(NamedTuple):
@@ -66,7 +66,7 @@ def parse_service_url(url: str) -> ServiceAddress:
     for pair in filter(None, found.query.split("&")):
         name, _, value = pair.partition("=")
         if name not in _OPTIONS[kind] or not value:
-            raise ValueError(f"behind ? it can have {', '.join(_OPTIONS[kind])}, each with a value")
+            raise ValueError(f"its query string accepts only {', '.join(_OPTIONS[kind])}, each with a value")
         options[name] = unquote(value)
     if not options.get("ca", "/").startswith("/"):
         raise ValueError("ca must be an absolute path")
@@ -83,6 +83,6 @@ def parse_service_url(url: str) -> ServiceAddress:
 
 def _check_api(api: str) -> None:
     if not re.fullmatch(r"https?://([A-Za-z0-9._-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?", api):
-        raise ValueError("its URL must name HOST or HOST:PORT")
+        raise ValueError("its URL must contain HOST or HOST:PORT")
     if api.startswith("http://") and urlsplit(api).hostname not in _LOOPBACK:
-        raise ValueError("keys are only sent by TLS, or within this machine")
+        raise ValueError("TLS is required unless the key service is on a loopback address")

@@ -9,6 +9,10 @@ class KeyRefused(Exception):
     """The service answers and refuses: it does not have the key, or does not let this server use it."""
 
 
+class CredentialsRefused(KeyRefused):
+    """The service does not accept this server's token or access key. That says nothing about the key."""
+
+
 class KeyService(Protocol):
     """One service."""
 
@@ -18,8 +22,9 @@ class KeyService(Protocol):
     def decrypt(self, key: str, ciphertext: str) -> bytes:
         """The secret. Raises KeyRefused, Unavailable."""
 
-    def keep_access(self) -> None:
-        """Prolong the credentials if they need it. Raises KeyRefused, Unavailable."""
+    def keep_access(self) -> float | None:
+        """Renew the credentials if possible. Returns the seconds until they expire, None if they do not. Raises
+        KeyRefused, Unavailable."""
 
 
 class KeyServices(Protocol):

@@ -1,6 +1,6 @@
 """The metadata port: buckets, versions, contents, uploads, chunk references, queues, leases.
 
-Rules for every implementation (tests/contract/test_metadata.py checks them):
+Rules for every implementation (the suites in tests/contract check them):
 - All changes of one method are one transaction, durable (fsync) on return.
 - Reads see every change acknowledged before they began, by any process (strong read-after-write).
 - A call blocks only its own greenlet. Methods raise subclasses of StoreError, and what a check passed in raises.
@@ -30,6 +30,7 @@ from app.core.model import (
     Part,
     ReferencedBlob,
     RefId,
+    Replication,
     Task,
     TierState,
     Upload,
@@ -60,6 +61,7 @@ class Commit(NamedTuple):
     the key's current version (None also for a delete marker). `replaced_check` gets the null version about to be
     replaced, if any: object lock. `moved_from`: (key, check) of an object of the same bucket whose current version is
     deleted in the same transaction, as by `delete_current`, with the id and time of `version` for a delete marker.
+    `announce` is called for both keys.
 
     `content`: what this write stored; None for a version made of an upload's parts (`complete_upload`). `uploaded`:
     chunk ids of `content` whose blob this write stored, durable already and not published yet. `pinned`: the write
@@ -298,6 +300,11 @@ class MetadataStore(Protocol):
         """Change a version's tags, ACL, lock or storage class in one transaction; returns the changed version.
         `place` None means the current one. Raises what `amend` raises, and Missing when there is no version or it is
         a delete marker."""
+
+    def replication_amend(
+        self, version: Version, amend: Callable[[Replication], Replication], announce: Announce | None = None
+    ) -> None:
+        """Change the replication state of a version or delete marker in one transaction. Raises Missing."""
 
     def tier_change(self, change: TierChange) -> Version:
         """See TierChange."""

@@ -1,4 +1,4 @@
-"""HTTP between the processes of ZapFS: the addresses of nodes, and who asks through the web console."""
+"""HTTP between ZapFS processes: node addresses, and the client on whose behalf the web console sends a request."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol

@@ -10,17 +10,28 @@ NO_HEADERS: Final[Mapping[str, str]] = {}
 
 class RemoteRefusal(Exception):
     """A remote answered with an error. `code`: S3's, such as NoSuchKey; "404" and the like for an answer without a
-    body. `status`: of the HTTP answer."""
+    body. `status`: of the HTTP answer. `region`: of the bucket, if the remote names it."""
 
-    def __init__(self, code: str, status: int, message: str) -> None:
+    def __init__(self, code: str, status: int, message: str, region: str = "") -> None:
         super().__init__(f"{code}: {message}" if message else code)
         self.code = code
+        self.region = region
         self.status = status
 
     @property
     def is_missing(self) -> bool:
-        """Whether the bucket, key or version is not there."""
+        """Whether the bucket, key or version is not there. Except for HEAD, prefer `is_missing_by_code`."""
         return self.status == 404
+
+    @property
+    def is_missing_by_code(self) -> bool:
+        """As `is_missing`, with an S3 error code. A proxy that cannot route a request returns 404 without one."""
+        return self.is_missing and self.code not in ("", "404", "NotFound")
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the remote does not implement the operation or one of its parameters."""
+        return self.status == 501 or self.code == "NotImplemented"
 
 
 class RemoteStore(Protocol):
@@ -43,8 +54,9 @@ class RemoteStore(Protocol):
         ...
 
     def open(self, **parameters: str) -> dict[str, Any]:
-        """As `call("get_object", …)`, at a third of its cost. Takes Bucket, Key, VersionId, Range and IfMatch; the
-        answer has ResponseMetadata, ContentLength, ETag and Body."""
+        """As `call("get_object", …)`, at a third of its cost. Takes Bucket, Key, VersionId, Range, IfMatch,
+        ChecksumMode, and Query (an encoded query string, instead of VersionId); the answer has ResponseMetadata,
+        ContentLength, ETag and Body."""
         ...
 
 

@@ -19,6 +19,7 @@ from app.core.placement.cluster_map import (
     NodeReport,
     RedundancyCounts,
 )
+from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
 from app.proto import control_pb2 as pb
 
 
@@ -89,6 +90,30 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         message.unready,
         message.database,
         message.database_replicas,
+        node_tls=message.node_tls,
+        database_report=_database_value(message.database_report) if message.HasField("database_report") else None,
+    )
+
+
+def _database_value(message: pb.DatabaseReport) -> DatabaseReport:
+    members = tuple(
+        DatabaseMember(
+            one.address,
+            one.state,
+            one.host,
+            one.is_writer,
+            one.votes,
+            one.lag if one.HasField("lag") else None,
+            one.detail,
+        )
+        for one in message.members
+    )
+    backup = message.backup
+    last_ms = backup.last_ms if backup.HasField("last_ms") else None
+    return DatabaseReport(
+        message.replication,
+        members,
+        BackupReport(backup.destination, backup.interval_s, last_ms, backup.error, backup.host),
     )
 
 

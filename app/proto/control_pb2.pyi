@@ -72,8 +72,50 @@ class WorkReport(_message.Message):
     errors: int
     def __init__(self, kind: _Optional[str] = ..., done: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_per_s: _Optional[int] = ..., errors: _Optional[int] = ...) -> None: ...
 
+class DatabaseMember(_message.Message):
+    __slots__ = ("address", "state", "host", "is_writer", "votes", "lag", "detail")
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    IS_WRITER_FIELD_NUMBER: _ClassVar[int]
+    VOTES_FIELD_NUMBER: _ClassVar[int]
+    LAG_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    state: str
+    host: str
+    is_writer: bool
+    votes: bool
+    lag: int
+    detail: str
+    def __init__(self, address: _Optional[str] = ..., state: _Optional[str] = ..., host: _Optional[str] = ..., is_writer: _Optional[bool] = ..., votes: _Optional[bool] = ..., lag: _Optional[int] = ..., detail: _Optional[str] = ...) -> None: ...
+
+class BackupReport(_message.Message):
+    __slots__ = ("destination", "interval_s", "last_ms", "error", "host")
+    DESTINATION_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_S_FIELD_NUMBER: _ClassVar[int]
+    LAST_MS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    destination: str
+    interval_s: int
+    last_ms: int
+    error: str
+    host: str
+    def __init__(self, destination: _Optional[str] = ..., interval_s: _Optional[int] = ..., last_ms: _Optional[int] = ..., error: _Optional[str] = ..., host: _Optional[str] = ...) -> None: ...
+
+class DatabaseReport(_message.Message):
+    __slots__ = ("replication", "members", "backup")
+    REPLICATION_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
+    replication: str
+    members: _containers.RepeatedCompositeFieldContainer[DatabaseMember]
+    backup: BackupReport
+    def __init__(self, replication: _Optional[str] = ..., members: _Optional[_Iterable[_Union[DatabaseMember, _Mapping]]] = ..., backup: _Optional[_Union[BackupReport, _Mapping]] = ...) -> None: ...
+
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas")
+    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "node_tls")
     class LedgerEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +138,8 @@ class NodeReport(_message.Message):
     UNREADY_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     DATABASE_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_REPORT_FIELD_NUMBER: _ClassVar[int]
+    NODE_TLS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     role: str
     sent_ms: int
@@ -111,7 +155,9 @@ class NodeReport(_message.Message):
     unready: str
     database: str
     database_replicas: int
-    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ...) -> None: ...
+    database_report: DatabaseReport
+    node_tls: str
+    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., node_tls: _Optional[str] = ...) -> None: ...
 
 class NodeHealth(_message.Message):
     __slots__ = ("node_id", "up", "seen_ms", "report", "release", "formats")

@@ -112,7 +112,7 @@ class Buffer:
         """
         pool = self._pool
         if pool is None:
-            raise ValueError("the buffer was given back")
+            raise ValueError("the buffer was already released")
         pool.recallable[self] = _Recallable(valid, start, end, is_unused)
         try:
             yield
@@ -139,7 +139,7 @@ class Buffer:
         if self._is_unspillable:
             high = self._size  # all at once: buffers that grow piece by piece would wait for each other for ever
         if self._pool is None:
-            raise ValueError("the buffer was given back")
+            raise ValueError("the buffer was already released")
         self._pool.reserve(high - low - (self._range_in_memory[1] - self._range_in_memory[0]))
         self._pool.trim_if_over_budget()
         self._range_in_memory = (low, high)
@@ -277,7 +277,7 @@ class BufferPool:
         """
         size_class = _size_class(size)
         if size_class > self._budget:
-            raise ValueError(f"a buffer of {size_class} bytes never fits a budget of {self._budget}")
+            raise ValueError(f"a buffer of {size_class} bytes exceeds the memory budget of {self._budget}")
         self.reserve(size_class)
         try:
             return Buffer(self, self._take_pages(size_class))

@@ -1,4 +1,4 @@
-"""Calls that run beside their caller, in greenlets that are used again.
+"""Runs calls concurrently with their caller, in pooled greenlets.
 
 To make a greenlet takes 20 us and more, a call in one that is there 5 us. So what would begin a greenlet for each
 request or chunk uses `run_beside`. What runs for long, or is to be killed, has one of its own (gevent.spawn).

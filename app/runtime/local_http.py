@@ -1,4 +1,4 @@
-"""HTTP connections to ports of this machine, to ask whether they serve."""
+"""HTTP connections to local ports, for health checks."""
 
 import http.client
 import ssl

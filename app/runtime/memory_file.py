@@ -1,6 +1,5 @@
-"""Files in memory. The `os` module can make them too, but not in the Pythons of conda-forge and many of uv, which are
-built for old systems.
-"""
+"""In-memory files. The `os` module lacks them in Python builds for old systems, such as those of conda-forge and
+many of uv."""
 
 import ctypes
 import os

@@ -1,5 +1,5 @@
-"""Parent-death signals, subreapers and process groups: the processes of one server end together. And whose rights a
-command of root uses.
+"""Process control: parent-death signals, subreapers and process groups, which make the processes of one server exit
+together; the user that a command run by root acts as; and the limit on open files.
 
 Must not import gevent: gunicorn's master, which is not patched, reads this file. See prctl(2) and setpgid(2).
 """
@@ -7,9 +7,12 @@ Must not import gevent: gunicorn's master, which is not patched, reads this file
 import contextlib
 import ctypes
 import os
+import resource
 import signal
 from collections.abc import Container
 from pathlib import Path
+
+from app.core.limits import CONNECTIONS_MAX, OPEN_FILES_RESERVED, OPEN_FILES_WANTED
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -31,6 +34,21 @@ def die_with_parent(parent: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)
+
+
+def raise_open_file_limit() -> int:
+    """Raise the soft limit of open files as far as OPEN_FILES_WANTED and the hard limit allow; returns the result.
+    Containers often start with 1,024."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = max(soft, min(hard, OPEN_FILES_WANTED))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    return wanted
+
+
+def connections_max(open_files: int) -> int:
+    """The connections that a worker can serve within a limit of open files. Each may need a second descriptor, and
+    half of a low limit is left for the database, the disks and other nodes."""
+    return max(1, min(CONNECTIONS_MAX, (open_files - min(open_files // 2, OPEN_FILES_RESERVED)) // 2))
 
 
 def adopt_orphans() -> None:

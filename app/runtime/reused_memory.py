@@ -1,4 +1,4 @@
-"""Large buffers that are used again as soon as nobody refers to them.
+"""Large buffers that are reused as soon as they are no longer referenced.
 
 To map and clear new memory takes as long as copying into it several times. Buffers are mappings, so they begin with a
 page: some processors receive six times slower into memory that begins 16 bytes later, as that of a bytearray does. For

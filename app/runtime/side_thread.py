@@ -1,4 +1,4 @@
-"""Calls that may hang, such as those to a failing disk: made in a native thread of their own, with a bounded wait.
+"""Runs calls that may hang, such as those to a failing disk, in a dedicated native thread with a timeout.
 
 Callers are native threads or processes without gevent. Greenlets use tasks.ThreadPool.
 """
@@ -42,7 +42,7 @@ class SideCall(Generic[T]):
         try:
             result, error = self._answers.get(timeout=seconds)
         except _Empty:
-            raise TimeoutError(f"no answer within {seconds:g} s") from None
+            raise TimeoutError(f"no response within {seconds:g} s") from None
         if error is not None:
             raise error
         return cast("T", result)

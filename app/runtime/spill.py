@@ -90,7 +90,7 @@ def _open(directory: Path) -> BinaryIO:
 def _write(fd: int, offset: int, view: memoryview) -> None:
     file_system = os.fstatvfs(fd)
     if file_system.f_bavail * file_system.f_frsize < DISK_RESERVE_BYTES + len(view):
-        raise Full(f"less than {DISK_RESERVE_BYTES} bytes would stay free on the disk of spill files")
+        raise Full(f"less than {DISK_RESERVE_BYTES} bytes would remain free on the disk that holds spill files")
     while view:
         count = os.pwrite(fd, view, offset)
         view, offset = view[count:], offset + count

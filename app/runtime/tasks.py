@@ -34,7 +34,8 @@ class PeriodicTask:
     """Calls `function` in a greenlet of its own, `interval_s` seconds (give or take JITTER and half of _MOMENT_S) after
     the last call ended.
 
-    `on_error(name, error)` is called with each exception that `function` raises. `uniform` returns numbers in [0, 1).
+    `on_error(name, error)` is called with each exception that `function` raises. After each
+    consecutive failure the interval doubles, up to `backoff_s_max`. `uniform` returns numbers in [0, 1).
     """
 
     def __init__(
@@ -53,6 +54,8 @@ class PeriodicTask:
         self._function = function
         self._on_error = on_error
         self._uniform = uniform
+        self.backoff_s_max = 0.0
+        self._failures = 0
         self._wake = Event()
         self._stopping = False
         self._greenlet: gevent.Greenlet | None = None
@@ -80,7 +83,8 @@ class PeriodicTask:
 
     def _pause_s(self) -> float:
         """Until the moment nearest to the end of the interval. Each process has moments of its own."""
-        pause_s = self._interval_s * (1 + JITTER * (2 * self._uniform() - 1))
+        interval_s = max(self._interval_s, min(self._interval_s * (1 << min(self._failures, 20)), self.backoff_s_max))
+        pause_s = interval_s * (1 + JITTER * (2 * self._uniform() - 1))
         if self._interval_s < _MOMENT_S:
             return pause_s
         now_s, offset_s = monotonic(), getpid() * _GOLDEN_RATIO % 1 * _MOMENT_S
@@ -94,7 +98,9 @@ class PeriodicTask:
                 return
             try:
                 self._function()
+                self._failures = 0
             except Exception as error:  # noqa: BLE001 - a bug in one run must not end the task
+                self._failures += 1
                 with suppress(Exception):  # reporting may fail for the same reason, such as a full disk
                     self._on_error(self.name, error)
 

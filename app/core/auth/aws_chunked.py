@@ -108,7 +108,9 @@ class AwsChunkedBody:
     def _open_chunk(self) -> None:
         size = self._read_chunk_head()
         if size == 0 or size > self.length:
-            raise S3Error("IncompleteBody", reason="the chunks are not of the declared decoded length")
+            raise S3Error(
+                "IncompleteBody", reason=("the total length of the chunks differs from the declared decoded length")
+            )
         # Only signed chunks are bounded: their content is not verified before the chunk ends.
         if self._chain is not None and size > AWS_FRAME_BYTES_MAX:
             raise S3Error("InvalidRequest", "A chunk of the aws-chunked body is too large.")
@@ -122,7 +124,7 @@ class AwsChunkedBody:
         line = self._ahead.line()
         match = (_HEAD_PLAIN if self._chain is None else _HEAD_SIGNED).fullmatch(line)
         if match is None:
-            raise S3Error("InvalidRequest", "The aws-chunked body is malformed.", reason="malformed chunk head")
+            raise S3Error("InvalidRequest", "The aws-chunked body is malformed.", reason="malformed chunk header")
         size = int(match[1], 16)
         if size and 0 < self._chunk_size < AWS_FRAME_BYTES_MIN:
             fields = {"BadChunkSize": str(self._chunk_size)}
@@ -157,7 +159,7 @@ class AwsChunkedBody:
         signature = self._pop_trailer_signature(lines) if self._chain is not None else ""
         fields = _parse_trailers(lines)
         if fields.keys() != self._announced:
-            raise S3Error("MalformedTrailerError", reason="the trailers are not those announced")
+            raise S3Error("MalformedTrailerError", reason="the trailers differ from those that were declared")
         if self._chain is not None:
             signed = b"".join(line.rstrip(b"\r\n") + b"\n" for line in lines if line != b"\r\n")
             self._chain.close_trailer(signed, signature)
@@ -225,7 +227,7 @@ class _SignatureChain:
         text = f"{sigv4.ALGORITHM}-{kind}\n{seed.timestamp}\n{seed.scope}\n{self._previous}\n{hashed}"
         computed = sigv4.signature_of(seed.key, text)
         if not compare_digest(computed, self._claimed):
-            raise S3Error("SignatureDoesNotMatch", reason="the signature of a chunk or trailer")
+            raise S3Error("SignatureDoesNotMatch", reason="the signature of a chunk or trailer does not match")
         self._previous = computed
 
 
@@ -260,9 +262,9 @@ class _ReadAhead:
             end = self._buffer.find(b"\n", self._start)
         size = end + 1 - self._start
         if end < 0 and self._ended:
-            raise S3Error("IncompleteBody", reason="the body ends inside a chunk head")
+            raise S3Error("IncompleteBody", reason="the body ends inside a chunk header")
         if end < 0 or size > CHUNK_HEAD_BYTES_MAX:
-            raise S3Error("InvalidRequest", "The aws-chunked body is malformed.", reason="a chunk head is too long")
+            raise S3Error("InvalidRequest", "The aws-chunked body is malformed.", reason="a chunk header is too long")
         line = bytes(self._buffer[self._start : end + 1])
         self._start = end + 1
         return line

@@ -16,7 +16,7 @@ def read_configuration(document: bytes, issuer: str) -> dict[str, Any]:
     """The configuration of this issuer. Raises ValueError with the reason for anything else."""
     found = read_object(document)
     if found.get("issuer") != issuer:
-        raise ValueError(f"calls itself {str(found.get('issuer'))[:200]}, not {issuer}")
+        raise ValueError(f"identifies itself as {str(found.get('issuer'))[:200]}, not {issuer}")
     return found
 
 
@@ -27,5 +27,5 @@ def read_object(document: bytes) -> dict[str, Any]:
     except (ValueError, RecursionError):
         value = None
     if not isinstance(value, dict):
-        raise ValueError("answers without a JSON object")
+        raise ValueError("did not return a JSON object")
     return value

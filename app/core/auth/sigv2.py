@@ -104,7 +104,7 @@ def _from_header(authorization: str, request: SignedRequest) -> SignatureV2:
     if not _OTHER_SIGNATURES.isdisjoint(values):
         text = "Only one auth mechanism allowed"
         raise S3Error("InvalidArgument", text, fields={"ArgumentName": "Authorization"})
-    if _TOKEN in values:
+    if values.get(_TOKEN):
         raise S3Error("InvalidToken")
     token = request.headers.get(_TOKEN, "")
     amz_date = request.headers.get("x-amz-date")
@@ -126,7 +126,7 @@ def _refuse_repeated(pairs: list[tuple[str, str | None]], values: dict[str, str 
 def _token(values: Mapping[str, str | None], request: SignedRequest) -> str:
     """The session token of a presigned request, from its query or a header. In the query it is signed as a header."""
     in_query, in_header = values.get(_TOKEN), request.headers.get(_TOKEN)
-    if _TOKEN in values and (not in_query or in_header not in (None, in_query)):
+    if in_query and in_header and in_header != in_query:
         raise S3Error("InvalidToken")
     return in_query or in_header or ""
 

@@ -181,9 +181,9 @@ def verify_signature(claim: SignatureV4, request: SignedRequest, secret: str | N
 
 def _token(claim: SignatureV4, headers: Mapping[str, str]) -> str:
     """The session token, "" without one: from the header of a request signed in its header, from the query of a
-    presigned one. Raises InvalidToken for a token in the other place, an empty one, and several."""
-    found = [value for name, value in claim.query if name == _TOKEN] if claim.query else []
-    in_header = headers.get(_TOKEN_HEADER)
+    presigned one. An empty one counts as absent. Raises InvalidToken for one in the other place, and for several."""
+    found = [value for name, value in claim.query if name == _TOKEN and value] if claim.query else []
+    in_header = headers.get(_TOKEN_HEADER) or None
     if in_header is None and not found:
         return ""
     if claim.expires_s is None:
@@ -356,9 +356,8 @@ def _credential(text: str, parameter: str | None) -> tuple[str, Scope]:
     """The access key and scope of a credential. It is split from the right: an access key may contain slashes."""
     pieces = text.rsplit("/", 4)
     # The region enters the cache of signing keys before the signature is verified, so its length is bounded. Clients
-    # of IAM and STS without a configured region sign for an empty one.
-    named = pieces if pieces[3:4] == ["s3"] else (*pieces[:2], *pieces[3:])
-    if len(pieces) != 5 or not all(named) or len(pieces[2]) > REGION_CHARS_MAX:
+    # without a configured region sign for an empty one.
+    if len(pieces) != 5 or not all((*pieces[:2], *pieces[3:])) or len(pieces[2]) > REGION_CHARS_MAX:
         expected = '"<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request"'
         raise _credential_error(parameter is not None, f"the Credential is mal-formed; expecting {expected}.")
     access_key, date, region, service, terminal = pieces
@@ -390,7 +389,8 @@ def _check_scope(claim: SignatureV4, service: str) -> None:
 def _check_signed_headers(claim: SignatureV4, headers: Mapping[str, str]) -> None:
     """Raises AccessDenied unless the host and every x-amz-* header present are signed.
 
-    In a presigned request x-amz-content-sha256 may be unsigned, as on S3, unless it selects a framing of the body: a
+    x-amz-content-sha256 may be missing from the signed headers, as on S3. A signature in the header covers it anyway,
+    as the last line of the canonical request. In a presigned request it must not select a framing of the body: a
     digest can only refuse a body.
     """
     names = claim.signed_headers
@@ -399,7 +399,7 @@ def _check_signed_headers(claim: SignatureV4, headers: Mapping[str, str]) -> Non
     for name in headers:
         if name not in signed and name.startswith("x-amz-"):
             missing.append(name)
-    if missing == [_PAYLOAD] and claim.expires_s is not None and framing_of(headers) is None:
+    if missing == [_PAYLOAD] and (claim.expires_s is None or framing_of(headers) is None):
         check_content_sha256(headers[_PAYLOAD])
         missing = []
     if "host" not in signed:
@@ -542,7 +542,7 @@ def _hmac_halves(key: bytes) -> tuple["hashlib._Hash", "hashlib._Hash"]:
     return sha256(padded.translate(_INNER_PAD)), sha256(padded.translate(_OUTER_PAD))
 
 
-# Signing, for the `zapfs admin` command, backups to S3 buckets, tests and benchmarks.
+# Signing, for the `zapfs admin` command, the console, tests and benchmarks.
 
 
 class Credentials(NamedTuple):

@@ -473,6 +473,24 @@ class SetKmsKeyState:
 
 
 @dataclass(frozen=True, slots=True)
+class ScheduleKmsKeyDestruction:
+    """Sets the state PendingDestruction, which SetKmsKeyState cancels. Needs the formats KEY_DESTRUCTION."""
+
+    command_id: str
+    key_id: str
+    deletion_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class DestroyKmsKey:
+    """Removes a key's material, if its destruction is still scheduled for `deletion_ms`."""
+
+    command_id: str
+    key_id: str
+    deletion_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class SetLimits:
     """Sets the limits of a scope; NO_LIMITS removes them. Limits of a bucket belong to its name: they can exist
     before the bucket, and remain after it."""
@@ -568,7 +586,7 @@ EntityCommand = (
     | RemovePolicyVersion
     | SetDefaultVersion
 )
-KmsCommand = CreateKmsKey | RotateKmsKey | SetKmsKeyState
+KmsCommand = CreateKmsKey | RotateKmsKey | SetKmsKeyState | ScheduleKmsKeyDestruction | DestroyKmsKey
 SystemCommand = SetLimits | Reseal | ResealMaterial
 Command = (
     AccountCommand

@@ -47,6 +47,6 @@ def wrong_database_reason(found: FoundDatabase, expected: DatabaseMark) -> str:
     else:
         return ""
     return (
-        f"the metadata database {what}. Restore the right database, or give up what this one lacks with "
-        f"`{ACCEPT_COMMAND}` on a gateway"
+        f"the metadata database {what}. Restore the right database, or accept the loss of the missing changes by "
+        f"running `{ACCEPT_COMMAND}` on a gateway"
     )

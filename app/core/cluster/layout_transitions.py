@@ -79,7 +79,7 @@ def _record_database(state: ClusterState, command: RecordDatabase) -> ClusterSta
 
 def _found_cluster(state: ClusterState, command: FoundCluster) -> ClusterState:
     if state.cluster_id not in ("", command.cluster_id):
-        raise _invalid(f"the cluster is bootstrapped already, as {state.cluster_id}")
+        raise _invalid(f"the cluster is already bootstrapped as {state.cluster_id}")
     groups = command.groups
     if not _ID.fullmatch(command.cluster_id):
         raise _invalid("a cluster id must have 32 hex digits")
@@ -115,11 +115,13 @@ def _check_node(state: ClusterState, command: RegisterNode) -> None:
         raise _invalid("the cluster is not bootstrapped yet")
     for what, value in (("node id", command.node_id), ("address", command.address), ("zone", command.zone)):
         if not _NAME.fullmatch(value):
-            raise _invalid(f"the {what} must be 1..{NODE_NAME_CHARS_MAX} printable characters without blanks")
+            raise _invalid(f"the {what} must be 1..{NODE_NAME_CHARS_MAX} printable characters without spaces")
     owners = {device.device_id: device for device in state.placement.devices.values()}
     for device_id, capacity in command.devices.items():
         if not _ID.fullmatch(device_id) or capacity < 0:
-            raise _invalid(f"device {device_id[:40]!r}: an id must have 32 hex digits, a capacity must not be negative")
+            raise _invalid(
+                f"device {device_id[:40]!r}: the id must have 32 hex digits and the capacity must not be negative"
+            )
         owner = owners.get(device_id)
         if owner is not None and owner.node_id != command.node_id:
             raise _invalid(f"device {device_id} (number {owner.number}) belongs to node {owner.node_id}")
@@ -159,7 +161,7 @@ def _set_device_state(state: ClusterState, command: SetDeviceState) -> ClusterSt
     devices = {**placement.devices, **{d.number: replace(d, state=new_state, silent=silent) for d in devices_named}}
     leaving_layout = [device for device in changing if device.state == IN]
     if leaving_layout and not any(device.state == IN for device in devices.values()):
-        raise _invalid("at least one device must stay in")
+        raise _invalid("at least one device must remain in service")
     changed = replace(placement, devices=devices)
     if new_state == OUT and _mapped_devices(placement, changing, former=False):
         return _with_placement(state, next_epoch(changed))
@@ -174,7 +176,7 @@ def _remove(state: ClusterState, command: RemoveDevices) -> ClusterState:
     used = _mapped_devices(placement, leaving, former=True)
     for device in leaving:
         if device.state == IN:
-            raise _invalid(f"device {device.number} is in: drain it first")
+            raise _invalid(f"device {device.number} is in service: drain it first")
         if device.number in used:
             raise _invalid(f"device {device.number} is still part of the layout: wait for the end of the transition")
     numbers = {device.number for device in leaving}
@@ -187,7 +189,7 @@ def _remove(state: ClusterState, command: RemoveDevices) -> ClusterState:
 def _devices(placement: Placement, numbers: Iterable[int]) -> list[Device]:
     found = [placement.devices.get(number) for number in dict.fromkeys(numbers)]
     if not found:
-        raise _invalid("name at least one device")
+        raise _invalid("specify at least one device")
     for number, device in zip(dict.fromkeys(numbers), found, strict=True):
         if device is None:
             raise Refused("NoSuchEntity", f"There is no device {number}.")
@@ -219,7 +221,7 @@ def _check_profile(profile: Profile) -> None:
     if not _CLASS.fullmatch(profile.storage_class):
         raise _invalid("a storage class must have up to 64 capital letters, digits, _ and -, and begin with a letter")
     if profile.data < 1 or profile.parity < 0 or profile.width > FRAGMENTS_MAX:
-        raise _invalid(f"a chunk has 1..{FRAGMENTS_MAX} fragments or copies")
+        raise _invalid(f"a chunk must have 1..{FRAGMENTS_MAX} fragments or copies")
     if profile.erasure and (profile.data < 2 or not 1 <= profile.parity <= PARITY_MAX):
         raise _invalid(f"erasure coding needs 2 or more data fragments and 1..{PARITY_MAX} parity fragments")
     if not profile.erasure and profile.data != 1:

@@ -14,7 +14,7 @@ def _put_remote(state: ClusterState, command: PutRemote) -> ClusterState:
     remote = command.remote
     known = state.remotes.get(remote.name)
     if command.new and known is not None:
-        raise Refused("EntityAlreadyExists", f"A remote with the name {remote.name} exists.")
+        raise Refused("EntityAlreadyExists", f"A remote named {remote.name} already exists.")
     if not command.new and known is None:
         raise no_such("remote", remote.name)
     check_limit(len(state.remotes.keys() | {remote.name}), REMOTES_MAX, "Remotes")
@@ -26,7 +26,7 @@ def _remove_remote(state: ClusterState, command: RemoveRemote) -> ClusterState:
         raise no_such("remote", command.name)
     used = sorted(tier.storage_class for tier in state.tiers.values() if tier.remote == command.name)
     if used:
-        raise Refused("DeleteConflict", f"The bytes of the storage class {used[0]} lie at the remote {command.name}.")
+        raise Refused("DeleteConflict", f"The remote {command.name} stores the data of the storage class {used[0]}.")
     return replace(state, remotes=without_entries(state.remotes, command.name))
 
 
@@ -35,7 +35,7 @@ def _put_tier(state: ClusterState, command: PutTier) -> ClusterState:
     if tier.remote not in state.remotes:
         raise no_such("remote", tier.remote)
     if tier.storage_class in state.tiers:
-        raise Refused("EntityAlreadyExists", f"The storage class {tier.storage_class} has a remote already.")
+        raise Refused("EntityAlreadyExists", f"The storage class {tier.storage_class} already has a remote.")
     check_limit(len(state.tiers) + 1, REMOTES_MAX, "Tiers")
     return replace(state, tiers=with_entry(state.tiers, tier.storage_class, tier))
 

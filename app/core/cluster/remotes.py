@@ -1,4 +1,4 @@
-"""Other S3 servers that this one copies from and to, and the storage classes whose bytes lie there.
+"""Remotes (other S3 servers that this one copies from and to), and the storage classes whose data they store.
 
 Names of classes and fields are part of stored formats.
 """

@@ -96,7 +96,7 @@ def decode(document: bytes) -> Session:
     """The session in a document. Only for decrypted tokens of this cluster. Raises ValueError for another format."""
     form, kept = json.loads(document)
     if form != _FORM:
-        raise ValueError(f"a session of format {form}; this release reads {_FORM}")
+        raise ValueError(f"the session has format {form}; this release reads format {_FORM}")
     values: dict[str, Any] = dict(kept)
     try:
         values["acts"] = Party(*values["acts"])
@@ -106,7 +106,7 @@ def decode(document: bytes) -> Session:
         values["keys"] = {name: tuple(found) for name, found in values.get("keys", {}).items()}
         return Session(**values)
     except (KeyError, TypeError) as error:
-        raise ValueError("not the document of a session") from error
+        raise ValueError("not a session document") from error
 
 
 # The principal of a session in the current control state.

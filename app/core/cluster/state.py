@@ -313,6 +313,10 @@ def find_managed_policy(account: Account, policy_arn: str) -> ManagedPolicy | No
 ENABLED: Final = "Enabled"
 DISABLED: Final = "Disabled"
 PENDING_DELETION: Final = "PendingDeletion"
+"""The deletion is not confirmed: the key is unusable, and keeps its material."""
+PENDING_DESTRUCTION: Final = "PendingDestruction"
+"""The material is destroyed at `deletion_ms`. The admin API shows this as PendingDeletion."""
+DELETED: Final = "Deleted"
 SSE_S3_KEY: Final = "aws/s3"
 """Id of the key for SSE-S3. Clients cannot name it, and it cannot be disabled."""
 DEFAULT_KMS_ALIAS: Final = "alias/aws/s3"
@@ -323,8 +327,8 @@ DEFAULT_KMS_ALIAS: Final = "alias/aws/s3"
 class KmsKey:
     """`versions`: encrypted materials of 32 bytes, or those of a key service (core/key_services.py), newest last. A
     version's number is its index, which never changes. `arn`: arn:aws:kms:REGION:ACCOUNT:key/ID. `aliases`: begin with
-    "alias/". `deletion_ms`: the earliest deletion of a key that is PendingDeletion, else 0; no key is deleted
-    automatically."""
+    "alias/". `deletion_ms`: the end of the waiting period of a deletion, 0 without one. A Deleted key has no
+    versions."""
 
     key_id: str
     arn: str
@@ -366,7 +370,9 @@ KEY_SERVICES: Final = 1
 """Level of formats: services outside the cluster hold material of KMS keys."""
 DATABASE_POSITIONS: Final = 2
 """Level of formats: the control state records the position of the gateways' database."""
-FORMATS: Final = DATABASE_POSITIONS
+KEY_DESTRUCTION: Final = 3
+"""Level of formats: the material of KMS keys is destroyed after their waiting period."""
+FORMATS: Final = KEY_DESTRUCTION
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
 

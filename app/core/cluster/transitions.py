@@ -24,6 +24,7 @@ from app.core.cluster.commands import (
     RestoreRemotes,
     Who,
 )
+from app.core.cluster.key_deletion import KEY_DELETION_TRANSITIONS, destroyed_key_count, existing_kms_key
 from app.core.cluster.remotes import SEALED_AS
 from app.core.cluster.state import (
     BUILT_IN_POLICIES,
@@ -33,6 +34,7 @@ from app.core.cluster.state import (
     ENTITY_KINDS,
     NO_LIMITS,
     PENDING_DELETION,
+    PENDING_DESTRUCTION,
     SCOPE_ACCOUNT,
     SSE_S3_KEY,
     AccessKey,
@@ -131,7 +133,10 @@ def why_not_empty(state: ClusterState) -> str:
 def _begin_restore(state: ClusterState, command: BeginRestore) -> ClusterState:
     _check_empty(state)
     if bool(state.cluster_id) != bool(command.cluster_id):
-        text = "A cluster's backup can only be restored into a cluster, a single machine's into a single machine."
+        text = (
+            "A cluster backup can only be restored into a cluster, and a single-server backup only into a single "
+            "server."
+        )
         raise Refused("InvalidInput", text)
     contents = ClusterState(
         version=command.version,
@@ -196,7 +201,10 @@ def _restore_remotes(state: ClusterState, command: RestoreRemotes) -> ClusterSta
 
 def _staged_restore(state: ClusterState, restore_id: str) -> Staged:
     if state.staged is None or state.staged.restore_id != restore_id:
-        raise Refused("RestoreSuperseded", "Another restore has begun, or none: start the restore again.")
+        raise Refused(
+            "RestoreSuperseded",
+            "This restore is not in progress or was superseded by another one. Start the restore again.",
+        )
     return state.staged
 
 
@@ -539,7 +547,7 @@ def _check_new_account(state: ClusterState, account: Account) -> None:
         or (bool(account.email) and account.email.lower() in state.by_email)
     )
     if taken:
-        text = "an account of this name, canonical id, account id or e-mail address exists"
+        text = "an account with this name, canonical id, account id or e-mail address already exists"
         raise Refused("EntityAlreadyExists", text)
     check_limit(len(state.accounts) + 1, ACCOUNTS_MAX, "Accounts")
     check_limit(len(account.keys), ACCESS_KEYS_MAX, "AccessKeysPerAccount")
@@ -704,17 +712,18 @@ def _rename(state: ClusterState, command: commands.Rename) -> ClusterState:
 
 def _create_kms_key(state: ClusterState, command: commands.CreateKmsKey) -> ClusterState:
     key = command.key
-    check_limit(len(state.kms_keys) + 1, KMS_KEYS_MAX, "KmsKeys")
+    check_limit(len(state.kms_keys) - destroyed_key_count(state) + 1, KMS_KEYS_MAX, "KmsKeys")
+    check_limit(len(state.kms_keys) + 1, limits.KMS_KEY_IDS_MAX, "KmsKeyIds")
     names = (key.key_id, *key.aliases)
     if any(name in state.kms_keys or name in state.kms_aliases for name in names):
-        raise Refused("EntityAlreadyExists", f"a key or alias of the name {key.key_id} exists")
+        raise Refused("EntityAlreadyExists", f"a key or alias named {key.key_id} already exists")
     aliases = {**state.kms_aliases, **dict.fromkeys(key.aliases, key.key_id)}
     return replace(state, kms_keys=with_entry(state.kms_keys, key.key_id, key), kms_aliases=aliases)
 
 
 def _rotate_kms_key(state: ClusterState, command: commands.RotateKmsKey) -> ClusterState:
-    key = _kms_key(state, command.key_id)
-    if key.state == PENDING_DELETION:
+    key = existing_kms_key(state, command.key_id)
+    if key.state in (PENDING_DELETION, PENDING_DESTRUCTION):
         raise Refused("KMSInvalidStateException", f"{key.arn} is pending deletion.")
     if len(key.versions) != command.expected:
         raise Refused("ConcurrentModification", f"{key.arn} was rotated by another request; try again.")
@@ -723,18 +732,11 @@ def _rotate_kms_key(state: ClusterState, command: commands.RotateKmsKey) -> Clus
 
 
 def _set_kms_key_state(state: ClusterState, command: commands.SetKmsKeyState) -> ClusterState:
-    key = _kms_key(state, command.key_id)
+    key = existing_kms_key(state, command.key_id)
     if key.key_id == SSE_S3_KEY and command.state != ENABLED:
-        raise Refused("InvalidInput", "the key of SSE-S3 stays enabled")
+        raise Refused("InvalidInput", "the SSE-S3 key cannot be disabled")
     deletion_ms = command.deletion_ms if command.state == PENDING_DELETION else 0
     return _with_kms_key(state, replace(key, state=command.state, deletion_ms=deletion_ms))
-
-
-def _kms_key(state: ClusterState, key_id: str) -> KmsKey:
-    key = state.kms_keys.get(key_id)
-    if key is None:
-        raise Refused("NotFoundException", f"Key '{key_id}' does not exist")
-    return key
 
 
 def _with_kms_key(state: ClusterState, key: KmsKey) -> ClusterState:
@@ -772,7 +774,7 @@ def _reseal(state: ClusterState, command: commands.Reseal) -> ClusterState:
 
 
 def _reseal_material(state: ClusterState, command: commands.ResealMaterial) -> ClusterState:
-    key = _kms_key(state, command.key_id)
+    key = existing_kms_key(state, command.key_id)
     if tuple(version.old for version in command.versions) != key.versions:
         raise Refused("ConcurrentModification", f"{key.arn} was rotated by another request; try again.")
     return _with_kms_key(state, replace(key, versions=tuple(version.sealed for version in command.versions)))
@@ -795,6 +797,7 @@ _TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] 
     commands.SetKmsKeyState: _set_kms_key_state,
     **dict.fromkeys(ENTITY_TRANSITIONS, _apply_entity_command),
     **layout_transitions.LAYOUT_TRANSITIONS,
+    **KEY_DELETION_TRANSITIONS,
     **MANAGER_TRANSITIONS,
     **remote_transitions.REMOTE_TRANSITIONS,
     **RESTORE_TRANSITIONS,

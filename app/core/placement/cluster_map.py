@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from app.core.model import BlobId, ChunkId
+from app.core.placement.database_report import DatabaseReport
 
 # Profiles: how the chunks of a storage class are stored.
 
@@ -306,6 +307,9 @@ class NodeReport:
 
     Gateways of release 0.2.0 and earlier send none of the following. `unready`: why the gateway cannot serve, "" if it
     can. `database`: the address of its database. `database_replicas`: other hosts that have every acknowledged change.
+    `database_report`: its members and backups.
+
+    `node_tls`: the setting with which the node runs; "" for release 0.2.0 and earlier.
     """
 
     node_id: str
@@ -323,6 +327,8 @@ class NodeReport:
     unready: str = ""
     database: str = ""
     database_replicas: int = 0
+    node_tls: str = ""
+    database_report: DatabaseReport | None = None
 
 
 class NodeRelease(NamedTuple):

@@ -1,4 +1,4 @@
-"""How a single machine keeps objects on its disks, unless its operator defines the storage class STANDARD."""
+"""The default redundancy of a single server with several disks, used unless the operator defines STANDARD."""
 
 from typing import Final
 

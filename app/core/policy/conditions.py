@@ -45,7 +45,7 @@ def parse_date(text: str) -> float:
         moment = datetime.fromisoformat(f"{text}-01-01" if len(text) == len("2026") else text)
         return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
     except OverflowError:
-        raise ValueError("a date beyond the calendar") from None
+        raise ValueError("the date is out of range") from None
 
 
 def _comparing(read: Callable[[str], float], compare: Compare) -> Callable[[str], Test]:

@@ -1,4 +1,4 @@
-"""Where in the text of a policy a fault is, for editors."""
+"""Locates an error in the text of a policy, for editors."""
 
 import json
 import re

@@ -291,14 +291,19 @@ def _switch(least: int = 1) -> Field:
 
 _PREFIX: Final = Field("Prefix", text_leaf(0, limits.KEY_BYTES_MAX))
 
-_AND: Final = Record(_PREFIX, Field("Tag", _TAG, most=limits.OBJECT_TAGS_MAX), rule=_two_or_more)
+_AND: Final = Record(
+    _PREFIX, Field("Tag", _TAG, most=limits.OBJECT_TAGS_MAX), rule=_two_or_more, unimplemented=("Not",)
+)
 _TIME: Final = Record(Field("Minutes", number_leaf(_MINUTES, _MINUTES), least=1))
 _DESTINATION: Final = Record(
     Field("Bucket", _bucket, least=1),
     Field("Account", text_leaf(12, 12)),
     Field("StorageClass", text_leaf(1, 64)),
     Field("AccessControlTranslation", Record(Field("Owner", word_leaf("Destination"), least=1))),
-    Field("EncryptionConfiguration", Record(Field("ReplicaKmsKeyID", text_leaf(1, 2048)))),
+    Field(
+        "EncryptionConfiguration",
+        Record(Field("ReplicaKmsKeyID", text_leaf(1, 2048)), unimplemented=("UseSourceMultiRegionKey",)),
+    ),
     Field("ReplicationTime", Record(_switch(), Field("Time", _TIME, least=1))),
     Field("Metrics", Record(_switch(), Field("EventThreshold", _TIME))),
 )
@@ -308,7 +313,13 @@ _RULE: Final = Record(
     _PREFIX,
     Field(
         "Filter",
-        Record(_PREFIX, Field("Tag", _TAG), Field("And", _AND), choices=(Choice(("Prefix", "Tag", "And"), least=0),)),
+        Record(
+            _PREFIX,
+            Field("Tag", _TAG),
+            Field("And", _AND),
+            choices=(Choice(("Prefix", "Tag", "And"), least=0),),
+            unimplemented=("Not",),
+        ),
     ),
     _switch(),
     Field(

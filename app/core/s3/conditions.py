@@ -1,4 +1,4 @@
-"""Conditional requests (If-Match and its kin), and byte ranges.
+"""Conditional requests (If-Match and related headers), and byte ranges.
 
 A write's condition is a function that the metadata store calls inside its transaction, so that it holds at the moment
 of the change. ETags are compared unquoted, as stored.
@@ -257,11 +257,20 @@ def delete_entry_check(
     return check
 
 
-def _moment(text: str) -> int:
+INITIATED_TIME_HEADER: Final = "x-amz-if-match-initiated-time"
+
+
+def check_initiated_time(header: str, initiated_ms: int) -> None:
+    """The condition of an AbortMultipartUpload. Raises PreconditionFailed, InvalidArgument."""
+    if _moment(header, INITIATED_TIME_HEADER) != initiated_ms // 1000:
+        raise _precondition_failed(INITIATED_TIME_HEADER)
+
+
+def _moment(text: str, name: str = "x-amz-if-match-last-modified-time") -> int:
     moment = parse_iso_time(text)
     moment = parse_http_date(text) if moment is None else moment
     if moment is None:
-        raise _unreadable("x-amz-if-match-last-modified-time", text)
+        raise _unreadable(name, text)
     return moment
 
 

@@ -42,9 +42,7 @@ def parse_control_operation(method: str, path: str) -> tuple[str, str]:
         raise S3Error("InvalidRequest", "The resource must be an ARN, such as arn:aws:s3:::NAME.")
     found = _BUCKET_ARN.fullmatch(arn)
     if found is None:
-        raise S3Error(
-            "NotImplemented", "This server implements tags of S3 Control for buckets only: arn:aws:s3:::NAME."
-        )
+        raise S3Error("NotImplemented", "This server implements S3 Control tags only for buckets: arn:aws:s3:::NAME.")
     return name, found[1]
 
 

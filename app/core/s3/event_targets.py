@@ -1,4 +1,4 @@
-"""The URL of a target of events: its scheme is the kind of target, its path and query say where there.
+"""The URL of an event target. The scheme selects the kind of target; the path and query select the destination.
 
     kafka://[USER@]HOST[:PORT][,HOST…]/TOPIC            [?sasl=MECHANISM]
     amqp://[USER@]HOST[:PORT][,HOST…][/VHOST]           ?exchange=NAME&routing_key=KEY
@@ -84,10 +84,10 @@ def parse_broker_url(url: str) -> BrokerAddress:
         raise ValueError("a password must be in TOKEN_FILE, not in the URL")
     about, tls = _KINDS[kind], scheme != kind
     if not re.fullmatch(about.path[0], unquote(path)):
-        raise ValueError(f"its URL must have {about.path[1]} behind the host")
+        raise ValueError(f"its URL must have {about.path[1]} after the host")
     options = _parse_options(query, (*about.options, *_CERTIFICATES))
     if options.keys() & set(_CERTIFICATES) and not tls:
-        raise ValueError(f"certificates are for {kind}s://, which uses TLS")
+        raise ValueError(f"certificates require {kind}s://, which uses TLS")
     _CHECKS[kind](options)
     found = _parse_hosts(hosts, about.ports[tls])
     if len(found) > 1 and not about.many:
@@ -100,7 +100,7 @@ def _parse_hosts(text: str, port: int) -> tuple[BrokerHost, ...]:
     for host in text.split(","):
         match = _HOST.fullmatch(host)
         if match is None or not 0 < int(match[2] or port) <= 65_535:
-            raise ValueError("its URL must have HOST or HOST:PORT behind ://")
+            raise ValueError("its URL must have HOST or HOST:PORT after ://")
         found.append(BrokerHost(match[1].strip("[]"), int(match[2] or port)))
     return tuple(found)
 
@@ -110,7 +110,7 @@ def _parse_options(query: str, known: Collection[str]) -> dict[str, str]:
     for pair in filter(None, query.split("&")):
         name, _, value = pair.partition("=")
         if name not in known or name in options or not value:
-            raise ValueError(f"behind ? it can have {', '.join(known)}, each once and with a value")
+            raise ValueError(f"its query string accepts only {', '.join(known)}, each once and with a value")
         options[name] = unquote(value)
     if not all(options.get(name, "/").startswith("/") for name in _CERTIFICATES):
         raise ValueError("ca and cert must be absolute paths")
@@ -131,7 +131,7 @@ def _check_redis(options: Mapping[str, str]) -> None:
     if sum(place in options for place in REDIS_PLACES) != 1:
         raise ValueError("it needs one of ?list=KEY, ?stream=KEY and ?channel=NAME")
     if "maxlen" in options and ("stream" not in options or not re.fullmatch(r"[1-9][0-9]{0,11}", options["maxlen"])):
-        raise ValueError("maxlen must be a number of entries, for a stream")
+        raise ValueError("maxlen must be a number of entries, and applies only to a stream")
 
 
 def _check_nats(options: Mapping[str, str]) -> None:

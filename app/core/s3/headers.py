@@ -37,11 +37,6 @@ _SHOWN: Final = {
     "expires": "Expires",
     _REDIRECT: _REDIRECT,
 }
-_REFUSED: Final = (
-    "x-amz-object-annotation",
-    "x-amz-bucket-namespace",
-)
-_ANNOTATION_DIRECTIVE: Final = "x-amz-object-annotation-directive"
 _CONTROL: Final = frozenset(chr(code) for code in (*range(0x20), 0x7F)) - {"\t"}
 
 
@@ -89,20 +84,6 @@ def _user_metadata(headers: Mapping[str, str]) -> dict[str, str]:
             fields = {"Size": str(size), "MaxSizeAllowed": str(limits.USER_METADATA_BYTES_MAX)}
             raise S3Error("MetadataTooLarge", fields=fields)
     return metadata
-
-
-def refuse_unimplemented(headers: Mapping[str, str]) -> None:
-    """Raises NotImplemented for a header whose effect this server does not implement, InvalidArgument for an
-    unknown annotation directive."""
-    for name in headers:
-        if not name.startswith("x-amz-"):
-            continue
-        if name == _ANNOTATION_DIRECTIVE:  # no object has annotations, so both directives hold
-            if headers[name] not in ("COPY", "EXCLUDE"):
-                fields = {"ArgumentName": name, "ArgumentValue": headers[name]}
-                raise S3Error("InvalidArgument", "The annotation directive must be COPY or EXCLUDE.", fields=fields)
-        elif name.startswith(_REFUSED):
-            raise S3Error("NotImplemented", f"The header {name} is not implemented by this server.")
 
 
 def object_headers(version: Version, parameters: Mapping[str, str]) -> list[tuple[str, str]]:
@@ -203,9 +184,8 @@ NO_WRITE_OPTIONS = WriteOptions()
 def parse_write_options(headers: Mapping[str, str], now_ms: int) -> WriteOptions:
     """The options in the headers of a write received at `now_ms`.
 
-    Raises what the rules of each header raise, and NotImplemented for headers that this server does not implement.
+    Raises what the rules of each header raise.
     """
-    refuse_unimplemented(headers)
     lock = object_lock.parse_lock_headers(headers, now_ms)
     acl = acl_requests.parse_acl_headers(headers)
     return WriteOptions(parse_attributes(headers), acl, lock, encryption.parse_encryption_headers(headers))
@@ -216,7 +196,7 @@ def parse_write_options(headers: Mapping[str, str], now_ms: int) -> WriteOptions
 TAGGING_HEADER: Final = "x-amz-tagging"
 Tags = Mapping[str, str]
 
-_TAG: Final = Record(Field("Key", text_leaf(), least=1), Field("Value", text_leaf(), least=1))
+_TAG: Final = Record(Field("Key", text_leaf(), least=1), Field("Value", text_leaf(), default=""))
 _TAGS_READ_MAX: Final = 256  # above every limit, so that too many tags get their own error
 TAG_LIST: Final = Record(Field("Tag", _TAG, most=_TAGS_READ_MAX))
 """The list of tags in any document that has one."""

@@ -14,15 +14,16 @@ from urllib.parse import quote
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import Bucket, Version, precise_iso_time
+from app.core.s3.encryption import KMS_KEY_ID_HEADER, SSE_HEADER, SSE_KMS, SSE_S3, EncryptionRequest
 from app.core.s3.versions import version_text
-from app.core.s3.xml import Choice, Field, Grammar, Record, flag_leaf, text_leaf, word_leaf
+from app.core.s3.xml import Choice, Field, Grammar, Node, Record, flag_leaf, text_leaf, word_leaf
 
 CSV: Final = "CSV"
 
 
 class InventoryConfig(NamedTuple):
     """An inventory configuration. `fields`: the optional columns, in order. `weekly`: else daily. `all_versions`:
-    else only current ones."""
+    else only current ones. `encryption`: of the files; None for the destination's default."""
 
     inventory_id: str
     enabled: bool
@@ -33,6 +34,7 @@ class InventoryConfig(NamedTuple):
     all_versions: bool
     fields: tuple[str, ...]
     weekly: bool
+    encryption: EncryptionRequest | None = None
 
     @property
     def schema(self) -> list[str]:
@@ -66,7 +68,16 @@ def parse_inventory_config(document: bytes) -> InventoryConfig:
         node.text("IncludedObjectVersions") == "All",
         tuple(fields.texts("Field")) if fields else (),
         schedule is not None and schedule.text("Frequency") == "Weekly",
+        _requested_encryption(bucket.node("Encryption") if bucket else None),
     )
+
+
+def _requested_encryption(node: Node | None) -> EncryptionRequest | None:
+    if node is None or not node.items:
+        return None
+    kms = node.node("SSE-KMS")
+    headers = {SSE_HEADER: SSE_S3} if kms is None else {SSE_HEADER: SSE_KMS, KMS_KEY_ID_HEADER: kms.text("KeyId")}
+    return EncryptionRequest(headers)
 
 
 def csv_row(bucket: Bucket, version: Version, latest: bool, config: InventoryConfig) -> bytes:

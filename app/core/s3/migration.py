@@ -1,20 +1,36 @@
-"""Buckets that move in from another store: which versions are missing here, and the place each of them gets.
+"""Bucket migration: which versions are missing locally, and the position of each within its key.
 
 Versions from there always get lower numbers than what is written here, so whatever a client writes or deletes here
 stays on top, however late a copy comes."""
 
+import heapq
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
+from enum import Enum
 from hashlib import blake2b
+from itertools import pairwise
 from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 from xml.etree.ElementTree import Element
 
+from app.core.checksums import CLIENT_ALGORITHMS
 from app.core.errors import S3Error
 from app.core.limits import LIST_KEYS_MAX
-from app.core.model import NULL_VERSION, Attributes, Bucket, BucketId, ObjectLock, Version, VersionId, parse_iso_time
+from app.core.model import (
+    NULL_VERSION,
+    Attributes,
+    Bucket,
+    BucketId,
+    Checksum,
+    ObjectLock,
+    Version,
+    VersionId,
+    parse_iso_time,
+)
 from app.core.s3.headers import DEFAULT_CONTENT_TYPE, STANDARD
+from app.core.s3.object_lock import COMPLIANCE, GOVERNANCE, LEGAL_HOLD_HEADER, MODE_HEADER, RETAIN_UNTIL_HEADER
 from app.core.s3.versions import MIGRATION_CONFIG, dated_seq, parse_version_id
 from app.core.s3.xml import local_name, malformed_xml, parse_flag, parse_xml
 
@@ -31,6 +47,8 @@ _KEPT_HEADERS: Final = (
 _META: Final = "x-amz-meta-"
 _LISTED: Final = ("Version", "DeleteMarker", "Contents")
 _ELEMENTS_MAX: Final = 64 * LIST_KEYS_MAX
+_FRACTION: Final = re.compile(r"\.([0-9]+)")
+_SORTABLE_ID: Final = re.compile(r"[0-9a-f]{32}")  # SeaweedFS: an inverted timestamp, so newer ids sort first
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +58,8 @@ class MovingBucket:
     `migration`: name of the job. `remote`, `source`: the remote, and the bucket's name there. `begun_ms`: since when it
     answers here. `unversioned`: it never had versioning there. It is Suspended here meanwhile, so that deletions are
     remembered, and answers as if it had none. `disordered`: the source lists keys in an order of its own. `closed`: the
-    source is not asked any more."""
+    source is not asked any more. `source_versioned`: whether the source has versioning, once versioning was changed on
+    either side; None while that is the opposite of `unversioned`."""
 
     migration: str
     remote: str
@@ -49,14 +68,28 @@ class MovingBucket:
     unversioned: bool = False
     disordered: bool = False
     closed: bool = False
+    source_versioned: bool | None = None
+
+    @property
+    def lists_versions(self) -> bool:
+        """Whether the source is read with ListObjectVersions."""
+        return not self.unversioned if self.source_versioned is None else self.source_versioned
 
     def document(self) -> bytes:
-        """As stored."""
-        return json.dumps(asdict(self)).encode()
+        """As stored. `source_versioned` is omitted where it is implied, because 0.2.0 rejects unknown fields."""
+        fields = asdict(self)
+        if self.lists_versions != self.unversioned:
+            del fields["source_versioned"]
+        return json.dumps(fields).encode()
 
     def is_own(self, version: Version) -> bool:
         """Whether a version was written here, not copied."""
         return version.seq >= dated_seq(self.begun_ms - _EARLIER_MS // 2, NULL_VERSION)
+
+    def follows_source(self, version: Version) -> bool:
+        """Whether a version may be deleted or replaced because the source's is. A replica keeps the number that its
+        sender gave it, which can be as low as a copy's."""
+        return not self.is_own(version) and not version.attributes.replication.replica
 
 
 def moving_bucket(bucket: Bucket) -> MovingBucket | None:
@@ -66,7 +99,9 @@ def moving_bucket(bucket: Bucket) -> MovingBucket | None:
 
 
 class SourceVersion(NamedTuple):
-    """A version or delete marker as the source lists it. `version`: its id there; "" in a bucket without versioning."""
+    """A version or delete marker as the source lists it. `version`: its id there; "" in a bucket without versioning.
+    `latest`: the listing marks it as the current one. `server_time`: its time is known to be that of the upload, and
+    not one that the client chose."""
 
     key: bytes
     version: str
@@ -75,6 +110,8 @@ class SourceVersion(NamedTuple):
     etag: str = ""
     storage_class: str = STANDARD
     marker: bool = False
+    latest: bool = False
+    server_time: bool = False
 
     @property
     def stored_id(self) -> VersionId:
@@ -98,6 +135,12 @@ class SourceVersion(NamedTuple):
             self.size,
         ) and (not self.etag or version.etag == self.etag)
 
+    def predates(self, version: Version) -> bool:
+        """Whether this null version is older than the copy that it would replace, as after a restore of the source.
+        Some responses have only whole seconds."""
+        is_older = self.server_time and self.modified_ms <= version.modified_ms - 1000
+        return is_older and self.stored_id == version.version_id == NULL_VERSION
+
 
 def _wanted_seq(version: SourceVersion) -> int:
     """The number by which a version is where it belongs. That of another ZapFS is kept, since it is part of the id."""
@@ -120,7 +163,7 @@ def missing_versions(
     """
     rows = list(here)
     copies = {version.version_id: version for version in rows if not moving.is_own(version)}
-    if any(version.version_id == NULL_VERSION and moving.is_own(version) for version in rows):
+    if any(version.version_id == NULL_VERSION and not moving.follows_source(version) for version in rows):
         listed = [each for each in listed if each.stored_id != NULL_VERSION]  # it has been replaced or deleted here
     same = {each: copies[each.stored_id] for each in listed if _is_copied(each, copies)}
     least, floor = [], 0
@@ -141,14 +184,44 @@ def missing_versions(
 
 
 def _is_copied(listed: SourceVersion, copies: Mapping[VersionId, Version]) -> bool:
+    """Also if the copy is newer, which is then kept."""
     found = copies.get(listed.stored_id)
-    return found is not None and listed.is_same(found)
+    return found is not None and (listed.is_same(found) or listed.predates(found))
 
 
 def removal_note(bucket_id: BucketId, key: bytes, version_id: VersionId, modified_ms: int) -> str:
     """Name of the note that a version from the source was removed here for good, so that it is not copied again."""
     place = blake2b(key + version_id + (modified_ms // 1000).to_bytes(8, "big", signed=True), digest_size=20)
     return f"{removal_notes(bucket_id)}{place.hexdigest()}"
+
+
+def null_removal_note(bucket_id: BucketId, key: bytes) -> str:
+    """Name of the note that a client permanently deleted the key's null version. It covers every null version that the
+    source has or will have, as a delete marker does."""
+    return f"{removal_notes(bucket_id)}null/{blake2b(key, digest_size=20).hexdigest()}"
+
+
+def peak_note(bucket_id: BucketId) -> str:
+    """Name of the note with the most versions that the source has listed since the last pass without deletions, and the
+    time of what a mass deletion has removed. It is deleted with the removal notes."""
+    return f"{removal_notes(bucket_id)}peak"
+
+
+def amendment_note(version: Version, attribute: str) -> str:
+    """Name of the note that a client changed `attribute` (see `changed_attributes`) of a copied version. It is deleted
+    with the removal notes."""
+    place = blake2b(version.key + version.version_id + version.seq.to_bytes(8, "big"), digest_size=20)
+    return f"{removal_notes(version.bucket_id)}{attribute}/{place.hexdigest()}"
+
+
+def changed_attributes(one: Attributes, other: Attributes) -> list[str]:
+    """Which of "tags", "retention" and "hold" differ."""
+    pairs = (
+        ("tags", one.tags, other.tags),
+        ("retention", one.lock[:2], other.lock[:2]),
+        ("hold", one.lock.legal_hold, other.lock.legal_hold),
+    )
+    return [name for name, first, second in pairs if first != second]
 
 
 def removal_notes(bucket_id: BucketId) -> str:
@@ -177,10 +250,12 @@ def listed_version(bucket: Bucket, listed: SourceVersion, seq: int, attributes: 
 
 
 class SourceMarker(NamedTuple):
-    """The position behind a version. `version`: its id there, "" behind all versions of the key."""
+    """The position behind a version. `version`: its id there, "" behind all versions of the key. `token`: the
+    source's continuation token, which is not stored."""
 
     key: str = ""
     version: str = ""
+    token: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,6 +304,30 @@ def progress_note(migration: str, bucket: str) -> str:
     return f"migration-bucket/{migration}/{bucket}"
 
 
+def settings_note(migration: str, bucket: str) -> str:
+    """Name of the note with digests of the settings that a bucket got from its source. 0.2.0 wrote none."""
+    return f"migration-settings/{migration}/{bucket}"
+
+
+def recheck_note(migration: str, bucket: str) -> str:
+    """Name of the note that makes the next pass copy changed tags and locks, because a comparison found differences."""
+    return f"migration-recheck/{migration}/{bucket}"
+
+
+DIFFERS: Final = "differs from the source: "
+"""Begins the reason of a failure whose key has been copied."""
+
+
+class Obstacle(Enum):
+    """Why a bucket makes no progress. `BucketProgress.problem` begins with the value."""
+
+    SOURCE_UNREACHABLE = "the source is unreachable"
+    SOURCE_ERROR = "the source returns an error"
+    LOCAL_STORAGE = "local storage failed"
+    DIFFERENCES = "cannot finish"
+    INTERNAL_ERROR = "internal error"
+
+
 @dataclass(slots=True)
 class BucketProgress:
     """How far a bucket has been copied.
@@ -260,7 +359,7 @@ class BucketProgress:
 
     def document(self) -> bytes:
         """As stored."""
-        return json.dumps(asdict(self)).encode()
+        return json.dumps({**asdict(self), "marker": self.marker[:2]}).encode()
 
     @classmethod
     def parse(cls, document: bytes) -> "BucketProgress":
@@ -268,6 +367,13 @@ class BucketProgress:
         fields = json.loads(document)
         failures = [(key, version, reason) for key, version, reason in fields["failures"]]
         return cls(**{**fields, "marker": SourceMarker(*fields["marker"]), "failures": failures})
+
+    @property
+    def obstacle(self) -> Obstacle | None:
+        """The kind of `problem`; None without one, and for a closed bucket."""
+        if self.closed or not self.problem:
+            return None
+        return next((each for each in Obstacle if self.problem.startswith(each.value)), Obstacle.INTERNAL_ERROR)
 
     @property
     def first_open_key(self) -> bytes | None:
@@ -286,20 +392,51 @@ class SourcePage(NamedTuple):
 
 
 def read_listing(document: bytes, *, versioned: bool) -> SourcePage:
-    """The page in an answer to ListObjectVersions, or ListObjectsV2. The order of versions and delete markers is that
-    of the document, which alone tells it when they are of the same second. Raises MalformedXML."""
+    """The page in a response to ListObjectVersions or ListObjectsV2, with the versions of each key newest first. A page
+    that is not the last one may be empty. Raises MalformedXML."""
     root = parse_xml(document, "ListVersionsResult" if versioned else "ListBucketResult", _ELEMENTS_MAX)
     fields = {local_name(child): child.text or "" for child in root}
     encoded = fields.get("EncodingType") == "url"
     versions = [_listed(child, encoded) for child in root if local_name(child) in _LISTED]
-    if parse_flag(fields.get("IsTruncated")) and not versions:
-        raise malformed_xml("a truncated page without objects")
+    if versioned:
+        versions = _in_version_order(versions)
     if not parse_flag(fields.get("IsTruncated")):
         return SourcePage(versions, None)
-    last = versions[-1]
-    told = fields.get("NextKeyMarker", "")  # MinIO's has more than the key, by which it goes on faster
-    key = _key(told, encoded) if told else last.key
-    return SourcePage(versions, SourceMarker(key.decode("utf-8", "replace"), last.version))
+    last_key, last_id = (versions[-1].key, versions[-1].version) if versions else (b"", "")
+    key = _key(fields.get("NextKeyMarker", ""), encoded) or last_key  # MinIO appends a cache id to the key
+    version = fields.get("NextVersionIdMarker") or (last_id if key == last_key else "")
+    following = SourceMarker(key.decode("utf-8", "replace"), version, fields.get("NextContinuationToken", ""))
+    if following == SourceMarker():
+        raise malformed_xml("a truncated page without objects or a marker")
+    return SourcePage(versions, following)
+
+
+def _in_version_order(listed: list[SourceVersion]) -> list[SourceVersion]:
+    """A page by key, newest first.
+
+    S3 interleaves versions and delete markers, and that order is authoritative: timestamps are not monotonic. Older
+    releases of SeaweedFS and MinIO list the two kinds separately; those are merged by time.
+    """
+    objects, markers = ([each for each in listed if each.marker is kind] for kind in (False, True))
+    is_separated = sum(one.marker != other.marker for one, other in pairwise(listed)) == 1
+    by_key: dict[bytes, list[SourceVersion]] = {}
+    for each in listed:
+        by_key.setdefault(each.key, []).append(each)
+    keys = list(by_key)
+    if is_separated and all(one.key <= other.key for kind in (objects, markers) for one, other in pairwise(kind)):
+        keys.sort()
+    ordered = []
+    for key in keys:
+        stack = by_key[key]
+        if is_separated:
+            kinds = ([each for each in stack if each.marker is kind] for kind in (stack[0].marker, not stack[0].marker))
+            stack = list(heapq.merge(*kinds, key=_age))
+        ordered += sorted(stack, key=lambda each: not each.latest)
+    return ordered
+
+
+def _age(version: SourceVersion) -> tuple[bool, int, str]:
+    return not version.latest, -version.modified_ms, version.version if _SORTABLE_ID.fullmatch(version.version) else ""
 
 
 def _key(text: str, encoded: bool) -> bytes:
@@ -320,14 +457,15 @@ def _listed(element: Element, encoded: bool) -> SourceVersion:
         fields.get("ETag", "").strip().strip('"').lower(),
         fields.get("StorageClass") or STANDARD,
         local_name(element) == "DeleteMarker",
+        fields.get("IsLatest", "").strip().lower() == "true",
     )
 
 
 def _listed_ms(text: str) -> int | None:
     """A time with its milliseconds, which MinIO tells."""
     seconds = parse_iso_time(text)
-    fraction = text.partition(".")[2][:3]
-    return None if seconds is None else seconds * 1000 + (int(fraction) if fraction.isdecimal() else 0)
+    fraction = _FRACTION.search(text)
+    return None if seconds is None else seconds * 1000 + (int(fraction[1][:3].ljust(3, "0")) if fraction else 0)
 
 
 # What the headers of an answer to GET or HEAD say about an object.
@@ -344,7 +482,22 @@ def attributes_of(headers: Mapping[str, str], tags: Mapping[str, str], is_class:
 
 
 def lock_of(headers: Mapping[str, str]) -> ObjectLock:
-    """The retention and legal hold that the headers tell."""
-    mode, hold = headers.get("x-amz-object-lock-mode", ""), headers.get("x-amz-object-lock-legal-hold", "")
-    until_s = parse_iso_time(headers.get("x-amz-object-lock-retain-until-date", "")) or 0
-    return ObjectLock(mode if until_s else "", until_s * 1000, hold == "ON", hold == "OFF")
+    """The retention and legal hold in the headers. The date is rounded up to a whole second. Raises ValueError for
+    values that S3 does not define."""
+    mode, hold = headers.get(MODE_HEADER, "").upper(), headers.get(LEGAL_HOLD_HEADER, "").upper()
+    until = headers.get(RETAIN_UNTIL_HEADER, "")
+    until_ms = _listed_ms(until) if mode else 0
+    if mode not in ("", GOVERNANCE, COMPLIANCE) or hold not in ("", "ON", "OFF") or until_ms is None:
+        raise ValueError(f"mode {mode!r} until {until!r}, legal hold {hold!r}")
+    if until_ms <= 0:
+        mode, until_ms = "", 0
+    return ObjectLock(mode, -(-until_ms // 1000) * 1000, hold == "ON", hold == "OFF")
+
+
+def checksum_of(headers: Mapping[str, str]) -> Checksum | None:
+    """The checksum in a response to a request with `x-amz-checksum-mode`."""
+    for algorithm in CLIENT_ALGORITHMS:
+        if value := headers.get(f"x-amz-checksum-{algorithm.lower()}"):
+            is_composite = "-" in value or headers.get("x-amz-checksum-type") == "COMPOSITE"
+            return Checksum(algorithm, value, "COMPOSITE" if is_composite else "FULL_OBJECT")
+    return None

@@ -237,7 +237,7 @@ class QueuedEvent(NamedTuple):
         try:
             return cls(**json.loads(body))
         except (ValueError, TypeError) as error:
-            raise Corrupt("a queued event does not parse") from error
+            raise Corrupt("a queued event cannot be parsed") from error
 
     def message(self, region: str) -> bytes:
         """S3's event message, as it is sent. `region`: the server's, for buckets without one."""

@@ -7,13 +7,13 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html
 """
 
 from collections.abc import Mapping
-from datetime import MAXYEAR, UTC, datetime
+from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import NO_LOCK, Bucket, ObjectLock, Version, iso_time
-from app.core.s3.xml import Choice, Field, Grammar, Node, Record, Writer, word_leaf
+from app.core.s3.xml import Choice, Field, Grammar, Node, Record, Writer, unimplemented_element, word_leaf
 
 OBJECT_LOCK_CONFIG: Final = "object-lock"
 GOVERNANCE: Final = "GOVERNANCE"
@@ -23,8 +23,10 @@ RETAIN_UNTIL_HEADER: Final = "x-amz-object-lock-retain-until-date"
 LEGAL_HOLD_HEADER: Final = "x-amz-object-lock-legal-hold"
 BYPASS_HEADER: Final = "x-amz-bypass-governance-retention"
 
+_ENABLED_HEADER: Final = "x-amz-bucket-object-lock-enabled"
 _MODES: Final = (GOVERNANCE, COMPLIANCE)
 _DAY_MS: Final = 86_400_000
+_LAST_SECOND: Final = 253_402_300_799  # of the year 9999: a later date could not be shown
 _NO_LOCK_IN_BUCKET: Final = "Bucket is missing Object Lock Configuration"
 
 
@@ -127,6 +129,14 @@ def _protected() -> S3Error:
 # Retention and legal hold as documents.
 
 
+def parse_lock_enabled(headers: Mapping[str, str]) -> bool:
+    """Whether CreateBucket asks for object lock. Raises InvalidArgument for a value that might."""
+    text = headers.get(_ENABLED_HEADER, "")
+    if text.lower() not in ("true", "false", "0", ""):
+        raise _bad_header(f"{_ENABLED_HEADER} must be true or false.", _ENABLED_HEADER, text)
+    return text.lower() == "true"
+
+
 def parse_retention(document: bytes, now_ms: int) -> ObjectLock:
     """The retention in a `<Retention>`, NO_LOCK for an empty one. Raises MalformedXML, InvalidArgument."""
     node = _RETENTION.parse(document)
@@ -134,6 +144,8 @@ def parse_retention(document: bytes, now_ms: int) -> ObjectLock:
     if mode is None or until is None:
         if mode is not None or until is not None:
             raise S3Error("MalformedXML", reason="Mode or RetainUntilDate is missing")
+        if "EventHold" in node:  # releasing a hold must not remove the retention
+            raise unimplemented_element("EventHold")
         return NO_LOCK
     until_ms = _time_ms(until)
     if until_ms is None:
@@ -217,6 +229,12 @@ def _until(found: str) -> str:
     return found.strip()
 
 
+def _no_event_hold(found: str) -> str:
+    if found.strip() != "OFF":
+        raise unimplemented_element("EventHold")
+    return "OFF"
+
+
 def _check_future(until_ms: int, now_ms: int, text: str) -> None:
     if until_ms <= now_ms:
         raise _bad_header("The retain until date must be in the future!", RETAIN_UNTIL_HEADER, text)
@@ -233,12 +251,9 @@ def _time_ms(text: str) -> int | None:
     try:
         moment = datetime.fromisoformat(text)
         aware = moment if moment.tzinfo else moment.replace(tzinfo=UTC)
-        # Computed in integers: a float of milliseconds can lose the last microsecond. Dates that could not be shown
-        # after rounding (the end of 9999) are refused here.
+        # Computed in integers: a float of milliseconds can lose the last microsecond.
         at_utc = aware.astimezone(UTC)
-        if at_utc.year == MAXYEAR:
-            return None
-        return (int(at_utc.replace(microsecond=0).timestamp()) + (at_utc.microsecond > 0)) * 1000
+        return min(int(at_utc.replace(microsecond=0).timestamp()) + (at_utc.microsecond > 0), _LAST_SECOND) * 1000
     except (ValueError, OverflowError):
         return None
 
@@ -252,6 +267,7 @@ _DEFAULT: Final = Record(
     _duration("Days", limits.RETENTION_DAYS_MAX),
     _duration("Years", limits.RETENTION_YEARS_MAX),
     choices=(Choice(("Days", "Years")),),
+    unimplemented=("DefaultEventHold",),
 )
 OBJECT_LOCK_GRAMMAR: Final = Grammar(
     "ObjectLockConfiguration",
@@ -260,5 +276,13 @@ OBJECT_LOCK_GRAMMAR: Final = Grammar(
         Field("Rule", Record(Field("DefaultRetention", _DEFAULT, least=1))),
     ),
 )
-_RETENTION: Final = Grammar("Retention", Record(Field("Mode", word_leaf(*_MODES)), Field("RetainUntilDate", _until)))
+_RETENTION: Final = Grammar(
+    "Retention",
+    Record(
+        Field("Mode", word_leaf(*_MODES)),
+        Field("RetainUntilDate", _until),
+        Field("EventHold", _no_event_hold),
+        unimplemented=("EventHoldDuration",),
+    ),
+)
 _HOLD: Final = Grammar("LegalHold", Record(Field("Status", word_leaf("ON", "OFF"), least=1)))

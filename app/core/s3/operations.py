@@ -342,13 +342,12 @@ def _split_absolute_target(target: str, host: str) -> tuple[str, str]:
 
 
 def bucket_of_host(host: str, domains: Sequence[str]) -> str:
-    """The bucket in a Host header that is a sub-domain of one of `domains` (lower case), else ""."""
+    """The bucket in a Host header that is a sub-domain of one of `domains` (lower case), else "". Of nested domains
+    the longest counts."""
     name = host.rpartition(":")[0] if ":" in host and not host.endswith("]") else host
     name = name.lower()
-    for domain in domains:
-        if name.endswith("." + domain):
-            return name[: -len(domain) - 1]
-    return ""
+    longest = max((domain for domain in domains if name == domain or name.endswith("." + domain)), key=len, default="")
+    return name[: -len(longest)].removesuffix(".") if longest else ""
 
 
 def _split_bucket_and_key(path: str, host: str, domains: Sequence[str]) -> tuple[str, str]:

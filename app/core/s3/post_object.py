@@ -311,11 +311,9 @@ class FormSignature(NamedTuple):
 def parse_form_signature(fields: Mapping[str, str]) -> FormSignature | None:
     """The signature of a form (fields by lower-case name), None for an anonymous one.
 
-    Raises InvalidArgument for an incomplete or malformed one, InvalidToken for an empty token.
+    Raises InvalidArgument for an incomplete or malformed one.
     """
     token = fields.get("x-amz-security-token", "")
-    if not token and "x-amz-security-token" in fields:
-        raise S3Error("InvalidToken")
     version_4 = not fields.keys().isdisjoint({"x-amz-signature", "x-amz-credential", "x-amz-algorithm"})
     if not version_4 and not token and fields.keys().isdisjoint({"policy", "signature", "awsaccesskeyid"}):
         return None
@@ -327,11 +325,16 @@ def parse_form_signature(fields: Mapping[str, str]) -> FormSignature | None:
     if _needed(fields, "X-Amz-Algorithm") != sigv4.ALGORITHM:
         raise _argument("X-Amz-Algorithm", f'X-Amz-Algorithm only supports "{sigv4.ALGORITHM}"')
     pieces = _needed(fields, "X-Amz-Credential").rsplit("/", 4)
-    if len(pieces) != 5 or not all(pieces) or len(pieces[2]) > REGION_CHARS_MAX or pieces[4] != "aws4_request":
+    if (
+        len(pieces) != 5
+        or not all((*pieces[:2], *pieces[3:]))
+        or len(pieces[2]) > REGION_CHARS_MAX
+        or pieces[4] != "aws4_request"
+    ):
         raise _argument("X-Amz-Credential", "The X-Amz-Credential field is mal-formed.")
     date = _needed(fields, "X-Amz-Date")
     if pieces[3] != "s3" or date[:8] != pieces[1] or not date[:8].isdigit():
-        raise _argument("X-Amz-Credential", "The X-Amz-Credential field is of another service or day.")
+        raise _argument("X-Amz-Credential", "The X-Amz-Credential field has the wrong service or date.")
     return FormSignature(
         pieces[0], policy, _needed(fields, "X-Amz-Signature"), (pieces[1], pieces[2], pieces[3]), token
     )
@@ -414,7 +417,7 @@ def _shown(operator: str, name: str, value: str) -> str:
 def _size_range(found: list[Any]) -> tuple[int, int]:
     numbers = [each for each in map(_size, found[1:]) if each is not None]
     if len(found) != 3 or len(numbers) != 2 or numbers[0] > numbers[1]:
-        raise _invalid("Invalid content-length-range: two numbers of bytes are needed.")
+        raise _invalid("Invalid content-length-range: two byte counts are required.")
     return numbers[0], numbers[1]
 
 

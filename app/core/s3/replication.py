@@ -41,6 +41,9 @@ ACTIVE_CONFIG: Final = "replicates"
 """Kind of the configuration that makes a bucket replicate. Documents that earlier releases stored do without, and have
 no effect."""
 
+LOCAL_ONLY: Final = Replication(sent=(("local", ""),))
+"""The state of a delete marker that a lifecycle rule added while the bucket replicated. No rule copies it."""
+
 # Rules.
 
 
@@ -148,7 +151,8 @@ def active_rules(bucket: Bucket) -> tuple[ReplicationRule, ...]:
 def deciding_rules(bucket: Bucket, version: Version, *, replicas: bool = False) -> list[ReplicationRule]:
     """The rules that copy a version: for each destination, the one of the highest priority that selects it decides.
     What came from another bucket is not copied again; with `replicas` it is, to bring a lost bucket back."""
-    if version.attributes.replication.replica and not replicas:
+    state = version.attributes.replication
+    if (state.replica and not replicas) or state == LOCAL_ONLY:
         return []
     found: dict[Destination, ReplicationRule] = {}
     for rule in active_rules(bucket):
@@ -179,10 +183,11 @@ class Errand(NamedTuple):
     whole: bool = False
 
     def task(self) -> Task:
-        """Tasks of one version have the same id. Those of one key and time are in the order of its versions."""
+        """Tasks of one version have the same id, unless only one is `whole`: a change must not replace a resync. Those
+        of one key and time are in the order of its versions."""
         body = _BODY.pack(self.place.seq, self.place.version_id, self.at_ms, self.nonce, self.whole) + self.key
         task_id = blake2b(self.key, digest_size=16).digest() + self.place.seq.to_bytes(8, "big")
-        return Task(task_id, self.at_ms, body)
+        return Task(task_id + (b"w" if self.whole else b""), self.at_ms, body)
 
     @classmethod
     def of(cls, task: Task) -> "Errand":
@@ -190,7 +195,7 @@ class Errand(NamedTuple):
         try:
             seq, version_id, at_ms, nonce, whole = _BODY.unpack_from(task.body)
         except struct.error as error:
-            raise Corrupt("a replication task does not parse") from error
+            raise Corrupt("a replication task cannot be parsed") from error
         return cls(task.body[_BODY.size :], VersionRef(seq, version_id), at_ms, nonce, whole)
 
 
@@ -213,14 +218,18 @@ def change_tasks(bucket: Bucket, event: str, at_ms: int, why: str) -> Callable[[
     if not rules or event == "ObjectRemoved:Delete":
         return None
     if event.startswith("ObjectCreated:"):
-        return lambda made: tasks_for(bucket, made, [r.destination for r in deciding_rules(bucket, made)], at_ms, why)
-    if event.endswith(":DeleteMarkerCreated"):
-        return lambda made: (
-            tasks_for(bucket, made, [r.destination for r in deciding_rules(bucket, made)], at_ms, why)
-            if made.delete_marker
-            else {}
-        )
+        return new_version_tasks(bucket, at_ms, why)
+    if event.endswith(":DeleteMarkerCreated"):  # without versioning the function gets the removed version instead
+        queue = new_version_tasks(bucket, at_ms, why)
+        return lambda made: queue(made) if queue is not None and made.delete_marker else {}
     return lambda changed: tasks_for(bucket, changed, _knowing(rules, changed), at_ms, why)
+
+
+def new_version_tasks(bucket: Bucket, at_ms: int, why: str) -> Callable[[Version], Tasks] | None:
+    """As `change_tasks`, for a new version or delete marker."""
+    if not active_rules(bucket):
+        return None
+    return lambda made: tasks_for(bucket, made, [rule.destination for rule in deciding_rules(bucket, made)], at_ms, why)
 
 
 def _knowing(rules: Iterable[ReplicationRule], version: Version) -> set[Destination]:
@@ -237,6 +246,19 @@ def _knowing(rules: Iterable[ReplicationRule], version: Version) -> set[Destinat
 PENDING: Final = "P"
 COMPLETED: Final = "C"
 FAILED: Final = "F"
+SAME_ID: Final = "="
+"""Stands for the id of a version that has the same one at the destination."""
+
+
+def outcome_at(version: Version, destination: Destination) -> str:
+    """The version's entry in `Replication.sent`, "" for none."""
+    return dict(version.attributes.replication.sent).get(destination.token, "")
+
+
+def is_unreplicated(bucket: Bucket, version: Version) -> bool:
+    """Whether the version is PENDING or FAILED for a destination to which a rule copies it."""
+    rules = deciding_rules(bucket, version)
+    return any(outcome_at(version, rule.destination).startswith((PENDING, FAILED)) for rule in rules)
 
 
 def with_tasks(version: Version, tasks: Tasks, before: Attributes | None = None) -> Version:

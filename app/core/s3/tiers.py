@@ -1,4 +1,4 @@
-"""Tiers: storage classes whose bytes lie at other S3 servers. The queues of their work, and restore requests.
+"""Tiers: storage classes whose data is stored at other S3 servers. Their work queues, and restore requests.
 
 https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreObject.html. Manual: docs/tiers.md.
 """
@@ -8,7 +8,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from app.core.errors import Corrupt, S3Error
+from app.core.errors import Corrupt
 from app.core.limits import RESTORE_DAYS_MAX
 from app.core.model import (
     FOR_GOOD,
@@ -33,6 +33,8 @@ OBJECT_QUEUE: Final = "tier:"
 """Every object at a remote, due when it may be deleted."""
 EMPTYING_NOTE: Final = "tier-emptying/"
 """With the storage class behind it: the note of a tier whose objects are brought back."""
+ERROR_NOTE: Final = "tier-error/"
+"""With the storage class behind it: the time and reason of the tier's last failure, as a JSON array."""
 NEEDED: Final = 2**62
 """When an object at a remote is due that a version needs."""
 
@@ -56,7 +58,7 @@ class SentObject(NamedTuple):
         try:
             return cls.of_json(json.loads(task.body))
         except (ValueError, TypeError) as error:
-            raise Corrupt("an object of a tier does not parse") from error
+            raise Corrupt("the record of a tiered object cannot be parsed") from error
 
     def as_json(self) -> list[Any]:
         """For `of_json`."""
@@ -102,7 +104,7 @@ class TierTask(NamedTuple):
             last = None if sent is None else SentObject.of_json(sent)
             return cls(task.task_id, b64decode(bucket_id), b64decode(key), place, storage_class, attempts, last)
         except (ValueError, TypeError) as error:
-            raise Corrupt("a task of a tier does not parse") from error
+            raise Corrupt("a tier task cannot be parsed") from error
 
 
 # Restore requests, and what HEAD and GET say of them.
@@ -115,14 +117,13 @@ _REQUEST: Final = Grammar(
         Field("GlacierJobParameters", Record(Field("Tier", word_leaf("Standard", "Bulk", "Expedited"), least=1))),
         Field("Tier", word_leaf("Standard", "Bulk", "Expedited")),
         Field("Description", text_leaf(0, 1024)),
+        unimplemented=("Type", "SelectParameters", "OutputLocation"),
     ),
 )
 
 
 def parse_restore_request(document: bytes) -> int:
     """The days of a restore; FOR_GOOD without any. Raises MalformedXML, NotImplemented for a query."""
-    if b"SelectParameters" in document or b"OutputLocation" in document:
-        raise S3Error("NotImplemented", "Queries of archived objects are not supported.")
     return (_REQUEST.parse(document).number("Days") if document.strip() else None) or FOR_GOOD
 
 

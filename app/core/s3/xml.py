@@ -149,6 +149,13 @@ def _write_error(writer: Writer, error: S3Error) -> None:
 
 _S3_TAG_PREFIX: Final = "{" + NAMESPACE + "}"
 _CONTROL_TAG_PREFIX: Final = "{" + CONTROL_NAMESPACE + "}"
+_OTHER_ROOTS: Final = {
+    "CompleteMultipartUpload": ("CompletedMultipartUpload", "MultipartUpload"),
+    "LegalHold": ("ObjectLockLegalHold",),
+    "LifecycleConfiguration": ("BucketLifecycleConfiguration",),
+    "Retention": ("ObjectLockRetention",),
+}
+"""Some SDKs name a root element after its type or its parameter in the service model."""
 _CHECKSUM_TAGS: Final = {f"Checksum{algorithm}": algorithm for algorithm in CLIENT_ALGORITHMS}
 
 
@@ -200,7 +207,7 @@ def parse_xml(document: bytes, root: str, elements_max: int = limits.XML_ELEMENT
         element: Element = parser.close()
     except (ParseError, DefusedXmlException, ValueError, LookupError) as error:
         raise S3Error("MalformedXML", reason=f"{type(error).__name__}: {error}") from error
-    if local_name(element) != root:
+    if local_name(element) != root and local_name(element) not in _OTHER_ROOTS.get(root, ()):
         raise S3Error("MalformedXML", reason=f"the root element is not {root}")
     return element
 
@@ -283,7 +290,8 @@ def _requested_parts(root: Element) -> Iterator[RequestedPart]:
         number, etag = texts.get("PartNumber", "").strip(), texts.get("ETag", "").strip()
         if not (number.isascii() and number.isdigit() and len(number) <= 9) or not etag:
             raise S3Error("MalformedXML", reason="a part without number or ETag")
-        checksums = {_CHECKSUM_TAGS[tag]: text.strip() for tag, text in texts.items() if tag in _CHECKSUM_TAGS}
+        given = {tag: text.strip() for tag, text in texts.items() if tag in _CHECKSUM_TAGS}
+        checksums = {_CHECKSUM_TAGS[tag]: text for tag, text in given.items() if text}
         yield RequestedPart(int(number), etag.removeprefix('"').removesuffix('"'), checksums)
 
 
@@ -355,11 +363,15 @@ class Node:
 
 
 class Field:
-    """An element of a record. `shape`: a Record or a leaf. It occurs `least`..`most` times."""
+    """An element of a record. `shape`: a Record or a leaf. It occurs `least`..`most` times. `default`: the text of
+    a leaf that is absent."""
 
-    __slots__ = ("least", "most", "name", "shape")
+    __slots__ = ("default", "least", "most", "name", "shape")
 
-    def __init__(self, name: str, shape: ElementShape, least: int = 0, most: int = 1) -> None:
+    def __init__(
+        self, name: str, shape: ElementShape, least: int = 0, most: int = 1, default: str | None = None
+    ) -> None:
+        self.default = default
         self.name = name
         self.shape = shape
         self.least = least
@@ -378,9 +390,9 @@ class Choice:
 
 class Record:
     """An element with elements. `rule`: checks the parsed node. `typed`: the attribute xsi:type is read as a leaf
-    XSI_TYPE."""
+    XSI_TYPE. `unimplemented`: elements that S3 has and this server rejects with NotImplemented."""
 
-    __slots__ = ("choices", "fields", "rule", "typed")
+    __slots__ = ("choices", "fields", "rule", "typed", "unimplemented")
 
     def __init__(
         self,
@@ -388,7 +400,9 @@ class Record:
         choices: Iterable[Choice] = (),
         rule: Callable[[Node], None] | None = None,
         typed: bool = False,
+        unimplemented: Iterable[str] = (),
     ) -> None:
+        self.unimplemented = frozenset(unimplemented)
         self.fields = {field.name: field for field in fields}
         self.choices = tuple(choices)
         self.rule = rule
@@ -423,12 +437,17 @@ class Grammar:
         try:
             return self.parse(document)
         except S3Error as error:
-            raise Corrupt(f"a stored {self.root} does not parse: {error.reason or error.message}") from error
+            raise Corrupt(f"a stored {self.root} cannot be parsed: {error.reason or error.message}") from error
 
 
 def malformed_xml(reason: str) -> S3Error:
     """MalformedXML for rules. `reason` goes to the log only."""
     return S3Error("MalformedXML", reason=reason)
+
+
+def unimplemented_element(name: str) -> S3Error:
+    """NotImplemented for an element of S3's documents."""
+    return S3Error("NotImplemented", f"The element {name} is not implemented by this server.")
 
 
 def _read(record: Record, element: Element) -> Node:
@@ -438,12 +457,17 @@ def _read(record: Record, element: Element) -> Node:
     for child in element:
         name = local_name(child)
         field = record.fields.get(name)
+        if name in record.unimplemented:
+            raise unimplemented_element(name)
         if field is None:
             raise malformed_xml(f"unexpected element {name[:64]}")
         values = found.setdefault(name, [])
         if len(values) == field.most:
-            raise malformed_xml(f"more than {field.most} elements {name}")
+            raise malformed_xml(f"more than {field.most} {name} elements")
         values.append(_value(field, child))
+    found |= {
+        name: [each.default] for name, each in record.fields.items() if each.default is not None and name not in found
+    }
     _check_counts(record, found)
     items = [(name, value) for name in record.fields for value in found.get(name, ())]
     if record.typed:
@@ -468,7 +492,7 @@ def _value(field: Field, element: Element) -> NodeValue:
 def _check_counts(record: Record, found: dict[str, list[NodeValue]]) -> None:
     for field in record.fields.values():
         if field.least and len(found.get(field.name, ())) < field.least:
-            raise malformed_xml(f"fewer than {field.least} elements {field.name}")
+            raise malformed_xml(f"fewer than {field.least} {field.name} elements")
     for choice in record.choices:
         if not choice.least <= len(choice.names & found.keys()) <= 1:
             raise malformed_xml(f"{'exactly' if choice.least else 'at most'} one of {', '.join(sorted(choice.names))}")

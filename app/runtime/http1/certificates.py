@@ -1,4 +1,4 @@
-"""The server's certificates: read from files, chosen by the name that a client asks for, and replaced while it runs.
+"""The server's certificates: loaded from files, selected by SNI, and reloaded without a restart.
 
 A renewal replaces certificate and key one after the other. Files that do not fit together are not used: the ones read
 before stay in use until they do.
@@ -65,11 +65,11 @@ class Certificate:
     def warning(self, now: float) -> str:
         """Why clients refuse this certificate, or soon will; "" for none."""
         if not self.names:
-            return f"{self.files.certificate} has no name (subjectAltName), so clients refuse it"
+            return f"{self.files.certificate} has no subjectAltName, so clients reject it"
         if now < self.begins:
             return f"{self.files.certificate} is not valid before {_utc(self.begins)}"
         if now >= self.expires:
-            return f"{self.files.certificate} expired on {_utc(self.expires)}: clients refuse it; renew it"
+            return f"{self.files.certificate} expired on {_utc(self.expires)}, so clients reject it; renew it"
         if now >= self.expires - CERTIFICATE_WARNING_SECONDS:
             return f"{self.files.certificate} expires on {_utc(self.expires)}; renew it"
         return ""
@@ -184,28 +184,28 @@ def _read_chain(path: Path) -> list[x509.Certificate]:
     content = _read(path)
     if b"-----BEGIN CERTIFICATE-----" not in content:
         if _PRIVATE in content:
-            raise CertificateError(f"{path} has a private key and no certificate; keys are named in tls_keys")
+            raise CertificateError(f"{path} contains a private key but no certificate; list key files in tls_keys")
         raise CertificateError(
-            f"{path} has no certificate in PEM form (-----BEGIN CERTIFICATE-----); for a DER file: "
+            f"{path} has no certificate in PEM format (-----BEGIN CERTIFICATE-----); to convert a DER file, run: "
             f"openssl {'pkcs12 -nodes' if path.suffix in _PKCS12 else 'x509 -inform der'} -in {path} -out NEW"
         )
     try:
         return x509.load_pem_x509_certificates(content)
     except ValueError as error:
-        raise CertificateError(f"{path} has a certificate that is damaged or cut off: copy it again") from error
+        raise CertificateError(f"{path} has a damaged or truncated certificate: copy it again") from error
 
 
 def _read_key(files: CertificateFiles) -> PrivateKeyTypes:
     path = files.key
     content = _read(path)
     if _PRIVATE not in content:
-        where = "and tls_keys names no file for it" if path == files.certificate else "in PEM form"
+        where = "and tls_keys lists no key file for it" if path == files.certificate else "in PEM format"
         raise CertificateError(f"{path} has no private key (-----BEGIN PRIVATE KEY-----) {where}")
     try:
         return load_pem_private_key(content, None)
     except TypeError as error:
         raise CertificateError(
-            f"{path} has an encrypted key, and a server cannot type a password: openssl pkey -in {path} -out NEW"
+            f"{path} has an encrypted key, which is not supported; to decrypt it, run: openssl pkey -in {path} -out NEW"
         ) from error
     except ValueError as error:
         raise CertificateError(f"{path} has a damaged or unknown private key") from error
@@ -218,7 +218,7 @@ def _read(path: Path) -> bytes:
             mode = os.fstat(file.fileno()).st_mode
     except PermissionError as error:
         raise CertificateError(
-            f"{path} cannot be read by the server's user: give it to that user's group, and chmod 640 it"
+            f"{path} cannot be read by the server's user: change its group to that user's group, and chmod 640 it"
         ) from error
     except OSError as error:
         raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
@@ -238,7 +238,7 @@ def _check_key(key: PrivateKeyTypes, chain: list[x509.Certificate], files: Certi
     if owners[0]:
         return
     if any(owners):
-        raise CertificateError(f"{files.certificate} must begin with the server's own certificate; its chain follows")
+        raise CertificateError(f"{files.certificate} must begin with the server certificate, followed by its chain")
     raise CertificateError(f"{files.key} is not the key of {files.certificate}")
 
 

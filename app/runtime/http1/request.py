@@ -88,7 +88,7 @@ def _check_unfinished_head(data: bytes, limits: WireLimits, scanned: int) -> Non
     if line_end < 0 and len(data) > limits.target_bytes_max:
         raise BadRequest(414, "The request target is too long.")
     if len(data) >= limits.head_bytes_max:
-        raise BadRequest(431, "The request head is too long.")
+        raise BadRequest(431, "The request header section is too long.")
     # The LF of a CR at the very end may still arrive, so the next search begins with that CR.
     fresh = data[scanned - 1 :] if data[max(0, scanned - 1) : scanned] == b"\r" else data[scanned:]
     crlf = fresh.count(b"\r\n")
@@ -122,7 +122,7 @@ def _run_c_parser(head: bytes, limits: WireLimits):  # type: ignore[no-untyped-d
         raise BadRequest(505, "Only HTTP/1.0 and HTTP/1.1 are supported.") from None
     except (IncompleteError, ValueError):
         # IncompleteError although the end was found: the head starts with an empty line, for example.
-        raise BadRequest(400, "The request head is malformed.") from None
+        raise BadRequest(400, "The request header section is malformed.") from None
 
 
 def _headers(pairs: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
@@ -151,9 +151,9 @@ def _body_framing(headers: dict[str, str], version: int) -> tuple[int, bool]:
     declared = headers.get("content-length")
     if coding is not None:
         if declared is not None:
-            raise BadRequest(400, "Content-Length and Transfer-Encoding exclude each other.")
+            raise BadRequest(400, "Content-Length and Transfer-Encoding cannot be used together.")
         if version == 0:
-            raise BadRequest(400, "HTTP/1.0 has no Transfer-Encoding.")
+            raise BadRequest(400, "HTTP/1.0 does not support Transfer-Encoding.")
         if coding.lower() != "chunked":
             raise BadRequest(501, "The only supported transfer coding is chunked.")
         return 0, True

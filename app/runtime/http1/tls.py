@@ -140,11 +140,15 @@ class _TlsSocket:
 
 
 class TlsConnection(ClientConnection):
-    """A connection of a client that is to use TLS. It can be used after `shake_hands`."""
+    """A connection of a client that is to use TLS. It can be used after `shake_hands`.
 
-    __slots__ = ("_context", "_held", "_tls", "encrypted")
+    `optional`: a client that starts with plain HTTP is served without encryption.
+    """
 
-    def __init__(self, raw: socket.socket, limits: WireLimits, context: SSLContext) -> None:
+    __slots__ = ("_context", "_held", "_plain", "_tls", "encrypted")
+
+    def __init__(self, raw: socket.socket, limits: WireLimits, context: SSLContext, *, optional: bool = False) -> None:
+        self._plain = raw if optional else None
         self._tls = _TlsSocket(raw)
         super().__init__(cast(socket.socket, self._tls), limits)
         self._context = context
@@ -160,6 +164,9 @@ class TlsConnection(ClientConnection):
             raise ClientGone from error
         if not first:
             raise ClientGone
+        if first != _HANDSHAKE and self._plain is not None:
+            self._raw = self._plain
+            return
         if first != _HANDSHAKE:
             raise BadRequest(400, "This port uses TLS, and the request is not encrypted: use https:// in the URL.")
         deadline = time.monotonic() + TLS_HANDSHAKE_SECONDS_MAX
@@ -168,7 +175,7 @@ class TlsConnection(ClientConnection):
             while event := self._tls.shake_hands():
                 seconds = deadline - time.monotonic()
                 if seconds <= 0 or not super().wait(event, seconds):
-                    raise TimeoutError("the handshake took too long")
+                    raise TimeoutError("the TLS handshake timed out")
         except OSError as error:
             raise ClientGone(getattr(error, "reason", None) or str(error)) from error
         self.encrypted = True
@@ -191,18 +198,21 @@ class TlsConnection(ClientConnection):
 
     def send(self, buffers: list[bytes | memoryview], *, more: bool = False) -> None:
         """See ClientConnection.send. With `more` the bytes are kept, to be sent with the next ones in one record."""
-        if more:
+        if more and self.encrypted:
             self._held += buffers
             return
         if self._held:
             buffers, self._held = [*self._held, *buffers], []
-        super().send(buffers)
+        super().send(buffers, more=more)
 
     def send_file(self, fd: int, offset: int, length: int) -> None:
         """Read bytes [offset, offset + length) of `fd` and send them. Raises as ClientConnection.send_file.
 
         While the client does not read, nothing of the file is kept in memory; it is read again.
         """
+        if not self.encrypted:
+            super().send_file(fd, offset, length)
+            return
         head, self._held = b"".join(self._held), []
         end = offset + length
         since_yield = 0

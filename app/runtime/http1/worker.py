@@ -274,7 +274,7 @@ class HttpSession:
         """Wait for more of a head, which must be complete before `deadline`."""
         seconds = deadline - time.monotonic()
         if seconds <= 0 or not self._connection.wait(READ, seconds):
-            raise BadRequest(408, "The request head did not arrive in time.")
+            raise BadRequest(408, "The request headers did not arrive in time.")
 
     def _serve_request(self, head: RequestHead) -> bool:
         """Serve one request; True when the connection may carry another. Raises ClientGone, ClientStalled,
@@ -377,7 +377,7 @@ class TlsSession(HttpSession):
         """See HttpSession. A client that says nothing is treated like one without a request: it is closed when others
         need the place."""
         connection = cast(TlsConnection, self._connection)
-        if not connection.encrypted:
+        if not self._served:
             if not self._await_request():
                 return None
             try:
@@ -385,6 +385,7 @@ class TlsSession(HttpSession):
             except ClientGone as error:
                 self._worker.log.debug("no TLS with %s: %s", self._prepared["REMOTE_ADDR"], error)
                 raise
+            self._prepared["wsgi.url_scheme"] = "https" if connection.encrypted else "http"
         return super()._next_head()
 
 
@@ -395,7 +396,10 @@ SCRIPT_NAME: Final = os.environ.get("SCRIPT_NAME", "")
 
 
 class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
-    """Serves a WSGI application over HTTP/1.1 with keep-alive. Tests override `wire_limits` in a subclass."""
+    """Serves a WSGI application over HTTP/1.1 with keep-alive. Tests override `wire_limits` in a subclass.
+
+    If the application has an SSLContext in `optional_tls`, the listener serves both TLS and plain HTTP.
+    """
 
     alive: bool
     wire_limits: ClassVar[WireLimits] = WireLimits()
@@ -449,6 +453,8 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
         serve = partial(self._serve, state, environ)
         if self.cfg.is_ssl:
             serve = partial(self._serve_tls, state, environ, ssl_context(self.cfg))
+        elif (context := getattr(self.wsgi, "optional_tls", None)) is not None:
+            serve = partial(self._serve_tls, state, environ, context)
         return Listener(
             raw,
             serve,
@@ -465,7 +471,7 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
         self, state: WorkerState, prepared: Environ, context: SSLContext, client: socket.socket, remote: object
     ) -> None:
         """As `_serve`, with TLS."""
-        connection = TlsConnection(client, self.wire_limits, context)
+        connection = TlsConnection(client, self.wire_limits, context, optional=not self.cfg.is_ssl)
         TlsSession(state, connection, client_environ(prepared, remote)).run()
 
     def _count(self) -> None:

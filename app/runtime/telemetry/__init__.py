@@ -1,1 +1,1 @@
-"""What the server reports about itself: log, metrics, request traces and audit log."""
+"""Telemetry: log, metrics, request traces and audit log."""

@@ -1,4 +1,4 @@
-"""What the worker processes of a node did, summed by kind of operation, and written to its history (history.py).
+"""The activity of a node's worker processes, summed by kind of operation and written to its history (history.py).
 
 Each process writes its sums since its start to a file of its own in PROMETHEUS_MULTIPROC_DIR, which every start of the
 server empties. They are the same counts as the metrics', in so few numbers that they can be read every few seconds.

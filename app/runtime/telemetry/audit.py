@@ -148,13 +148,14 @@ def _rfc3339(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-_READING: Final = re.compile(r"(\w+:)?(Get|List|Head|Search|Simulate|DryRun|Options|Preview|Generate)")
+_READING: Final = re.compile(r"(\w+:)?(Get|List|Head|Search|Simulate|DryRun|Options|Preview|Generate|SignIn)")
 """Beginnings of actions that change nothing, with or without the service's name."""
 
 
-def is_change(entry: AuditEntry) -> bool:
-    """Whether an administrator changed something. Sessions of STS are no change: programs begin them all the time."""
-    administrative = entry.event != "s3" and not entry.action.startswith("sts:")
+def is_change(entry: AuditEntry, *, of_console: bool = False) -> bool:
+    """Whether an administrator, or a user of the console, changed something. Sessions of STS are no change: programs
+    begin them all the time."""
+    administrative = (entry.event != "s3" or of_console) and not entry.action.startswith("sts:")
     return administrative and entry.status < 400 and not _READING.match(entry.action)
 
 
@@ -293,7 +294,7 @@ def _newest_lines(path: Path, place: str, wanted: AuditFilter) -> Iterator[tuple
         except FileNotFoundError:
             continue
         if not stat.S_ISREG(status.st_mode):
-            raise Unavailable(f"{one} is not a file that can be searched")
+            raise Unavailable(f"{one} is not a searchable file")
         if inode not in ("", str(status.st_ino)):
             continue
         with one.open("rb", buffering=0) as file:
@@ -305,7 +306,7 @@ def _newest_lines(path: Path, place: str, wanted: AuditFilter) -> Iterator[tuple
                 end = at
         inode = ""
     if inode:
-        raise ValueError("the audit log was rotated since the page before: search again")
+        raise ValueError("the audit log was rotated after the previous page was read: repeat the search")
 
 
 def _time_of(text: bytes) -> int | None:

@@ -1,4 +1,4 @@
-"""Numbers over time in files of a fixed size: what a node did and stored, for the admin API.
+"""Time series in fixed-size files: the activity and usage of a node, for the admin API.
 
 A file has one record for each step of time, such as five seconds, and room for a fixed number of them; the newest takes
 the place of the oldest. Its space is taken when it is created, so that later writes need none. Nothing is synced: a

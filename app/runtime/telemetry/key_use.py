@@ -1,5 +1,5 @@
-"""When access keys were last used, in one file of a node. It is no durable fact: after a power loss the last minute, or
-all of it, may be forgotten."""
+"""When access keys were last used, in one file per node. The file is not durable: a power failure may lose the last
+minute, or all of it."""
 
 import fcntl
 import json

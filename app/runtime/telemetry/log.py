@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol, TypedDict, Unpack
 
 from gevent import monkey
 
+from app.core.errors import describe_error
 from app.core.limits import LOG_BUFFER_LINES_MAX, LOG_LINE_BYTES_MAX
 
 LEVELS: Final[Mapping[str, int]] = {"debug": 10, "info": 20, "warning": 30, "error": 40}
@@ -120,15 +121,25 @@ class Log:
         return LEVELS[level] >= self._threshold
 
     def write(self, level: str, event: str, **fields: Unpack[LogFields]) -> None:
-        """Queue one record. Fields that are None or "" are left out; ValueError for a name outside LogFields."""
+        """Queue one record. Fields that are None or "" are left out. Never raises: a name outside LogFields is
+        reported without its value, and an unknown level counts as error."""
+        if level not in LEVELS:
+            level = "error"
         if LEVELS[level] < self._threshold:
             return
-        if not fields.keys() <= FIELD_NAMES:
-            raise ValueError(f"no such log fields: {sorted(fields.keys() - FIELD_NAMES)}")
         if len(self._lines) >= LOG_BUFFER_LINES_MAX:
             self._dropped += 1
             return
-        self._lines.append(_record_line(self._now_ms(), level, event, fields))
+        known: Mapping[str, object] = fields
+        if not fields.keys() <= FIELD_NAMES:
+            known = {name: value for name, value in fields.items() if name in FIELD_NAMES}
+            known["unknown_fields"] = sorted(fields.keys() - FIELD_NAMES)
+        try:
+            line = _record_line(self._now_ms(), level, event, known)
+        except Exception as error:  # noqa: BLE001 -- the caller may be handling a failure, and must get to record it
+            reason = f"the fields of this record cannot be written: {type(error).__name__}"
+            line = _record_line(self._now_ms(), level, event if type(event) is str else "", {"reason": reason})
+        self._lines.append(line)
 
     def request(self, level: str, record: AnsweredRequest) -> None:
         """Queue the record of an answered request. Its fields are fixed, so it costs a third of `write`."""
@@ -152,7 +163,7 @@ class Log:
     def failure(self, event: str, error: BaseException, **fields: Unpack[FailureFields]) -> None:
         """Queue an error record with the end of the traceback. Exceptions must not have secrets in their text."""
         text = _format_traceback(error)
-        self.write("error", event, reason=f"{type(error).__name__}: {error}", traceback=text, trace=text, **fields)
+        self.write("error", event, reason=describe_error(error), traceback=text, trace=text, **fields)
 
     def flush(self) -> None:
         """Write as many lines as the descriptor takes without blocking."""

@@ -33,25 +33,25 @@ _COUNTER_NAMES: Final[Mapping[str, str]] = {
 
 _own = CollectorRegistry()  # never scraped: a scrape reads the files of all processes
 _requests = Counter(
-    "zapfs_requests", "Requests answered, by operation and class of status.", ("operation", "status"), registry=_own
+    "zapfs_requests", "Completed requests, by operation and status class.", ("operation", "status"), registry=_own
 )
 _received = Counter("zapfs_received_bytes", "Body bytes received.", ("operation",), registry=_own)
 _sent = Counter("zapfs_sent_bytes", "Body bytes sent.", ("operation",), registry=_own)
 _seconds = Histogram(
     "zapfs_request_seconds",
-    "From a request's head to the end of its response.",
+    "Request duration, from the request headers to the end of the response.",
     ("operation",),
     buckets=LATENCY_BOUNDS_S,
     registry=_own,
 )
-_stages = Counter("zapfs_stage_seconds", "Time requests spent by stage.", ("stage",), registry=_own)
+_stages = Counter("zapfs_stage_seconds", "Time spent on requests, by stage.", ("stage",), registry=_own)
 _failures = Counter("zapfs_task_failures", "Failed runs of background tasks.", ("task",), registry=_own)
 
 _limited = [
-    Counter(name, "Requests refused by quotas and rate limits.", ("scope", "of"), registry=_own)
+    Counter(name, "Requests rejected by quotas and rate limits.", ("scope", "of"), registry=_own)
     for name in ("zapfs_requests_limited", "zapfs_limited")  # the second is the name in earlier releases
 ]
-_audit_dropped = Counter("zapfs_audit_dropped", "Lines that the audit log lost.", ("sink",), registry=_own)
+_audit_dropped = Counter("zapfs_audit_dropped", "Audit log entries that were dropped.", ("sink",), registry=_own)
 _activity = ActivityCounts()
 
 

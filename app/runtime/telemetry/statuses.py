@@ -1,4 +1,4 @@
-"""HTTP statuses as people ask for them in the audit log and among requests."""
+"""Filters on HTTP status, for searches of the audit log and of recent requests."""
 
 
 def is_status(status: str, wanted: str) -> bool:

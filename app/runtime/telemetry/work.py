@@ -1,9 +1,10 @@
-"""What the periodic tasks of a process did last, for the admin API."""
+"""The last result of each periodic task of a process, for the admin API."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
+from app.core.errors import describe_error
 from app.core.limits import TRACE_TEXT_CHARS_MAX
 
 T = TypeVar("T")
@@ -15,6 +16,7 @@ class TaskRecord:
 
     `runs`, `failures`: since the start of the process. `begun_ms`, `seconds`, `error`: beginning, duration and error of
     the newest run; "" for none. `running`: whether it is under way; then duration and error are of the run before.
+    `last_error`: the reason for the failure at `failed_ms`.
     """
 
     name: str
@@ -26,6 +28,12 @@ class TaskRecord:
     running: bool = False
     failed_ms: int = 0
     error: str = ""
+    last_error: str = ""
+
+    def note_failure(self, reason: str, now_ms: int) -> None:
+        """Record the failure of a run, or of one bucket or target within a run."""
+        self.failures += 1
+        self.failed_ms, self.last_error = now_ms, reason[:TRACE_TEXT_CHARS_MAX]
 
     def watch(self, step: Callable[[], T], now_ms: Callable[[], int]) -> Callable[[], T]:
         """The same step, which also writes down here what it does."""
@@ -35,9 +43,8 @@ class TaskRecord:
             try:
                 return step()
             except Exception as raised:
-                error = f"{type(raised).__name__}: {raised}"[:TRACE_TEXT_CHARS_MAX]
-                self.failures += 1
-                self.failed_ms = now_ms()
+                self.note_failure(describe_error(raised), now_ms())
+                error = self.last_error
                 raise
             finally:
                 self.error, self.running = error, False

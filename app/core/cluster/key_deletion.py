@@ -1,0 +1,95 @@
+"""Scheduled deletions of KMS keys: their transitions, and what status and restores need to know about them.
+
+Releases before 0.3.0 set PendingDeletion and never deleted a key. That state therefore stays recoverable; only
+PendingDestruction leads to the destruction of key material. See docs/internals/encryption.md.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from app.core.cluster.commands import DestroyKmsKey, ScheduleKmsKeyDestruction
+from app.core.cluster.state import (
+    DEFAULT_KMS_ALIAS,
+    DELETED,
+    PENDING_DELETION,
+    PENDING_DESTRUCTION,
+    SSE_S3_KEY,
+    ClusterState,
+    KmsKey,
+    Refused,
+    with_entry,
+    without_entries,
+)
+from app.core.limits import KMS_DELETION_OVERDUE_MS
+
+
+def existing_kms_key(state: ClusterState, key_id: str) -> KmsKey:
+    """A key that has material. Raises Refused."""
+    key = state.kms_keys.get(key_id)
+    if key is None:
+        raise Refused("NotFoundException", f"Key '{key_id}' does not exist")
+    if key.state == DELETED:
+        raise Refused("KMSInvalidStateException", f"{key.arn} was deleted; its material is destroyed.")
+    return key
+
+
+def _schedule(state: ClusterState, command: ScheduleKmsKeyDestruction) -> ClusterState:
+    key = existing_kms_key(state, command.key_id)
+    if key.key_id == SSE_S3_KEY or DEFAULT_KMS_ALIAS in key.aliases:
+        raise Refused("InvalidInput", "the default keys cannot be deleted")
+    scheduled = replace(key, state=PENDING_DESTRUCTION, deletion_ms=command.deletion_ms)
+    return replace(state, kms_keys=with_entry(state.kms_keys, key.key_id, scheduled))
+
+
+def _destroy(state: ClusterState, command: DestroyKmsKey) -> ClusterState:
+    """The id stays taken, so that the key's objects name their cause and never meet another key's material."""
+    key = existing_kms_key(state, command.key_id)
+    if (key.state, key.deletion_ms) != (PENDING_DESTRUCTION, command.deletion_ms):
+        raise Refused("ConcurrentModification", f"The deletion of {key.arn} was cancelled or rescheduled.")
+    keys = with_entry(state.kms_keys, key.key_id, replace(key, state=DELETED, versions=(), aliases=()))
+    return replace(state, kms_keys=keys, kms_aliases=without_entries(state.kms_aliases, *key.aliases))
+
+
+KEY_DELETION_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] = {
+    ScheduleKmsKeyDestruction: _schedule,
+    DestroyKmsKey: _destroy,
+}
+
+
+def destroyed_key_count(state: ClusterState) -> int:
+    """When this number grows, older copies of the state contain material that must be erased."""
+    return sum(key.state == DELETED for key in state.kms_keys.values())
+
+
+def with_unconfirmed_deletions(state: ClusterState) -> ClusterState:
+    """A restored state. Its deletions need a new confirmation: they may have been cancelled after the backup, or the
+    backup may be restored to recover the key."""
+    keys = {
+        key_id: replace(key, state=PENDING_DELETION) if key.state == PENDING_DESTRUCTION else key
+        for key_id, key in state.kms_keys.items()
+    }
+    return replace(state, kms_keys=keys)
+
+
+def key_deletion_warning(state: ClusterState, now_ms: int) -> str:
+    """Which deletions wait for an operator; "" for none."""
+    keys = sorted(state.kms_keys.items())
+    unconfirmed = ", ".join(key_id for key_id, key in keys if key.state == PENDING_DELETION)
+    overdue = ", ".join(
+        key_id
+        for key_id, key in keys
+        if key.state == PENDING_DESTRUCTION and now_ms > key.deletion_ms + KMS_DELETION_OVERDUE_MS
+    )
+    lines = []
+    if unconfirmed:
+        lines.append(
+            f"the deletion of KMS keys awaits confirmation ({unconfirmed}): "
+            "confirm it with `zapfs admin kms delete KEY`, or cancel it with `zapfs admin kms disable KEY`"
+        )
+    if overdue:
+        lines.append(
+            f"the deletion of KMS keys is overdue after downtime or a clock jump ({overdue}): if the date is correct, "
+            "run `zapfs admin gc resume --clock`"
+        )
+    return "; ".join(lines)

@@ -1,0 +1,66 @@
+"""What a gateway observes of its database and of the backups, as a part of its heartbeat."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+SYNCED: Final = "synced"
+JOINING: Final = "joining"
+DONOR: Final = "donor"
+PARTITIONED: Final = "partitioned"
+UNREACHABLE: Final = "unreachable"
+UNUSABLE: Final = "unusable"
+UNKNOWN: Final = "unknown"
+MEMBER_STATES: Final = (SYNCED, JOINING, DONOR, PARTITIONED, UNREACHABLE, UNUSABLE, UNKNOWN)
+
+GALERA: Final = "Galera"
+GROUP_REPLICATION: Final = "Group Replication"
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseMember:
+    """One database server. `host`: its own host name, "" if unknown. `votes`: it counts towards the size of the quorum.
+    `lag`: transactions that it has received but not applied; None if unknown. `detail`: the reason for its state."""
+
+    address: str
+    state: str
+    host: str = ""
+    is_writer: bool = False
+    votes: bool = False
+    lag: int | None = None
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupReport:
+    """`destination`: "" without a schedule. `last_ms`: when the newest verified backup began; 0 for none, and None
+    while that is unknown. `error`: of the last attempt. `host`: the host name, if the backup is on a local disk."""
+
+    destination: str = ""
+    interval_s: int = 0
+    last_ms: int | None = None
+    error: str = ""
+    host: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseReport:
+    """`replication`: GALERA, GROUP_REPLICATION, or "" for neither. `members`: none without a recent observation."""
+
+    replication: str = ""
+    members: tuple[DatabaseMember, ...] = ()
+    backup: BackupReport = BackupReport()
+
+
+def host_failures_survived(members: Sequence[DatabaseMember]) -> int:
+    """How many hosts may fail at the same time, so that the synced members on the others still are a majority."""
+    voters = sum(member.votes for member in members)
+    by_host = Counter(member.host for member in members if member.state == SYNCED)
+    remaining, survived = by_host.total(), 0
+    for _, count in by_host.most_common():
+        remaining -= count
+        if 2 * remaining <= voters:
+            break
+        survived += 1
+    return survived
