@@ -1,9 +1,21 @@
-"""Trust in one certificate, for connections to ZapFS's own processes, whose certificates may be self-signed."""
+"""Which certificates clients accept: those of authorities, or the self-signed one of a ZapFS process."""
 
 import ssl
+from pathlib import Path
 from typing import Final
 
 _NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME
+
+
+def default_context(ca_file: Path | None = None) -> ssl.SSLContext:
+    """A client's context that trusts the system's authorities, or those in a file, alike on every Python version.
+
+    3.13 began to reject authorities without a key usage, such as those of a plain `openssl req -x509`, and to accept
+    an intermediate authority as the root of trust. Both are accepted here. Raises OSError, ssl.SSLError.
+    """
+    context = ssl.create_default_context(cafile=ca_file)
+    context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
+    return context
 
 
 def trust_only(certificate: str) -> ssl.SSLContext:

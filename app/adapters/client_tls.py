@@ -13,6 +13,8 @@ import gevent
 from gevent import monkey
 from gevent.event import AsyncResult
 
+from app.adapters.certificate_trust import default_context
+
 CertificateStamp = tuple[tuple[str, int, int], ...]
 """The paths of the system's certificates, each with modification time in ns and size."""
 
@@ -25,14 +27,14 @@ def client_context() -> ssl.SSLContext:
     global _cached  # one context for the whole process
     stamp = _stamp()
     if _cached is None or _cached[0] != stamp:
-        _cached = stamp, _load_together(stamp) if _has_greenlets() else ssl.create_default_context()
+        _cached = stamp, _load_together(stamp) if _has_greenlets() else default_context()
     return _cached[1]
 
 
 def context_with(authorities: str) -> ssl.SSLContext:
     """A context of its own that trusts these certificate authorities (PEM, "" for none) besides the system's. Raises
     ssl.SSLError."""
-    context = _load().get() if _has_greenlets() else ssl.create_default_context()
+    context = _load().get() if _has_greenlets() else default_context()
     if authorities:
         context.load_verify_locations(cadata=authorities)
     return context
@@ -54,7 +56,7 @@ def _load_together(stamp: CertificateStamp) -> ssl.SSLContext:
 
 
 def _load() -> AsyncResult:
-    return gevent.get_hub().threadpool.spawn(ssl.create_default_context)
+    return gevent.get_hub().threadpool.spawn(default_context)
 
 
 def _has_greenlets() -> bool:

@@ -106,7 +106,10 @@ class OidcIssuers:
             raise _invalid("The token is not a JSON Web Token.") from None
         algorithm = header.get("alg")
         if not isinstance(algorithm, str) or algorithm not in SIGNATURE_ALGORITHMS:
-            raise _invalid("The token's signature algorithm is not supported.")
+            raise _invalid(
+                "The token's signature algorithm is not supported. The issuer must use a public-key algorithm, such "
+                "as RS256."
+            )
         key = self._signing_key(issuer, str(header.get("kid", "")), algorithm)
         try:
             claims: dict[str, object] = jwt.decode(
@@ -233,6 +236,7 @@ def _unreachable(message: str) -> IdentityRefused:
 
 
 _PIECE_BYTES = 16_384
+_ADDRESSES_MAX = 4  # of one host name, tried in turn
 
 
 class IssuerHttpClient:
@@ -248,7 +252,7 @@ class IssuerHttpClient:
         """The body of a response with status 200. Raises Unavailable for every other outcome."""
         status, body = self.send("GET", url, {"Accept": "application/json"})
         if status != 200:
-            raise Unavailable(f"the issuer answered {status}")
+            raise Unavailable(f"the issuer returned status {status}")
         return body
 
     def send(
@@ -273,7 +277,9 @@ class IssuerHttpClient:
                     )
                     connection.sock.do_handshake()
                 path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-                connection.request(method, path, content, {**headers, "User-Agent": "ZapFS", "Connection": "close"})
+                # Providers derive their issuer URL from Host, so it must not gain a default port.
+                own = {"Host": parts.netloc, "User-Agent": "ZapFS", "Connection": "close"}
+                connection.request(method, path, content, {**headers, **own})
                 response = connection.getresponse()
                 return response.status, self._read_body(response)
             finally:
@@ -284,10 +290,14 @@ class IssuerHttpClient:
 
     def _connect(self, host: str, port: int, secure: bool) -> socket.socket:
         addresses = [str(info[4][0]) for info in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
-        address = next((address for address in addresses if self._is_allowed_address(address, secure)), None)
-        if address is None:
+        allowed = [address for address in addresses if self._is_allowed_address(address, secure)][:_ADDRESSES_MAX]
+        if not allowed:
             raise Unavailable("the issuer's address is not allowed")
-        return socket.create_connection((address, port), timeout=OIDC_SECONDS_MAX)
+        timeout_s = OIDC_SECONDS_MAX / len(allowed)
+        for address in allowed[:-1]:
+            with suppress(OSError):
+                return _connected(address, port, timeout_s)
+        return _connected(allowed[-1], port, timeout_s)
 
     def _is_allowed_address(self, text: str, secure: bool) -> bool:
         address = ipaddress.ip_address(text.partition("%")[0])
@@ -305,6 +315,12 @@ class IssuerHttpClient:
             if len(body) > OIDC_DOCUMENT_BYTES_MAX:
                 raise Unavailable(f"the issuer's response exceeds {OIDC_DOCUMENT_BYTES_MAX} bytes")
         return body
+
+
+def _connected(address: str, port: int, timeout_s: float) -> socket.socket:
+    connection = socket.create_connection((address, port), timeout=timeout_s)
+    connection.settimeout(OIDC_SECONDS_MAX)
+    return connection
 
 
 def _shut_down(connection: http.client.HTTPConnection) -> None:

@@ -70,7 +70,7 @@ class LdapDirectory:
         if not username or not password:
             return None
         if not self._free.acquire(blocking=False):
-            raise Unavailable("too many logins at the LDAP directory at one time; try again")
+            raise Unavailable("too many concurrent LDAP logins; try again")
         try:
             return self._authenticate(username, password)
         except LDAPException as error:
@@ -82,7 +82,7 @@ class LdapDirectory:
         settings = self._settings
         with self._connect(settings.bind_dn, settings.bind_password) as service:
             if not service.bind():
-                raise Unavailable("the LDAP directory refuses the configured bind DN and password")
+                raise Unavailable("the LDAP directory rejected the configured bind DN and password")
             user_filter = settings.user_filter.replace(_USER, escape_filter_chars(username))
             dns = _search(service, settings.user_base, user_filter, 2)
             if len(dns) != 1:

@@ -28,7 +28,10 @@ def _context(address: NodeAddress) -> ssl.SSLContext:
 class KeptConnections:
     """app.ports.nodes.NodeHttp, on urllib3. Any number of greenlets may share one."""
 
-    def __init__(self) -> None:
+    def __init__(self, connect_s: float = _CONNECT_SECONDS_MAX, silent_s: float = _SILENT_SECONDS_MAX) -> None:
+        """The timeouts, in seconds, for connecting and for each read."""
+        self._connect_s = connect_s
+        self._silent_s = silent_s
         self._pools: OrderedDict[NodeAddress, Any] = OrderedDict()
 
     def send(
@@ -47,10 +50,10 @@ class KeptConnections:
                 retries=False,
                 preload_content=False,
                 decode_content=False,
-                timeout=urllib3.Timeout(connect=_CONNECT_SECONDS_MAX, read=_SILENT_SECONDS_MAX),
+                timeout=urllib3.Timeout(connect=self._connect_s, read=self._silent_s),
             )
         except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
-            raise Unavailable(f"{address.url} does not answer: {type(error).__name__}: {error}") from error
+            raise Unavailable(f"{address.url} is unreachable: {type(error).__name__}: {error}") from error
         return answer
 
     def _pool(self, address: NodeAddress) -> Any:

@@ -1,4 +1,4 @@
-"""People sign in to the web console at an OIDC provider: the authorization code flow with PKCE.
+"""Console sign-in through an OIDC provider: the authorization code flow with PKCE.
 
 Sources: https://openid.net/specs/openid-connect-core-1_0.html#CodeFlowAuth, RFC 7636, RFC 9700.
 """
@@ -46,9 +46,17 @@ class OidcClient:
 
 
 class OidcSignIn:
-    """A SignInProvider. One per process. `monotonic`: seconds."""
+    """A SignInProvider. One per process. `monotonic`: seconds. `report`: gets the provider's own description of a
+    refusal, which is for the operator."""
 
-    def __init__(self, client: OidcClient, http: IssuerHttp, monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        client: OidcClient,
+        http: IssuerHttp,
+        monotonic: Callable[[], float],
+        report: Callable[[str], object] = bool,
+    ) -> None:
+        self._report = report
         self._client = client
         self._http = http
         self._monotonic = monotonic
@@ -86,13 +94,17 @@ class OidcSignIn:
             form["client_secret"] = self._client.secret
         elif self._client.secret:
             pair = f"{quote_plus(self._client.client_id)}:{quote_plus(self._client.secret)}"
+            del form["client_id"]  # RFC 6749, 4.1.3; Okta rejects it beside the header
             headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
         answer = self._ask(lambda: self._http.send("POST", endpoint, headers, urlencode(form).encode()))
+        if answer[0] != 200:
+            refusal = _object(answer[1])
+            self._report(f"{answer[0]} {refusal.get('error', '')}: {refusal.get('error_description', '')}")
         token = _token_of(*answer)
         claims = _claims_of(token)
         if not compare_digest(str(claims.get("nonce", "")).encode(), attempt.nonce.encode()):
             raise IdentityRefused(
-                "InvalidIdentityToken", "The provider's answer belongs to another sign-in. Try again."
+                "InvalidIdentityToken", "The provider's response belongs to another sign-in. Try again."
             )
         return ProvenIdentity(token, next((str(claims[name]) for name in _NAME_CLAIMS if claims.get(name)), ""))
 
@@ -106,7 +118,7 @@ class OidcSignIn:
         if not isinstance(endpoint, str) or not endpoint.startswith(("https://", "http://")):
             raise _unreachable(f"has no {name}")
         if self._client.issuer.startswith("https://") and not endpoint.startswith("https://"):
-            raise _unreachable(f"has a {name} that is not encrypted")
+            raise _unreachable(f"has a {name} that does not use HTTPS")
         return endpoint
 
     def _discover(self) -> Mapping[str, Any]:
@@ -123,11 +135,11 @@ class OidcSignIn:
     def _ask(self, request: Callable[[], _Answer]) -> _Answer:
         """The answer to a request, of which only a bounded number wait at a time."""
         if not self._free.acquire(blocking=False):
-            raise _unreachable("is busy with others who sign in. Try again")
+            raise _unreachable("is busy with other sign-ins. Try again")
         try:
             return request()
         except Unavailable as error:
-            raise _unreachable(f"does not answer ({error})") from None
+            raise _unreachable(f"is unreachable ({error})") from None
         finally:
             self._free.release()
 
@@ -140,11 +152,11 @@ def _token_of(status: int, document: bytes) -> str:
         return token
     error = str(answer.get("error", ""))
     if error in _CLIENT_WRONG:
-        text = "The sign-in provider refuses ZapFS: oidc_client_id or oidc_client_secret is wrong there."
+        text = "The sign-in provider rejected the client credentials. Check oidc_client_id and oidc_client_secret."
     elif error == "invalid_grant":
-        text = "The sign-in took too long, or was used before. Try again."
+        text = "The sign-in has expired or was already used. Try again."
     else:
-        text = f"The sign-in provider answered {error if _ERROR_NAME.fullmatch(error) else status} without an id token."
+        text = f"The sign-in provider returned {error if _ERROR_NAME.fullmatch(error) else status} without an ID token."
     raise IdentityRefused("InvalidIdentityToken", text)
 
 
@@ -154,7 +166,7 @@ def _claims_of(token: str) -> Mapping[str, Any]:
     try:
         return _object(urlsafe_b64decode(part + "=" * (-len(part) % 4)))
     except binascii.Error:
-        raise _unreachable("answers without a JSON Web Token") from None
+        raise _unreachable("did not return a JSON Web Token") from None
 
 
 def _object(document: bytes) -> Mapping[str, Any]:

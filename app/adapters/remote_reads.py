@@ -11,9 +11,15 @@ from app.core.limits import XML_BYTES_MAX
 from app.ports.nodes import NodeAddress, NodeHttp
 from app.ports.remotes import RemoteRefusal
 
-BUSY: Final = (429, 500, 502, 503, 504)
+_BUSY_STATUSES: Final = (408, 429, 500, 502, 503, 504)
+_BUSY_CODES: Final = ("RequestTimeout", "SlowDown", "InternalError", "OperationAborted", "ConditionalRequestConflict")
 _CODE: Final = re.compile(rb"<Code>([^<]{1,128})</Code>")
 _MESSAGE: Final = re.compile(rb"<Message>([^<]{1,1024})</Message>")
+
+
+def is_transient(status: int, code: str) -> bool:
+    """Whether an error response asks for a retry, as the AWS SDKs understand it."""
+    return status in _BUSY_STATUSES or code in _BUSY_CODES
 
 
 class ObjectGetter:
@@ -28,25 +34,28 @@ class ObjectGetter:
         self._now_s = now_s
         parts = urlsplit(address.url)
         default = {"http": 80, "https": 443}[parts.scheme]
-        self._host = (parts.hostname or "") if parts.port in (None, default) else parts.netloc
+        self._host = parts.netloc.removesuffix(f":{default}")
 
     def get(self, parameters: Mapping[str, str]) -> dict[str, Any]:
         """See RemoteStore.open. Raises RemoteRefusal and Unavailable."""
         target = f"/{quote(parameters['Bucket'])}/{quote(parameters['Key'], safe='/~')}"
+        target += f"?{parameters['Query']}" if "Query" in parameters else ""
         if "VersionId" in parameters:
             target += f"?versionId={quote(parameters['VersionId'], safe='')}"
-        headers = {"host": self._host, "accept-encoding": "identity"}
+        headers = {"host": self._host}
         headers |= {"range": parameters["Range"]} if "Range" in parameters else {}
         headers |= {"if-match": parameters["IfMatch"]} if "IfMatch" in parameters else {}
+        headers |= {"x-amz-checksum-mode": parameters["ChecksumMode"]} if "ChecksumMode" in parameters else {}
         signed = sign(self._credentials, "GET", target, headers, self._now_s(), EMPTY_SHA256)
-        answer = self._http.send(self._address, "GET", target, signed)
+        # Accept-Encoding is not signed: proxies and Google's front end rewrite it.
+        answer = self._http.send(self._address, "GET", target, {**signed, "accept-encoding": "identity"})
         if answer.status not in (200, 206):
             raise self._error(answer)
         told = {name.lower(): value for name, value in answer.headers.items()}
         length = told.get("content-length", "")
         if not length.isdecimal():
             answer.close()
-            raise Unavailable(f"{self._address.url} does not say the length of an object")
+            raise Unavailable(f"{self._address.url} did not report the length of an object")
         found = {"ContentLength": int(length), "ETag": told.get("etag", ""), "Body": answer}
         return {"ResponseMetadata": {"HTTPHeaders": told, "HTTPStatusCode": answer.status}, **found}
 
@@ -57,6 +66,6 @@ class ObjectGetter:
             answer.close()
         code, message = _CODE.search(document), _MESSAGE.search(document)
         name = code[1].decode("utf-8", "replace") if code else str(answer.status)
-        if answer.status in BUSY:
-            return Unavailable(f"{self._address.url} answered {answer.status} {name}")
+        if is_transient(answer.status, name):
+            return Unavailable(f"{self._address.url} returned {answer.status} {name}")
         return RemoteRefusal(name, answer.status, message[1].decode("utf-8", "replace") if message else "")

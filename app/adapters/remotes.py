@@ -1,4 +1,4 @@
-"""Requests to other S3 servers, by boto3 over connections that are kept and used again.
+"""Requests to other S3 servers, with boto3 over pooled connections.
 
 The first `call` takes 45 MiB of memory and half a second of CPU, because boto3 reads the description of S3. `open` does
 without boto3.
@@ -12,7 +12,7 @@ from typing import Any, Final
 import gevent.local
 
 from app.adapters.node_http import KeptConnections
-from app.adapters.remote_reads import BUSY, ObjectGetter
+from app.adapters.remote_reads import ObjectGetter, is_transient
 from app.adapters.s3_client import S3Clients
 from app.core.auth.sigv4 import Credentials
 from app.core.cluster import ClusterState
@@ -62,7 +62,7 @@ class RemoteClients:
         remote = self._state().remotes.get(name)
         if remote is None:
             self._stores.pop(name, None)
-            raise Missing(f"there is no remote with the name {name}")
+            raise Missing(f"there is no remote named {name}")
         store = self._stores.get(name)
         if store is None or store.remote != remote:
             store = self._stores[name] = self.of(remote)
@@ -155,14 +155,16 @@ def _translating_errors(remote: Remote) -> Iterator[None]:
         yield
     except ClientError as error:
         told, answer = error.response.get("Error", {}), error.response.get("ResponseMetadata", {})
-        status, code = int(answer.get("HTTPStatusCode", 0)), str(told.get("Code", ""))
-        if status in BUSY:
-            raise Unavailable(f"{remote.url} answered {status} {code}") from error
-        raise RemoteRefusal(code, status, str(told.get("Message", ""))) from error
+        status = int(answer.get("HTTPStatusCode", 0))
+        code = str(told.get("Code") or status)
+        if is_transient(status, code):
+            raise Unavailable(f"{remote.url} returned {status} {code}") from error
+        region = answer.get("HTTPHeaders", {}).get("x-amz-bucket-region") or told.get("Region", "")
+        raise RemoteRefusal(code, status, str(told.get("Message", "")), region) from error
     except ParamValidationError as error:
         raise RemoteRefusal("InvalidArgument", 400, str(error)) from error
     except (BotoCoreError, UnicodeError, OSError) as error:
-        raise Unavailable(f"{remote.url} does not answer as an S3 server does: {error}") from error
+        raise Unavailable(f"{remote.url} did not return a valid S3 response: {error}") from error
 
 
 class _PacedBody:

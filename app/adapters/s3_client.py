@@ -1,5 +1,7 @@
-"""boto3 clients for S3 servers, over connections that are kept and used again (node_http.py)."""
+"""boto3 clients for S3 servers, over pooled connections (node_http.py)."""
 
+import os
+import re
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -8,8 +10,22 @@ from urllib.parse import urlsplit
 from app.ports.nodes import NodeAddress, NodeHttp
 
 _CLIENTS_KEPT: Final = 16  # each takes about 0.2 MiB
+_BOTOCORE_REGION: Final = re.compile(r"(?![0-9]+$)(?!-)[a-zA-Z0-9-]{1,63}(?<!-)")  # it rejects others, such as eu.1
 
 MoreHeaders = Callable[[], Mapping[str, str]]
+
+
+def _isolated_session() -> Any:
+    """A boto3 session that ignores ~/.aws and variables such as AWS_PROFILE. They are meant for the operator's own
+    tools, and must not break the server."""
+    import boto3  # here, because of its memory
+    from botocore.session import Session
+
+    defaults = {name: default for name, (_, _, default, _) in Session.SESSION_VARIABLES.items()}
+    defaults |= {"config_file": os.devnull, "credentials_file": os.devnull}
+    # Each entry is (key in the file, environment variable, default, converter).
+    variables = {name: (None, None, default, None) for name, default in defaults.items()}
+    return boto3.Session(botocore_session=Session(variables))
 
 
 class S3Clients:
@@ -40,7 +56,6 @@ class S3Clients:
         return found
 
     def _create(self, address: NodeAddress, credentials: tuple[str, str, str | None], region: str) -> Any:
-        import boto3  # here, because of its memory
         from botocore.awsrequest import AWSResponse
         from botocore.config import Config
 
@@ -55,12 +70,19 @@ class S3Clients:
             answer = self._http.send(address, request.method, target, headers, request.body or b"")
             return AWSResponse(request.url, answer.status, dict(answer.headers), answer)
 
+        def set_host(request: Any, **_: Any) -> None:
+            request.headers["Host"] = urlsplit(address.url).netloc
+
+        def set_region(request: Any, **_: Any) -> None:
+            request.context.setdefault("signing", {})["region"] = region
+
+        is_usual_region = _BOTOCORE_REGION.fullmatch(region)
         if self._session is None:
-            self._session = boto3.Session()
+            self._session = _isolated_session()
         client = self._session.client(
             "s3",
-            region_name=region,
-            endpoint_url=address.url,
+            region_name=region if is_usual_region else "us-east-1",
+            endpoint_url=address.url.replace("_", "-"),
             aws_access_key_id=credentials[0],
             aws_secret_access_key=credentials[1],
             aws_session_token=credentials[2],
@@ -72,4 +94,8 @@ class S3Clients:
             ),
         )
         client.meta.events.register("before-send.s3", send)
+        if "_" in address.url:  # botocore rejects such host names, which are common among containers
+            client.meta.events.register("before-sign.s3", set_host)
+        if not is_usual_region:
+            client.meta.events.register("before-sign.s3", set_region)
         return client

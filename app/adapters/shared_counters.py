@@ -1,4 +1,4 @@
-"""What the workers of one node count together: requests and bytes for rate limits, and the oldest read in progress.
+"""Counters shared by the workers of a node: requests and bytes for rate limits, and the oldest read in progress.
 
 The counters are a mapped file with a column for each worker and a cell for each limited scope. A worker writes only to
 its own column, so counting needs no lock. The file is locked only while a worker takes a column, or a scope its cell.

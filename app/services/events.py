@@ -5,16 +5,17 @@ therefore delivered at least once, in no guaranteed order. A target that fails o
 docs/internals/background.md.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import gevent
 from gevent.pool import Pool
 
 from app.core import limits
-from app.core.errors import Corrupt, StoreError
+from app.core.errors import Corrupt, StoreError, describe_error
 from app.core.model import Bucket, Task, Version
 from app.core.s3 import notifications, replication
+from app.core.s3.inheritance import RENAME, Write
 from app.core.s3.notifications import EVENT_BRIDGE_TARGET, EventOrigin, QueuedEvent, is_event_bridge
 from app.ports.metadata import EVENT_QUEUE, Announce, MetadataStore
 from app.services.context import ClockAndIds, RequestContext
@@ -26,6 +27,7 @@ _LEFT_MS: Final = 2_000  # for which nothing is delivered then
 _RECORD_MS: Final = 1000 * limits.DELIVERY_WAIT_SECONDS / limits.DELIVERY_PAGE  # of a busy target, until it is known
 _DELETE_MARKER_CREATED: Final = ":DeleteMarkerCreated"
 """Ending of the event of a deletion by key. It becomes ":Delete" if a version was removed instead."""
+DELETED_BY_KEY: Final = "ObjectRemoved" + _DELETE_MARKER_CREATED
 
 
 class EventTarget(NamedTuple):
@@ -54,13 +56,22 @@ def event_tasks(call: RequestContext, bucket: Bucket, event: str) -> Announce | 
     return lambda version: {**notify(version), **copy(version)}
 
 
-def object_created_tasks(call: RequestContext, bucket: Bucket) -> Announce | None:
-    """As `event_tasks`, for an object created by a PUT, an HTML form, a copy or a rename, as the request shows."""
-    if notifications.NOTIFICATION_CONFIG not in bucket.configs and replication.ACTIVE_CONFIG not in bucket.configs:
-        return None
-    form, headers = call.facts.auth_type == "POST", call.facts.headers
-    copied = "x-amz-copy-source" in headers or "x-amz-rename-source" in headers
-    return event_tasks(call, bucket, "ObjectCreated:" + ("Post" if form else "Copy" if copied else "Put"))
+def write_tasks(call: RequestContext, bucket: Bucket, write: Write) -> Announce | None:
+    """As `event_tasks`, for a new version: the event and the replication that `write` has in the table of writes."""
+    if write.event:
+        return event_tasks(call, bucket, write.event)
+    return replication.new_version_tasks(bucket, call.now_ms, write.name) if write.replicates else None
+
+
+def rename_tasks(call: RequestContext, bucket: Bucket, source_key: bytes) -> Announce:
+    """As `event_tasks`, for both keys of a rename."""
+    created, removed = write_tasks(call, bucket, RENAME), event_tasks(call, bucket, DELETED_BY_KEY)
+
+    def announce(version: Version) -> Mapping[str, Sequence[Task]]:
+        chosen = removed if version.key == source_key else created
+        return {} if chosen is None else chosen(version)
+
+    return announce
 
 
 def system_event_tasks(bucket: Bucket, event: str, now_ms: int) -> Announce | None:
@@ -76,8 +87,6 @@ def _event_tasks(bucket: Bucket, event: str, origin: EventOrigin) -> Announce | 
         return None
 
     def announce(version: Version) -> dict[str, list[Task]]:
-        if version.delete_marker and event.startswith("ObjectCreated:"):
-            return {}  # what a rename leaves under the old key
         actual_event = event
         if event.endswith(_DELETE_MARKER_CREATED) and not version.delete_marker:
             actual_event = event.removesuffix(_DELETE_MARKER_CREATED) + ":Delete"
@@ -171,7 +180,7 @@ class EventDelivery:
             try:
                 delivery = QueuedEvent.decode(task.body)
             except Corrupt:
-                self._drop("a queued event does not parse")
+                self._drop("a queued event cannot be parsed")
                 unreadable.append(task.task_id)
                 continue
             tasks_by_target.setdefault(delivery.arn, []).append((task, delivery))
@@ -232,8 +241,8 @@ class EventDelivery:
                     self.counts = self.counts._replace(delivered=self.counts.delivered + 1)
                     self._failed.discard(arn)
                     return _Outcome(task, None)
-                except StoreError as error:
-                    reasons[0] = str(error)
+                except Exception as error:  # noqa: BLE001 -- a broker's library may raise anything; other targets continue
+                    reasons[0] = str(error) if isinstance(error, StoreError) else describe_error(error)
                     if arn not in self._failed:
                         self._failed.add(arn)
                         self._failing(f"{arn}: {reasons[0]}")

@@ -26,7 +26,8 @@ from app.core.cluster import (
     RotateKmsKey,
     SetKmsKeyState,
 )
-from app.core.cluster.state import DISABLED, ENABLED, KEY_SERVICES, PENDING_DELETION
+from app.core.cluster.commands import ScheduleKmsKeyDestruction
+from app.core.cluster.state import DELETED, DISABLED, ENABLED, KEY_DESTRUCTION, KEY_SERVICES, PENDING_DELETION
 from app.core.encryption import derive_key
 from app.core.errors import CommandRefused, Corrupt, S3Error, Unavailable
 from app.core.key_services import HeldMaterial, held_material
@@ -64,10 +65,10 @@ class _NoKeyServices:
     """KeyServices of a process that has none."""
 
     def create(self, service: str, key: str) -> HeldMaterial:
-        raise KeyRefused(f"this process has no key services, so not {service}")
+        raise KeyRefused(f"the key service {service} is unavailable: this process has no key services")
 
     def open(self, held: HeldMaterial, *, writing: bool) -> bytes:
-        raise KeyRefused(f"this process has no key services, so not {held.service}")
+        raise KeyRefused(f"the key service {held.service} is unavailable: this process has no key services")
 
 
 NO_KEY_SERVICES: Final = _NoKeyServices()
@@ -84,7 +85,7 @@ def held_materials(state: ClusterState) -> Iterator[HeldMaterial]:
 
 def holder_of(key: KmsKey) -> Holder:
     """Who holds the newest material of a key."""
-    held = held_material(key.versions[-1])
+    held = held_material(key.versions[-1]) if key.versions else None
     return _MASTER_KEY if held is None else Holder(held.service, held.key)
 
 
@@ -135,19 +136,25 @@ class KmsKeys:
         self._commands.submit(lambda command_id: RotateKmsKey(command_id, key.key_id, version, sealed))
 
     def set_enabled(self, name: str, enabled: bool) -> None:
-        """Enable or disable a key. A disabled key neither encrypts nor decrypts. Enabling cancels a scheduled
-        deletion."""
+        """Enable or disable a key. A disabled key neither encrypts nor decrypts. Either cancels a scheduled
+        deletion, until the material is destroyed."""
         key = self.find(name) if enabled else self._removable(name)
         state = ENABLED if enabled else DISABLED
         self._commands.submit(lambda command_id: SetKmsKeyState(command_id, key.key_id, state))
 
     def schedule_deletion(self, name: str, days: int) -> None:
-        """Disable a key, permanently after this many days. Until then `set_enabled` restores it."""
+        """Disable a key, and have its material destroyed after this many days. Until then `set_enabled` restores it.
+
+        While a node of an older release is in the cluster, the deletion stays unconfirmed and must be repeated.
+        """
         if not KMS_DELETION_DAYS_MIN <= days <= KMS_DELETION_DAYS_MAX:
             raise CommandRefused("InvalidInput", f"days must be {KMS_DELETION_DAYS_MIN}..{KMS_DELETION_DAYS_MAX}")
         key = self._removable(name)
         due_ms = self._commands.now_ms() + days * _DAY_MS
-        self._commands.submit(lambda command_id: SetKmsKeyState(command_id, key.key_id, PENDING_DELETION, due_ms))
+        if self._commands.cluster.state().written_formats >= KEY_DESTRUCTION:
+            self._commands.submit(lambda command_id: ScheduleKmsKeyDestruction(command_id, key.key_id, due_ms))
+        else:
+            self._commands.submit(lambda command_id: SetKmsKeyState(command_id, key.key_id, PENDING_DELETION, due_ms))
 
     def find(self, name: str) -> KmsKey:
         """A key by id, alias or the ARN of either. Raises NotFoundException."""
@@ -162,19 +169,21 @@ class KmsKeys:
         key = self.find(name)
         if key.key_id == SSE_S3_KEY or DEFAULT_KMS_ALIAS in key.aliases:
             raise CommandRefused(
-                "InvalidInput", f"{key.arn} encrypts for requests that name no key, so it cannot be disabled"
+                "InvalidInput",
+                f"{key.arn} is the default key for requests that specify no key, so it cannot be disabled",
             )
         return key
 
     def _new_material(self, key_id: str, version: int, holder: Holder) -> bytes:
         """Material as it is stored."""
         if bool(holder.service) != bool(holder.service_key):
-            raise CommandRefused("InvalidInput", "service and service_key belong together")
+            raise CommandRefused("InvalidInput", "service and service_key must be specified together")
         if not holder.service:
             return self._seal(key_id, version, self._commands.identities.random(KMS_MATERIAL_BYTES))
         if self._commands.cluster.state().written_formats < KEY_SERVICES:
             text = (
-                "A node of an older release cannot read such keys. Upgrade all nodes first: zapfs admin cluster status"
+                "A node runs an older release that does not support key services. Upgrade all nodes first; see zapfs "
+                "admin cluster status"
             )
             raise CommandRefused("InvalidInput", text)
         try:
@@ -182,7 +191,7 @@ class KmsKeys:
         except KeyRefused as error:
             raise CommandRefused("KeyServiceRefused", f"{holder.service}: {error}") from error
         except Unavailable as error:
-            raise CommandRefused("KeyServiceUnavailable", f"{holder.service} does not answer: {error}") from error
+            raise CommandRefused("KeyServiceUnavailable", f"{holder.service} is unavailable: {error}") from error
 
     def _new_key(self, key_id: str, aliases: tuple[str, ...], description: str, holder: Holder = _MASTER_KEY) -> KmsKey:
         sealed = self._new_material(key_id, 0, holder)
@@ -302,7 +311,7 @@ class MasterKeyRotation:
         try:
             self._commands.submit(lambda command_id: ResealMaterial(command_id, key.key_id, versions))
         except CommandRefused as refused:
-            if refused.code not in ("ConcurrentModification", "NotFoundException"):
+            if refused.code not in ("ConcurrentModification", "NotFoundException", "KMSInvalidStateException"):
                 raise
             return 0
         return len(resealed)
@@ -385,10 +394,19 @@ class Keyring:
         services: KeyServices = NO_KEY_SERVICES,
     ) -> None:
         self._services = services
-        self._state = state
+        self._newest_state = state
+        self._keys: Mapping[str, KmsKey] = {}
         self._wait = wait
         self._open_material = open_material
         self._opened: OrderedDict[bytes, bytes] = OrderedDict()  # sealed material -> material
+
+    def _state(self) -> ClusterState:
+        """The newest state. When its keys have changed, the cache is emptied: it may hold destroyed material."""
+        state = self._newest_state()
+        if state.kms_keys is not self._keys:
+            self._keys = state.kms_keys
+            self._opened.clear()
+        return state
 
     def server_key(self) -> WrappingKey:
         """The newest version of SSE-S3's key. Raises ServiceUnavailable until the control plane has created it."""
@@ -425,7 +443,10 @@ class Keyring:
         if not key.enabled:
             if key.state == DISABLED:
                 raise S3Error("KMS.DisabledException", f"{key.arn} is disabled.")
-            raise S3Error("KMS.KMSInvalidStateException", f"{key.arn} is pending deletion.")
+            raise S3Error(
+                "KMS.KMSInvalidStateException",
+                f"{key.arn} {'was deleted' if key.state == DELETED else 'is pending deletion'}.",
+            )
         return key
 
     def _newest(self, key: KmsKey) -> WrappingKey:
@@ -451,8 +472,8 @@ class Keyring:
         try:
             return self._services.open(held, writing=writing)
         except Unavailable as error:
-            text = f"The key service {held.service} does not answer, and its key is needed for this object."
+            text = f"The key service {held.service} is unavailable, and this object requires its key."
             raise S3Error("ServiceUnavailable", text, reason=str(error)) from error
         except KeyRefused as error:
-            text = f"The key service {held.service} refuses the use of its key."
+            text = f"The key service {held.service} denied the use of its key."
             raise S3Error("KMS.KMSInvalidStateException", text, reason=str(error)) from error

@@ -322,7 +322,7 @@ class LimitSettings:
         Raises S3Error InvalidBucketName.
         """
         if limits == NO_LIMITS:
-            raise CommandRefused("InvalidInput", "At least one limit must be more than 0.")
+            raise CommandRefused("InvalidInput", "At least one limit must be greater than 0.")
         if scope.kind == SCOPE_BUCKET:
             check_bucket_name(scope.name)
         self._commands.submit(lambda command_id: SetLimits(command_id, scope, limits))

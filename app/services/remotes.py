@@ -1,4 +1,4 @@
-"""Other S3 servers that this one copies from and to: added, tried, changed and removed by operators."""
+"""Operator commands that add, test, change and remove remotes: other S3 servers that this one copies from and to."""
 
 import re
 import ssl
@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from app.core.cluster.commands import PutRemote, RemoveRemote
-from app.core.cluster.remotes import DAY_MINUTES, RateWindow, Remote
+from app.core.cluster.remotes import DAY_MINUTES, RateWindow, Remote, Tier
 from app.core.cluster.state import REMOTES
 from app.core.errors import CommandRefused, Unavailable
 from app.core.limits import REMOTE_CERTIFICATES_CHARS_MAX, REMOTE_REQUESTS_MAX
 from app.core.model import parse_http_date
-from app.ports.remotes import RemoteRefusal, Remotes
+from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
 from app.services.context import CommandSubmitter, ValueRule, value_rules
 
 _RULES: Final[Mapping[str, ValueRule]] = value_rules(
@@ -22,8 +22,8 @@ _RULES: Final[Mapping[str, ValueRule]] = value_rules(
         "http://HOST:PORT or https://HOST:PORT, without a path",
     ),
     region=(r"[a-z0-9-]{1,64}", "a region such as us-east-1"),
-    access_key=(r"[\x21-\x7e]{1,128}", "1..128 characters without blanks"),
-    secret_key=(r"[\x21-\x7e]{1,256}", "1..256 characters without blanks"),
+    access_key=(r"[\x21-\x7e]{1,128}", "1..128 characters without spaces"),
+    secret_key=(r"[\x21-\x7e]{1,256}", "1..256 characters without spaces"),
 )
 
 
@@ -58,7 +58,15 @@ class RemoteCheck(NamedTuple):
 class RemoteSettings:
     """Changes are durable on return. Raises CommandRefused, Unavailable, Full. `seal(name, secret)`: as in Accounts."""
 
-    def __init__(self, commands: CommandSubmitter, seal: Callable[[str, str], bytes], remotes: Remotes) -> None:
+    def __init__(
+        self,
+        commands: CommandSubmitter,
+        seal: Callable[[str, str], bytes],
+        remotes: Remotes,
+        try_tier: Callable[[RemoteStore, Tier], object],
+    ) -> None:
+        """`try_tier`: raises CommandRefused unless a tier works at a changed remote."""
+        self._try_tier = try_tier
         self._commands = commands
         self._seal = seal
         self._remotes = remotes
@@ -87,10 +95,15 @@ class RemoteSettings:
         return remote
 
     def change(self, name: str, options: RemoteOptions, *, untried: bool = False) -> Remote:
-        """Replace everything but the name of a remote."""
-        remote = self._remote(self.find(name), options)
+        """Replace everything but the name of a remote. Its tiers must work with the new address and key."""
+        known = self.find(name)
+        remote = self._remote(known, options)
         if not untried:
             self.check(remote)
+            if (remote.url, remote.access_key) != (known.url, known.access_key):
+                for tier in self._commands.cluster.state().tiers.values():
+                    if tier.remote == name:
+                        self._try_tier(self._remotes.of(remote), tier)
         self._commands.submit(lambda command_id: PutRemote(command_id, remote, new=False))
         return remote
 
@@ -105,7 +118,8 @@ class RemoteSettings:
         except RemoteRefusal as refusal:
             if refusal.code == "AccessDenied":  # a key for some buckets only
                 return RemoteCheck(None, 0)
-            raise CommandRefused("RemoteRefused", f"{remote.url} refuses the request: {refusal}") from refusal
+            advice = f"; use --region {refusal.region}" if refusal.region not in ("", remote.region) else ""
+            raise CommandRefused("RemoteRefused", f"{remote.url} rejected the request: {refusal}{advice}") from refusal
         except Unavailable as error:
             raise CommandRefused("RemoteUnavailable", str(error)) from error
         date = parse_http_date(answer["ResponseMetadata"]["HTTPHeaders"].get("date", ""))
@@ -119,7 +133,10 @@ class RemoteSettings:
             raise CommandRefused("InvalidInput", f"requests must be 1..{REMOTE_REQUESTS_MAX}")
         for start, end, rate in options.rates:
             if not (0 <= start < DAY_MINUTES and 0 < end <= DAY_MINUTES and rate >= 0):
-                raise CommandRefused("InvalidInput", "a rate is for a time of the day, such as 08:00-18:00")
+                raise CommandRefused(
+                    "InvalidInput",
+                    "a rate must not be negative and requires a time range within a day, such as 08:00-18:00",
+                )
         _check_authorities(options.authorities)
         sealed = known.sealed_secret
         if options.secret_key:
@@ -140,19 +157,24 @@ class RemoteSettings:
 def require_formats(commands: CommandSubmitter) -> None:
     """Raises CommandRefused while a node cannot read remotes and tiers."""
     if commands.cluster.state().written_formats < REMOTES:
-        text = "A node of an older release cannot read remotes. Upgrade all nodes first: zapfs admin cluster status"
+        text = (
+            "A node runs an older release that does not support remotes. Upgrade all nodes first; see zapfs admin "
+            "cluster status"
+        )
         raise CommandRefused("InvalidInput", text)
 
 
 def _check_authorities(pem: str) -> None:
     if len(pem) > REMOTE_CERTIFICATES_CHARS_MAX:
-        raise CommandRefused("InvalidInput", f"authorities may have {REMOTE_CERTIFICATES_CHARS_MAX} characters")
+        raise CommandRefused(
+            "InvalidInput", f"authorities must have at most {REMOTE_CERTIFICATES_CHARS_MAX} characters"
+        )
     if not pem:
         return
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
     except (ssl.SSLError, ValueError) as error:
-        raise CommandRefused("InvalidInput", "authorities must have certificates as PEM") from error
+        raise CommandRefused("InvalidInput", "authorities must contain certificates in PEM format") from error
 
 
 # Rates as text: "50MiB" for the whole day, "08:00-18:00=5MiB" for a part of it.
@@ -167,7 +189,7 @@ def window_of(text: str, bytes_per_s: int) -> RateWindow:
     match = _WINDOW.fullmatch(text.strip())
     start, end = (int(match[1]) * 60 + int(match[2]), int(match[3]) * 60 + int(match[4])) if match else (-1, -1)
     if not (0 <= start < DAY_MINUTES and 0 <= end <= DAY_MINUTES):
-        raise ValueError(f"{text} is no time of the day such as 08:00-18:00")
+        raise ValueError(f"{text} is not a time range such as 08:00-18:00")
     return RateWindow(start, end or DAY_MINUTES, bytes_per_s)
 
 

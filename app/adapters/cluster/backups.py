@@ -8,26 +8,25 @@ of the state's document (state_file.py), without the managers and the outcomes o
 Manual: docs/internals/cluster.md.
 """
 
-import http.client
 import json
 import os
-import re
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
+from http import HTTPStatus
+from io import BytesIO
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote, unquote_plus, urlsplit
+from urllib.parse import urlsplit
 
 import zstandard
 
-from app.adapters.client_tls import client_context
 from app.adapters.cluster import state_file
 from app.adapters.cluster.state_file import to_json
 from app.adapters.kms.local import Sealer
-from app.core import model
-from app.core.auth import sigv4
+from app.adapters.node_http import KeptConnections
+from app.adapters.s3_client import S3Clients
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import (
@@ -40,6 +39,7 @@ from app.core.limits import (
     RAFT_SNAPSHOT_BYTES_MAX,
 )
 from app.ports.cluster import BackupFile
+from app.ports.nodes import HttpAnswer, NodeAddress, Readable
 from app.runtime.durable_files import sync_directory
 
 PURPOSE: Final = "backup"
@@ -83,7 +83,7 @@ class BackupFormat:
         line, head = _head(document)
         if head.get("key") not in self._sealer.key_ids:
             present = ", ".join(self._sealer.key_ids)
-            raise Corrupt(f"the backup is encrypted under master key {head.get('key')}; this process has {present}")
+            raise Corrupt(f"the backup is encrypted with master key {head.get('key')}; this process has {present}")
         box, digest = self._sealer.box(PURPOSE), sha256(line).digest()
         at, number, body = len(line), 0, []
         while True:
@@ -115,7 +115,7 @@ def _head(document: bytes) -> tuple[bytes, Mapping[str, Any]]:
         raise Corrupt("the file is not a backup of a control state")
     form, _, rest = line.removeprefix(_MAGIC).partition(b" ")
     if form != _FORM:
-        raise Corrupt(f"the backup has format {form.decode(errors='replace')}, of a later release")
+        raise Corrupt(f"the backup was written by a later release (format {form.decode(errors='replace')})")
     try:
         head = json.loads(rest)
     except ValueError:
@@ -140,10 +140,7 @@ def _decompressed(body: bytes) -> bytes:
 
 
 _PARTIAL_SUFFIX: Final = ".zapfs-half"  # of files that are being written; no other program uses it
-_LISTING_BYTES_MAX: Final = 2 * MIB  # a page of 1,000 keys
-_ERROR_BYTES_MAX: Final = 4_096
-_ENTRY: Final = re.compile(r"<Contents>.*?<Key>([^<]+)</Key>.*?<Size>(\d+)</Size>.*?</Contents>", re.DOTALL)
-_CODE: Final = re.compile(r"<Code>([A-Za-z]{1,64})</Code>")
+_RESPONSE_BYTES_MAX: Final = 2 * MIB  # a listing of 1,000 keys
 
 
 class DirectoryTarget:
@@ -209,74 +206,80 @@ class BucketAddress:
     secret_key: str = field(repr=False)
 
 
-class BucketTarget:
-    """app.ports.cluster.BackupTarget: objects below a prefix of a bucket."""
+class _SingleUseConnections:
+    """app.ports.nodes.NodeHttp with one connection per request and a bounded response.
 
-    def __init__(self, address: BucketAddress, now_ms: Callable[[], int]) -> None:
+    Backups are hours apart. An idle connection may not survive that, and the trusted certificates may change."""
+
+    def send(
+        self, address: NodeAddress, method: str, target: str, headers: Mapping[str, str], body: bytes | Readable = b""
+    ) -> HttpAnswer:
+        """See NodeHttp."""
+        import urllib3
+
+        connections = KeptConnections(connect_s=BACKUP_SECONDS_MAX, silent_s=BACKUP_SECONDS_MAX)
+        with closing(connections.send(address, method, target, {**headers, "connection": "close"}, body)) as response:
+            try:
+                content = response.read(_RESPONSE_BYTES_MAX + 1)
+            except urllib3.exceptions.HTTPError as error:
+                raise Unavailable(f"the response is incomplete: {error}") from error
+        if len(content) > _RESPONSE_BYTES_MAX:
+            raise Unavailable(f"the response is larger than {_RESPONSE_BYTES_MAX} bytes")
+        if method == "GET" and response.status == HTTPStatus.OK and b"ListBucketResult" not in content:
+            raise Unavailable("the listing is not from an S3 server")  # boto3 would take a web page for an empty bucket
+        return urllib3.HTTPResponse(BytesIO(content), response.headers, response.status, preload_content=False)
+
+
+class BucketTarget:
+    """app.ports.cluster.BackupTarget: objects below a prefix of a bucket. The first request loads boto3."""
+
+    def __init__(self, address: BucketAddress) -> None:
         parts = urlsplit(address.url)
         self.name = address.url
         self._address = address
-        self._now_ms = now_ms
-        self._secure, self._host = parts.scheme == "https", parts.netloc
-        bucket, _, prefix = parts.path.strip("/").partition("/")
-        self._bucket, self._prefix = "/" + bucket, prefix + "/" if prefix else ""
+        self._server = NodeAddress(f"{parts.scheme}://{parts.netloc}")
+        self._clients = S3Clients(_SingleUseConnections(), address.region)
+        self._bucket, _, prefix = parts.path.strip("/").partition("/")
+        self._prefix = prefix + "/" if prefix else ""
 
     def put(self, name: str, document: bytes) -> None:
         """See BackupTarget. S3 stores an object completely or not at all."""
-        self._request("PUT", self._path(name), {}, document)
+        self._request("PUT", "put_object", Key=self._prefix + name, Body=document)
 
     def list_backups(self) -> Sequence[BackupFile]:
         """See BackupTarget. Raises Unavailable where more than BACKUPS_LISTED_MAX keys have the prefix."""
-        query = {"list-type": "2", "max-keys": str(LIST_KEYS_MAX), "prefix": self._prefix}
-        found: list[tuple[str, str]] = []
+        query = {"MaxKeys": LIST_KEYS_MAX, "Prefix": self._prefix}
+        found: list[BackupFile] = []
         while len(found) < BACKUPS_LISTED_MAX:
-            page = self._request("GET", self._bucket, query).decode(errors="replace")
-            found += (entries := _ENTRY.findall(page))
-            if not entries or "<IsTruncated>true<" not in page:
-                return [BackupFile(unquote_plus(key).removeprefix(self._prefix), int(size)) for key, size in found]
-            query["start-after"] = unquote_plus(entries[-1][0])
-        raise Unavailable(
-            f"{self.name}: more than {BACKUPS_LISTED_MAX} objects; keep backups under a prefix of their own"
-        )
+            page = self._request("GET", "list_objects_v2", **query)
+            entries = page.get("Contents", [])
+            found += [BackupFile(entry["Key"].removeprefix(self._prefix), entry["Size"]) for entry in entries]
+            if not entries or not page.get("IsTruncated"):
+                return found
+            query["StartAfter"] = entries[-1]["Key"]
+        raise Unavailable(f"{self.name}: more than {BACKUPS_LISTED_MAX} objects; use a dedicated prefix for backups")
 
     def remove(self, name: str) -> None:
         """See BackupTarget."""
-        self._request("DELETE", self._path(name), {})
+        self._request("DELETE", "delete_object", Key=self._prefix + name)
 
-    def _path(self, name: str) -> str:
-        return f"{self._bucket}/{quote(self._prefix + name, safe='/-_.~')}"
+    def _request(self, method: str, operation: str, **parameters: Any) -> Mapping[str, Any]:
+        """The parsed response of a boto3 operation. Raises Unavailable."""
+        from botocore.exceptions import BotoCoreError, ClientError
+        from botocore.parsers import ResponseParserError
 
-    def _request(self, method: str, path: str, query: Mapping[str, str], body: bytes = b"") -> bytes:
-        """Send a signed request; the body of the response. Raises Unavailable."""
-        query_string = "&".join(f"{name}={quote(query[name], safe='-_.~')}" for name in sorted(query))
-        connection = http.client.HTTPConnection(self._host, timeout=BACKUP_SECONDS_MAX)
-        if self._secure:
-            context = client_context()
-            connection = http.client.HTTPSConnection(self._host, timeout=BACKUP_SECONDS_MAX, context=context)
         try:
-            headers = self._signed_headers(method, path, query_string, body)
-            connection.request(method, path + (f"?{query_string}" if query_string else ""), body, headers)
-            response = connection.getresponse()
-            content = response.read(_LISTING_BYTES_MAX)
-        except (OSError, http.client.HTTPException) as error:
+            client = self._clients.client(self._server, self._address.access_key, self._address.secret_key)
+            response: Mapping[str, Any] = getattr(client, operation)(Bucket=self._bucket, **parameters)
+        except ClientError as error:
+            status = error.response["ResponseMetadata"]["HTTPStatusCode"]
+            if method == "DELETE" and status == HTTPStatus.NOT_FOUND:
+                return {}
+            code = error.response.get("Error", {}).get("Code") or ""
+            named = f" {code:.64}" if code.isalpha() else ""
+            raise Unavailable(f"{self.name}: {method} failed: {status}{named}") from error
+        except ResponseParserError as error:
+            raise Unavailable(f"{self.name}: {method} failed: the response is not from an S3 server") from error
+        except (Unavailable, BotoCoreError, ValueError) as error:
             raise Unavailable(f"{self.name}: {error}") from error
-        finally:
-            connection.close()
-        if response.status // 100 != 2 and not (method == "DELETE" and response.status == 404):
-            code = _CODE.search(content[:_ERROR_BYTES_MAX].decode(errors="replace"))
-            raise Unavailable(f"{self.name}: {method} failed: {response.status} {code[1] if code else ''}".rstrip())
-        return content
-
-    def _signed_headers(self, method: str, path: str, query: str, body: bytes) -> dict[str, str]:
-        timestamp, digest = model.iso_basic(self._now_ms() / 1000), sha256(body).hexdigest()
-        headers = {"host": self._host, "x-amz-content-sha256": digest, "x-amz-date": timestamp}
-        names = ";".join(sorted(headers))
-        scope = (timestamp[:8], self._address.region, "s3")
-        request = sigv4.canonical_request_of(method, (path, query), headers, names, digest)
-        text = sigv4.string_to_sign(timestamp, "/".join((*scope, "aws4_request")), request)
-        signature = sigv4.signature_of(sigv4.signing_key(self._address.secret_key, *scope), text)
-        credential = f"{self._address.access_key}/{'/'.join(scope)}/aws4_request"
-        headers["authorization"] = (
-            f"{sigv4.ALGORITHM} Credential={credential}, SignedHeaders={names}, Signature={signature}"
-        )
-        return headers
+        return response

@@ -230,7 +230,7 @@ class ManagerClient:
             self._closed.wait(pause)
             pause = min(2 * pause, CONTROL_RETRY_SECONDS_MAX)
         all_reasons = "; ".join(dict.fromkeys(reasons))
-        raise Unavailable(f"no quorum of the managers answers: {all_reasons}" if len(reasons) > 1 else reason)
+        raise Unavailable(f"no quorum of managers is reachable: {all_reasons}" if len(reasons) > 1 else reason)
 
     def wait(self, seconds: float) -> bool:
         """Wait. True when the client is closed."""
@@ -335,7 +335,7 @@ class StateFollower:
                 except Exception as error:  # noqa: BLE001 -- without this thread the state would silently become old
                     reason = f"{address}: {error!r}"
                 else:
-                    reason = f"{address}: no news for long, trying the next manager"
+                    reason = f"{address}: timed out waiting for updates, trying the next manager"
                 if self._led:
                     reported.clear()
                 self._led = False
@@ -400,7 +400,10 @@ class StateFollower:
             self._pieces.clear()
             state = self._codec.decode(document)
             if state.version < self._version_min:
-                raise Corrupt(f"the manager is behind: version {state.version}, {self._version_min} is acknowledged")
+                raise Corrupt(
+                    f"the manager is behind: it has version {state.version}, but version {self._version_min} was "
+                    "acknowledged"
+                )
             self._set_state(state)
 
     def _acknowledged_version(self) -> int:
@@ -413,7 +416,7 @@ class StateFollower:
             raise Corrupt(f"received version {delta.version} after version {self._state.version}")
         self._needs_whole_state = True  # until the command has been applied
         if self._ahead:
-            raise Corrupt("the managers were behind this node, as after a restore: the whole state is requested")
+            raise Corrupt("the managers were behind this node, as after a restore; requesting the full state")
         state, _ = apply(self._state, state_file.decode_command(delta.command))
         if state.version != delta.version:
             raise Corrupt(f"version {delta.version} does not follow from version {self._state.version} on this node")
@@ -438,13 +441,14 @@ class ManagerAccess:
     node_id: str
     secret: bytes = field(repr=False)
     cluster_id: str = ""
+    secondary_secret: bytes = field(default=b"", repr=False)
 
 
 class RemoteCluster:
     """app.ports.cluster.Cluster over the managers, with heartbeats and changes of managers. Thread-safe."""
 
     def __init__(self, access: ManagerAccess, monotonic: Callable[[], float]) -> None:
-        self._channels = Channels(node_tls.create_identity(access.secret, access.node_id))
+        self._channels = Channels(node_tls.create_identity(access.secret, access.node_id, access.secondary_secret))
         identity = ClientIdentity(access.node_id, access.cluster_id)
         self._managers = ManagerClient(access.addresses, identity, self._channels, monotonic)
         self._follower = StateFollower(self._managers, self._channels, monotonic)
@@ -502,7 +506,7 @@ class RemoteCluster:
         """Wait until `state` has every change that was acknowledged before the call. Raises Unavailable."""
         reply = self._managers.call(control.READ_BARRIER, pb.BarrierRequest(), seconds)
         if not self._follower.wait_for(reply.version, seconds):
-            raise Unavailable(f"version {reply.version} of the control state has not arrived in time")
+            raise Unavailable(f"timed out waiting for version {reply.version} of the control state")
 
     # --- heartbeats
 

@@ -18,6 +18,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from time import monotonic
 from typing import Any, Final
 
 from app.adapters.cluster import state_file
@@ -35,6 +36,7 @@ from app.core.limits import (
     CONTROL_COMMAND_BYTES_MAX,
     CONTROL_DELTAS_KEPT,
     CONTROL_RETRY_SECONDS_MAX,
+    STATE_CHECK_SECONDS,
     STATE_FILE_WRITE_SECONDS_MIN,
 )
 from app.ports.cluster import Cluster
@@ -67,7 +69,9 @@ class StateFileFollower:
 
     def submit(self, command: Command) -> Outcome:
         """Always raises Unavailable."""
-        raise Unavailable(f"this process cannot change the control state ({type(command).__name__}); the manager does")
+        raise Unavailable(
+            f"this process cannot change the control state ({type(command).__name__}); only the manager can"
+        )
 
     def refresh(self) -> bool:
         """Read a changed state; whether there was one. Raises Corrupt, Unavailable, and keeps the old state then."""
@@ -118,7 +122,7 @@ class StateFileWriter:
         if file_signature(self._path) is not None:
             return self._files.read()
         if not create:
-            raise Missing(f"{self._path}, which has the accounts, is missing. Restore it from a backup")
+            raise Missing(f"{self._path}, which stores the accounts, is missing. Restore it from a backup")
         state = ClusterState()
         self._files.replace(state)
         return state
@@ -303,12 +307,25 @@ class CommandSocketClient:
         """`directory`: of the state and the socket."""
         self._directory = directory
         self._follower = follower
+        self._follow_at = 0.0
         self.state = follower.state  # the newest state known here
         self._pause = threading.Event()  # never set; waiting for it pauses only the calling thread or greenlet
 
     def refresh(self) -> bool:
         """See StateFileFollower."""
         return self._follower.refresh()
+
+    def follow(self) -> None:
+        """Before a request: read a state that has changed, so that a revoked key is rejected by the next request.
+        Checks at most every STATE_CHECK_SECONDS, and less often while checks are slow or fail."""
+        began = monotonic()
+        if began < self._follow_at:
+            return
+        try:
+            pause = 0.0 if self._follower.refresh() else 20 * (monotonic() - began)
+        except StoreError:  # the periodic refresh reports it
+            pause = CLUSTER_POLL_SECONDS
+        self._follow_at = began + min(max(pause, STATE_CHECK_SECONDS), CLUSTER_POLL_SECONDS)
 
     def submit(self, command: Command) -> Outcome:
         """See Cluster. This process has the change on return, unless reading it takes over COMMAND_SEEN_SECONDS_MAX.
@@ -336,7 +353,7 @@ class CommandSocketClient:
                     return reply
             except (OSError, ValueError) as error:
                 reason = f"{type(error).__name__}: {error}"
-        raise Unavailable(f"this node's own control process does not answer ({reason})")
+        raise Unavailable(f"this node's control process does not respond ({reason})")
 
     def catch_up(self) -> None:
         """Read newer states for CLUSTER_POLL_SECONDS. Within that time those arrive that were acknowledged before; the

@@ -1,4 +1,4 @@
-"""Reads the seed file iam.toml: accounts, users, groups, roles, policies and keys to create at a start.
+"""Reads the seed file iam.toml: accounts, users, groups, roles, policies and keys to create at startup.
 
 deploy/iam.toml is an example with every field. Secrets and policy documents may be in files of their own, named
 relative to the seed file. Only types and field names are checked here; app/services/iam checks names and policies. No
@@ -7,7 +7,6 @@ error contains a secret. Manual: docs/internals/identity.md.
 
 import json
 import re
-import tomllib
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -16,6 +15,7 @@ from app.core.cluster.commands import SeedAccount, SeedEntity, SeedKey, SeedPoli
 from app.core.cluster.state import Limits
 from app.core.errors import Corrupt
 from app.core.limits import POLICY_BYTES_MAX, SEED_BYTES_MAX
+from app.core.typed_text import decode_text, parse_toml
 
 _KEY: Final[Mapping[str, type]] = {"access_key": str, "secret_key": str, "secret_key_file": str}
 _ACCOUNT: Final[Mapping[str, type]] = {
@@ -58,11 +58,11 @@ class SeedFile:
                 content = file.read(SEED_BYTES_MAX + 1)
             if len(content) > SEED_BYTES_MAX:
                 raise Corrupt(f"{self._path} is larger than {SEED_BYTES_MAX} bytes")
-            self._text = content.decode()
-            document = tomllib.loads(self._text)
+            self._text = decode_text(content)
+            document = parse_toml(self._text)
         except OSError as error:
             raise Corrupt(f"{self._path}: {error.strerror}") from error
-        except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        except ValueError as error:
             raise Corrupt(f"{self._path}: {error}") from error
         accounts = self._check_fields(document, {"account": list}, "the file").get("account", [])
         return tuple(self._account(account) for account in accounts)
@@ -129,9 +129,9 @@ class SeedFile:
     def _key(self, fields: Mapping[str, Any], name: str) -> SeedKey:
         secret, path = fields.get("secret_key", ""), fields.get("secret_key_file", "")
         if secret and path:
-            raise self._error_at(name, "secret_key and secret_key_file: give one of them")
+            raise self._error_at(name, "set either secret_key or secret_key_file, not both")
         if (secret or path) and not fields.get("access_key"):
-            raise self._error_at(name, "a secret needs its access_key")
+            raise self._error_at(name, "a secret key requires access_key")
         if path:
             try:
                 secret = self._read_secret(self._path.parent / path)
@@ -144,7 +144,7 @@ class SeedFile:
     def _document(self, fields: Mapping[str, Any], inline: str, file: str, name: str) -> str:
         """A policy document, from the field `inline` or from the file that the field `file` names."""
         if (inline in fields) == (file in fields):
-            raise self._error_at(name, f"{inline} or {file}: exactly one of them is needed")
+            raise self._error_at(name, f"set exactly one of {inline} and {file}")
         if inline in fields:
             return self._text_of(fields[inline], name)
         path = self._path.parent / fields[file]
@@ -153,11 +153,11 @@ class SeedFile:
                 content = opened.read(POLICY_BYTES_MAX + 1)
             if len(content) > POLICY_BYTES_MAX:
                 raise self._error_at(name, f"{path} is larger than {POLICY_BYTES_MAX} bytes")
-            return bytes(content).decode()
+            return decode_text(content)
         except OSError as error:
             raise self._error_at(name, f"{path}: {error.strerror}") from error
-        except UnicodeDecodeError:
-            raise self._error_at(name, f"{path} is not UTF-8 text") from None
+        except ValueError as error:
+            raise self._error_at(name, f"{path} {error}") from None
 
     def _text_of(self, document: Any, name: str) -> str:
         if isinstance(document, str):
@@ -176,7 +176,7 @@ class SeedFile:
 
     def _names(self, items: list[Any], name: str) -> tuple[str, ...]:
         if not all(isinstance(item, str) for item in items):
-            raise self._error_at(name, "a list of names must have only strings")
+            raise self._error_at(name, "a list of names must contain only strings")
         return tuple(items)
 
     def _check_fields(self, table: Any, kinds: Mapping[str, type], what: str) -> dict[str, Any]:

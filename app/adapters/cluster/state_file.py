@@ -275,7 +275,7 @@ def verify_checksum(document: bytes) -> tuple[bytes, bytes]:
 
 def later_formats(state: ClusterState) -> str:
     """Why this release cannot take part in a cluster."""
-    return f"the nodes of this cluster write formats of level {state.formats}, this release reads up to {FORMATS}"
+    return f"the nodes of this cluster write format level {state.formats}, but this release reads up to level {FORMATS}"
 
 
 # Files.
@@ -306,16 +306,16 @@ def load_with_checksum(path: Path, codec: StateCodec) -> tuple[ClusterState, str
         raise later_release(path, error) from error
     except Corrupt as error:
         raise Corrupt(
-            f"{path}, which has the accounts, is damaged ({error}). To recover, copy {previous_of(path)}, the file "
-            f"before it, over {path.name}: later changes are then read from the journal beside it"
+            f"{path}, which stores the accounts, is damaged ({error}). To recover, copy the previous version, "
+            f"{previous_of(path)}, over {path.name}. Later changes are then replayed from the journal"
         ) from error
 
 
 def later_release(path: Path, error: LaterRelease) -> LaterRelease:
     """The error for the file's reader, with what to do."""
     return LaterRelease(
-        f"{path}, which has the accounts, was written by a later release of ZapFS ({error}). Start that release, or "
-        "restore the backup from before the upgrade"
+        f"{path}, which stores the accounts, was written by a later release of ZapFS ({error}). Start that release, "
+        "or restore the backup from before the upgrade"
     )
 
 
@@ -496,7 +496,9 @@ def decode_command(document: bytes) -> Command:
     try:
         content = json.loads(document)
         if content["form"] != COMMAND_FORM:
-            raise LaterRelease(f"a command of format {content['form']}; this release reads only {COMMAND_FORM}")
+            raise LaterRelease(
+                f"the command has format {content['form']}; this release reads only format {COMMAND_FORM}"
+            )
         if content["kind"] not in COMMAND_CLASSES:
             raise LaterRelease(f"the command {str(content['kind'])[:_KIND_CHARS_MAX]} is unknown")
         kind: Any = COMMAND_CLASSES[content["kind"]]

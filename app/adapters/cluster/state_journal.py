@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 from app.adapters.cluster import state_file
 from app.adapters.cluster.state_file import FileSignature, file_signature
 from app.core.cluster import ClusterState, apply
+from app.core.cluster.key_deletion import destroyed_key_count
 from app.core.errors import Corrupt, LaterRelease, Missing, StoreError, Unavailable
 from app.core.limits import STATE_FILE_BYTES_PER_JOURNAL_BYTE, STATE_JOURNAL_BYTES_MIN
 from app.runtime.durable_files import write_whole
@@ -115,7 +116,7 @@ def read_lines(path: Path, journal_id: bytes = b"", offset: int = HEADER_BYTES) 
         with path.open("rb", buffering=0) as file:
             head = file.read(HEADER_BYTES)
             if len(head) < HEADER_BYTES or not head.startswith(_MAGIC):
-                raise LaterRelease("another format") if head.startswith(_MAGIC[:-2]) else Corrupt("invalid header")
+                raise LaterRelease("unsupported format") if head.startswith(_MAGIC[:-2]) else Corrupt("invalid header")
             begin = offset if head[_ID_SLICE] == journal_id else HEADER_BYTES
             file.seek(begin)
             data = file.readall()
@@ -217,7 +218,7 @@ def _journal_error(path: Path, error: Corrupt) -> Corrupt:
     if isinstance(error, LaterRelease):
         return state_file.later_release(journal_path(path), error)
     return Corrupt(
-        f"{journal_path(path)}, which has the newest changes of accounts, is damaged ({error}). To start without them, "
+        f"{journal_path(path)}, which stores the latest account changes, is damaged ({error}). To start without them, "
         "remove this file, then repeat the changes"
     )
 
@@ -307,6 +308,7 @@ class JournaledStateWriter:
         self._journal: StateJournal | None = None
         self._has_new_entries = False  # whether the journal has changes that the document has not
         self._compact_at = 0  # the length of the journal at which the document is written anew
+        self._erased_keys = 0  # destroyed KMS keys of which no file is known to have material
 
     def read(self) -> ClusterState:
         """Read the state, to continue it. Raises Unavailable, and Corrupt with a text that says how to recover."""
@@ -349,10 +351,12 @@ class JournaledStateWriter:
         self._state, self._has_new_entries = state, True
         if journal.end >= self._compact_at:
             self._compact()
+        self._erase_destroyed_keys()
 
     def replace(self, state: ClusterState) -> None:
         """Write a state that does not follow from the newest one. Durable on return. Raises Full, Unavailable."""
         self._write(state, breaks=True)
+        self._erase_destroyed_keys()
 
     def rewrite(self) -> None:
         """Write the newest state again, keeping nothing of the damaged files. Raises Full, Unavailable."""
@@ -384,9 +388,22 @@ class JournaledStateWriter:
 
     def close(self) -> None:
         """Write the newest state as a document if possible, since earlier releases read only that, and close."""
+        if self._journal is not None:
+            self._erase_destroyed_keys()
         if self._journal is not None and self._has_new_entries:
             self._compact()
         self._close_journal()
+
+    def _erase_destroyed_keys(self) -> None:
+        """Write two documents, since the journal and the previous document reach back by one. After a failure or a
+        crash, the next change or `close` does it."""
+        assert self._state is not None
+        destroyed = destroyed_key_count(self._state)
+        if destroyed != self._erased_keys:
+            with suppress(StoreError):
+                self._write(self._state, breaks=False)
+                self._write(self._state, breaks=False)
+                self._erased_keys = destroyed
 
     def _compact(self) -> None:
         assert self._state is not None

@@ -14,6 +14,7 @@ from app.adapters.cluster import state_file
 from app.adapters.raft import MembersRefused, NotLeader, OutcomeUnknown, RaftError, RaftNode
 from app.core import errors
 from app.core.cluster import ClusterState, Outcome, apply
+from app.core.cluster.key_deletion import destroyed_key_count
 from app.core.cluster.state import FORMATS
 from app.core.errors import Conflict, Corrupt, LaterRelease, StoreError, Unavailable
 from app.core.limits import CONTROL_DELTAS_KEPT
@@ -40,6 +41,7 @@ class ControlStateMachine:
         self._encoding = threading.Lock()  # separate, so that the log need not wait while a document is encoded
         self._codec = state_file.StateCodec()
         self._document: tuple[int, bytes] = (-1, b"")
+        self._counted = _EMPTY.kms_keys, 0
         self._watchers: tuple[Callable[[], None], ...] = ()
 
     # --- called by the Raft thread
@@ -62,6 +64,12 @@ class ControlStateMachine:
                 self._state = state
             self._notify_watchers()
         return json.dumps([state.version, outcome.error, outcome.message]).encode()
+
+    def destroyed_keys(self) -> int:
+        """The number of destroyed KMS keys, for RaftOptions.erasures. Cheap while the keys do not change."""
+        if self._counted[0] is not self._state.kms_keys:
+            self._counted = self._state.kms_keys, destroyed_key_count(self._state)
+        return self._counted[1]
 
     def snapshot(self) -> bytes:
         """The state as a document."""
@@ -164,7 +172,7 @@ class RaftLog:
         answering = {status.node_id, *(peer.node_id for peer in status.peers if peer.connected)} & remaining.keys()
         if status.leader_id == status.node_id and 2 * len(answering) <= len(remaining):
             silent = ", ".join(sorted(remaining.keys() - answering))
-            raise Conflict(f"without {node_id} there would be no majority: no answer from {silent}")
+            raise Conflict(f"removing {node_id} would leave no quorum: no response from {silent}")
         if node_id == status.node_id and status.leader_id == node_id:
             self._transfer_leadership(timeout_s)
         self._change(remaining, timeout_s)

@@ -98,8 +98,8 @@ class _Link:
         try:
             self._channel.basic_publish_confirm(about, exchange, routing_key, mandatory=True, confirm_timeout=_WAIT_S)
         except MessageNacked:
-            return "the server refuses the event, perhaps because the queue is full"
-        return "no queue gets events with this exchange and routing key" if self._returned else ""
+            return "the broker rejected the event, possibly because the queue is full"
+        return "no queue is bound to this exchange and routing key" if self._returned else ""
 
     def close(self) -> None:
         """Close at once, without a word to the server."""

@@ -6,6 +6,7 @@ from pathlib import Path
 from app.adapters.client_tls import client_context, context_with
 from app.core.errors import Unavailable
 from app.core.s3.event_targets import BrokerAddress
+from app.core.typed_text import decode_text
 
 
 def tls_context(address: BrokerAddress) -> ssl.SSLContext | None:
@@ -17,7 +18,7 @@ def tls_context(address: BrokerAddress) -> ssl.SSLContext | None:
     if not ca and not cert:
         return client_context()
     try:
-        context = context_with(Path(ca).read_text() if ca else "")
+        context = context_with(decode_text(Path(ca).read_bytes()) if ca else "")
         if cert:
             context.load_cert_chain(cert)
     except (OSError, ValueError) as error:

@@ -1,4 +1,4 @@
-"""Events as messages of a Kafka topic, by librdkafka, which has threads of its own.
+"""Publishes events to a Kafka topic with librdkafka, which runs its own threads.
 
 The key of a message is BUCKET/KEY of the object, so that the events of an object stay in one partition.
 """
@@ -27,7 +27,10 @@ class KafkaTopic:
     def __init__(self, address: BrokerAddress, password: str) -> None:
         self._topic = address.path
         self._trouble = ""
-        self._producer = Producer(_configuration(address, password) | {"error_cb": self._note_trouble})
+        try:
+            self._producer = Producer(_configuration(address, password) | {"error_cb": self._note_trouble})
+        except KafkaException as error:
+            raise Unavailable(f"Kafka: {error}") from error
 
     def send(self, message: bytes) -> None:
         """See BrokerClient."""

@@ -35,7 +35,7 @@ class NatsSubject:
         self._connecting = asyncio.Lock()
         self._client: Client | None = None
         self._complaints = 0  # what the server said against this client
-        self._last_complaint: Exception = ConnectionError("no server answers")
+        self._last_complaint: Exception = ConnectionError("no server is reachable")
 
     def send(self, message: bytes) -> None:
         """See BrokerClient."""
@@ -44,7 +44,7 @@ class NatsSubject:
             self._thread.call(self._publish(message, context))
         except NoStreamResponseError as error:
             raise Unavailable(
-                "NATS: no stream takes this subject. Add one, or ?jetstream=false to the target's URL"
+                "NATS: no stream matches this subject. Create one, or add ?jetstream=false to the target's URL"
             ) from error
         except (Error, OSError, TimeoutError, ValueError) as error:
             raise Unavailable(f"NATS: {type(error).__name__} {error}".strip()) from error
@@ -53,7 +53,7 @@ class NatsSubject:
         async with self._connecting:
             if self._client is None or self._client.is_closed:
                 if self._address.tls and context is None:
-                    raise ConnectionError("the connection ended")  # after the greenlet saw it alive
+                    raise ConnectionError("the connection was closed")  # after the greenlet saw it alive
                 self._client = await self._connect(context)
         client, subject = self._client, self._address.path
         try:

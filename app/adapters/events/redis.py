@@ -1,5 +1,6 @@
 """Events in a list, a stream or a channel of Redis or Valkey."""
 
+import ssl
 from typing import Any, Final
 
 import redis
@@ -25,6 +26,8 @@ class RedisKey:
             cert = address.options.get("cert")
             about |= {"connection_class": redis.SSLConnection, "ssl_ca_certs": address.options.get("ca")}
             about |= {"ssl_certfile": cert, "ssl_keyfile": cert}
+            about |= {"ssl_include_verify_flags": [ssl.VERIFY_X509_PARTIAL_CHAIN]}  # as in client_tls.default_context
+            about |= {"ssl_exclude_verify_flags": [ssl.VERIFY_X509_STRICT]}
         self._pool: Any = redis.BlockingConnectionPool(  # type: ignore[no-untyped-call]
             max_connections=limits.DELIVERIES_AT_ONCE,
             timeout=limits.DELIVERY_SECONDS_MAX,
@@ -51,8 +54,9 @@ class RedisKey:
                 self._client.xadd(options["stream"], {_FIELD: message}, maxlen=maxlen, approximate=True)
             else:
                 self._client.publish(options["channel"], message)
-        except redis.TimeoutError as error:
-            self._pool.disconnect(inuse_connections=False)  # they are as old as this one, and probably as dead
+        except (redis.TimeoutError, redis.ReadOnlyError) as error:
+            # The other connections are probably dead too, or lead to a primary that was demoted.
+            self._pool.disconnect(inuse_connections=False)
             raise Unavailable(f"Redis: {error}") from error
         except (redis.RedisError, OSError) as error:
             raise Unavailable(f"Redis: {error}") from error

@@ -34,13 +34,15 @@ class WebhookClient:
     def post(self, target: WebhookAddress, message: bytes, content_type: str = "application/json") -> None:
         """POST a message. Raises Unavailable unless the target answers 2xx within DELIVERY_SECONDS_MAX."""
         headers = {"Content-Type": content_type, "User-Agent": "ZapFS"}
+        if len(target.token.splitlines()) > 1:  # the HTTP client's own error would quote the token
+            raise Unavailable("the token file has more than one line; leave only the token in it")
         if target.token:
             headers["Authorization"] = f"Bearer {target.token}"
-        timeout = Unavailable(f"the target did not answer within {limits.DELIVERY_SECONDS_MAX} s")
+        timeout = Unavailable(f"the target did not respond within {limits.DELIVERY_SECONDS_MAX} s")
         with gevent.Timeout(limits.DELIVERY_SECONDS_MAX, timeout):
             status = self._status(target.url, message, headers)
         if not 200 <= status < 300:
-            raise Unavailable(f"the target answered {status}")
+            raise Unavailable(f"the target returned status {status}")
 
     def _status(self, url: str, message: bytes, headers: dict[str, str]) -> int:
         import urllib3  # here, because it takes 2 MiB of memory and most processes have no target

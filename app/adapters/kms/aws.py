@@ -14,9 +14,10 @@ from app.adapters.kms.service_http import ServiceHttp, read_secret
 from app.core.errors import Unavailable
 from app.core.key_services import ServiceAddress
 from app.core.limits import KMS_MATERIAL_BYTES
-from app.ports.key_services import KeyRefused
+from app.ports.key_services import CredentialsRefused, KeyRefused
 
 _BUSY = ("ThrottlingException", "KMSInternalException", "DependencyTimeoutException", "LimitExceededException")
+_WRONG_CREDENTIALS = ("ExpiredTokenException", "InvalidSignatureException", "UnrecognizedClientException")
 
 
 class AwsKms:
@@ -34,10 +35,12 @@ class AwsKms:
 
     def decrypt(self, key: str, ciphertext: str) -> bytes:
         """See KeyService."""
+        # An alias may point to another key by now. The ciphertext names the key that encrypted it.
+        named = {} if key.startswith("alias/") or ":alias/" in key else {"KeyId": key}
         try:
-            return base64.b64decode(self._call("Decrypt", {"KeyId": key, "CiphertextBlob": ciphertext})["Plaintext"])
+            return base64.b64decode(self._call("Decrypt", {**named, "CiphertextBlob": ciphertext})["Plaintext"])
         except (KeyError, binascii.Error) as error:
-            raise Unavailable(f"{self._address.url} does not answer as AWS KMS does") from error
+            raise Unavailable(f"{self._address.url} did not return a valid AWS KMS response") from error
 
     def keep_access(self) -> None:
         """Access keys do not end by themselves."""
@@ -49,13 +52,13 @@ class AwsKms:
         headers = {"Content-Type": "application/x-amz-json-1.1", "X-Amz-Target": f"TrentService.{operation}"}
         request = AWSRequest("POST", f"{self._address.url}/", headers, json.dumps(about).encode())
         SigV4Auth(self._credentials(), "kms", self._address.place).add_auth(request)
-        status, answer = self._http.post("/", request.data, dict(request.headers.items()))
+        status, answer = self._http.send("/", request.data, dict(request.headers.items()))
         if status == 200:
             return answer
         code = str(answer.get("__type", "")).rpartition("#")[2]
         reason = f"{operation}: {status} {code} {answer.get('message') or answer.get('Message') or ''}".strip()
         if 400 <= status < 500 and code not in _BUSY:
-            raise KeyRefused(reason)
+            raise CredentialsRefused(reason) if code in _WRONG_CREDENTIALS else KeyRefused(reason)
         raise Unavailable(f"{self._address.url}: {reason}")
 
     def _credentials(self) -> Any:

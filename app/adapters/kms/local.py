@@ -70,7 +70,7 @@ class PurposeSealer:
         nonce = self._random(_NONCE_BYTES)
         return _FORM + first + nonce + ciphers[first].encrypt(nonce, plain, bound_to)
 
-    def open(self, sealed: bytes, bound_to: bytes = b"", what: str = "what was sealed") -> bytes:
+    def open(self, sealed: bytes, bound_to: bytes = b"", what: str = "the encrypted value") -> bytes:
         """Open a sealed value. Raises Corrupt when it was changed, or sealed under another key or for another purpose.
 
         `what` names the value in errors.

@@ -1,4 +1,4 @@
-"""Requests to key services: JSON by POST over kept connections, TLS verified."""
+"""Requests to key services: JSON by POST over persistent connections, with TLS verification."""
 
 import json
 from collections.abc import Mapping
@@ -8,6 +8,7 @@ from typing import Any
 from app.adapters.client_tls import client_context, context_with
 from app.core import limits
 from app.core.errors import Unavailable
+from app.core.typed_text import decode_text, parse_secret
 
 
 class ServiceHttp:
@@ -18,34 +19,38 @@ class ServiceHttp:
         self._ca = ca
         self._pool: Any = None
 
-    def post(self, path: str, body: bytes, headers: Mapping[str, str]) -> tuple[int, dict[str, Any]]:
-        """Status and JSON of the answer. Raises Unavailable."""
+    def send(self, path: str, body: bytes | None, headers: Mapping[str, str]) -> tuple[int, dict[str, Any]]:
+        """POST a body, or GET without one. Status and JSON of the response. Raises Unavailable."""
         import urllib3  # here, because it takes 2 MiB of memory and most servers have no such service
 
+        for name, value in headers.items():
+            if len(value.splitlines()) > 1:  # the HTTP client's own error would quote the value
+                raise Unavailable(f"{self._url}: the value for {name} has more than one line; correct the token file")
         try:
             if self._pool is None:
-                context = context_with(Path(self._ca).read_text()) if self._ca else client_context()
+                context = context_with(decode_text(Path(self._ca).read_bytes())) if self._ca else client_context()
                 self._pool = urllib3.PoolManager(ssl_context=context, maxsize=4)
             answer = self._pool.urlopen(
-                "POST",
+                "GET" if body is None else "POST",
                 self._url + path,
                 body=body,
                 headers=headers,
                 redirect=False,
-                retries=urllib3.Retry(1, redirect=0, status=0),  # the service may have closed a kept connection
+                # The service may have closed a kept connection. Every request here is safe to repeat.
+                retries=urllib3.Retry(1, redirect=0, status=0, allowed_methods=None),
                 timeout=limits.KEY_SERVICE_SECONDS_MAX,
             )
             found = json.loads(answer.data or b"{}")
         except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
             raise Unavailable(f"{self._url}: {getattr(error, 'reason', error)}") from error
         if not isinstance(found, dict):
-            raise Unavailable(f"{self._url} does not answer as a key service does")
+            raise Unavailable(f"{self._url} did not return a valid key service response")
         return answer.status, found
 
 
 def read_secret(path: str) -> str:
     """The content of a file that may be replaced at any time. Raises Unavailable."""
     try:
-        return Path(path).read_text().strip()
+        return parse_secret(Path(path).read_bytes())
     except (OSError, ValueError) as error:
         raise Unavailable(f"{path} cannot be read: {error}") from error

@@ -1,4 +1,4 @@
-"""The key services of the settings, and what they answered lately.
+"""The configured key services, and a cache of their recent responses.
 
 An answer is asked for again after KEY_FRESH_SECONDS. While a service does not answer, reads go on with its last answers
 for KEY_KEPT_SECONDS; writes end at once, so that nothing is encrypted under a key that may be lost. What a service
@@ -7,7 +7,6 @@ refuses is forgotten.
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -17,9 +16,12 @@ from gevent.lock import BoundedSemaphore
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.key_services import HeldMaterial
-from app.ports.key_services import KeyRefused, KeyService
+from app.ports.key_services import CredentialsRefused, KeyRefused, KeyService
 
 Report = Callable[[str, str], object]
+UNANSWERED: Final = "key service does not answer"
+REFUSED: Final = "key service refuses a key"
+NOT_RENEWED: Final = "key service token not renewed"
 _NEVER: Final = float("-inf")
 
 
@@ -45,6 +47,7 @@ class ConfiguredKeyServices:
         self._answers: OrderedDict[HeldMaterial, _Answer] = OrderedDict()
         self._refused: set[HeldMaterial] = set()
         self._silent: dict[str, tuple[float, str]] = {}  # service -> when it did not answer, and why
+        self._expiry: dict[str, float] = {}  # service -> when its token expires
 
     def create(self, service: str, key: str) -> HeldMaterial:
         """See KeyServices."""
@@ -77,9 +80,25 @@ class ConfiguredKeyServices:
 
     def keep_access(self) -> None:
         """Have every service go on accepting this server. Called every KEY_ACCESS_SECONDS."""
-        for service in self._services.values():
-            with suppress(KeyRefused, Unavailable):  # whoever needs a key gets the reason
-                service.keep_access()
+        for name, service in self._services.items():
+            try:
+                seconds = service.keep_access()
+            except (KeyRefused, Unavailable) as error:
+                if isinstance(error, CredentialsRefused):
+                    self._expiry[name] = self._monotonic()
+                self._report(NOT_RENEWED, f"{name}: {error}")
+                continue
+            before = self._expiry.pop(name, None)
+            if seconds is None:
+                continue
+            self._expiry[name] = expiry = self._monotonic() + seconds
+            is_extended = before is None or expiry > before + limits.KEY_ACCESS_SECONDS / 2
+            if seconds < (limits.KEY_ACCESS_SECONDS * 2 if is_extended else limits.KEY_TOKEN_WARNING_SECONDS):
+                self._report("key service token expires", f"{name}: in {int(seconds)} s; replace the token in its file")
+
+    def token_seconds(self) -> dict[str, float]:
+        """By service, the seconds until its token expires; without those whose expiry is unknown or never."""
+        return {name: max(0.0, expiry - self._monotonic()) for name, expiry in self._expiry.items()}
 
     def _answer(self, held: HeldMaterial) -> _Answer:
         answer = self._answers.get(held)
@@ -99,22 +118,29 @@ class ConfiguredKeyServices:
             if now - at < limits.KEY_RETRY_SECONDS:
                 raise Unavailable(reason)
             try:
-                answer.secret = self._service(held.service).decrypt(held.key, held.ciphertext)
+                answer.secret = self._decrypt(held)
             except KeyRefused as error:
                 answer.secret, answer.at = b"", _NEVER
                 if held not in self._refused:
                     self._refused.add(held)
-                    self._report("key service refuses a key", f"{held.service}: {error}")
+                    self._report(REFUSED, f"{held.service}: {error}")
                 raise
             except Unavailable as error:
                 if not reason:
-                    self._report("key service does not answer", f"{held.service}: {error}")
+                    self._report(UNANSWERED, f"{held.service}: {error}")
                 self._silent[held.service] = self._monotonic(), str(error)
                 raise
             answer.at = now
             self._refused.discard(held)
             if self._silent.pop(held.service, None):
                 self._report("key service answers again", held.service)
+
+    def _decrypt(self, held: HeldMaterial) -> bytes:
+        """Rejected credentials count as an outage: cached keys stay in use, and clients get a 503 to retry."""
+        try:
+            return self._service(held.service).decrypt(held.key, held.ciphertext)
+        except CredentialsRefused as error:
+            raise Unavailable(str(error)) from error
 
     def _ask_quietly(self, held: HeldMaterial, answer: _Answer) -> None:
         try:
@@ -125,5 +151,5 @@ class ConfiguredKeyServices:
     def _service(self, name: str) -> KeyService:
         found = self._services.get(name)
         if found is None:
-            raise KeyRefused(f"the setting kms_services has no service with the name {name}")
+            raise KeyRefused(f"the setting kms_services has no service named {name}")
         return found

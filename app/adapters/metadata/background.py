@@ -125,7 +125,7 @@ def chunk_move(db: SqlSession, move: ChunkMove) -> None:
         f"SELECT entries FROM content WHERE ref_id = ? AND page = ?{FOR_UPDATE}", (move.ref_id, move.page)
     ).fetchone()
     if row is None:
-        raise Missing("the content does not exist any more")
+        raise Missing("the content no longer exists")
     before = unpack_entries(row[0] or b"")
     if move.old not in before:
         raise Conflict("the content no longer refers to this blob")

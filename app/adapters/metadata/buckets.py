@@ -63,7 +63,7 @@ def amend(db: SqlSession, bucket_id: BucketId, change: Callable[[Bucket], Bucket
     before = _read_one(db, "b.bucket_id = ?", bucket_id)
     after = change(before)
     if after.versioning is Versioning.OFF is not before.versioning and not _has_moved_in(db, before, after):
-        raise Conflict("versioning cannot be turned off again, only suspended")
+        raise Conflict("versioning cannot be disabled, only suspended")
     locked = before.object_lock or after.object_lock
     if (after.versioning, locked) != (before.versioning, before.object_lock):
         db.execute(

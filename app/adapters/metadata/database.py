@@ -1,4 +1,4 @@
-"""What SQL statements run on, for SQLite and MySQL alike: sessions, locks, and rows as values.
+"""The SQL layer shared by SQLite and MySQL: sessions, locks, and conversion of rows to values.
 
 A SQLite transaction holds the only write lock (BEGIN IMMEDIATE), so what it has read cannot change. A MySQL transaction
 locks rows: whatever a decision depends on must be locked before it is read, in a statement of its own, because a

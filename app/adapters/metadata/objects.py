@@ -10,6 +10,7 @@ The rules for versions are in docs/internals/metadata.md, section Versions.
 
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
@@ -48,6 +49,7 @@ from app.core.model import (
     ListedObject,
     Part,
     RefId,
+    Replication,
     Task,
     Upload,
     Version,
@@ -369,14 +371,15 @@ def plan_current_delete(
     return CurrentDelete(stack.head, None)
 
 
-def apply_current_delete(db: SqlSession, delete: CurrentDelete) -> Deletion:
-    """Carry out a planned deletion."""
+def apply_current_delete(db: SqlSession, delete: CurrentDelete, announce: Announce | None) -> Deletion:
+    """Carry out a planned deletion. Tasks are queued for the marker, or for the removed version without one."""
     if delete.marker is not None:
-        return Deletion(delete.marker.replaced, insert_version(db, delete.marker))
+        return Deletion(delete.marker.replaced, _insert_announced(db, delete.marker, announce))
     if delete.removed is not None:
         _delete_head(db, delete.removed.bucket_id, delete.removed.key)
         buckets.add_usage(db, delete.removed.bucket_id, -1, -delete.removed.size)
         _delete_version_row(db, delete.removed)
+        queue_tasks(db, announce, delete.removed)
     return Deletion(delete.removed)
 
 
@@ -455,10 +458,10 @@ def _plan_versioned_insert(db: SqlSession, stack: VersionStack, version: Version
 def _plan_placed_insert(db: SqlSession, stack: VersionStack, version: Version) -> VersionInsert:
     """`plan_insert` for a version that has its id and number already. Raises PlaceTaken."""
     if stack.versioning == _OFF:
-        raise PlaceTaken("the bucket has no versioning")
+        raise PlaceTaken("versioning is not enabled on the bucket")
     key, head = (stack.bucket_id, stack.key), stack.head
     if db.execute(_IS_TAKEN, (*key, SEQ_MAX - version.seq)).fetchone() is not None:
-        raise PlaceTaken("the key has a version of this number")
+        raise PlaceTaken("the key already has a version with this sequence number")
     before, replaced = _marks_read(db, key), None
     newest_seq = _newest_seq(db, stack) if head is None else head.seq
     null_seq = newest_seq if head is not None and head.version_id == NULL_VERSION else before.null_seq
@@ -520,7 +523,7 @@ def commit(db: SqlSession, commit: Commit) -> Version:
     references.content_insert(db, content)
     stored = _insert_announced(db, insert, commit.announce)
     if source_delete is not None:
-        queue_tasks(db, commit.announce, apply_current_delete(db, source_delete).marker)
+        apply_current_delete(db, source_delete, commit.announce)
     return stored
 
 
@@ -538,9 +541,7 @@ def place_marker(db: SqlSession, marker: Version, announce: Announce | None) -> 
     db.lock_keys(marker.bucket_id, marker.key)
     stack = read_stack(db, marker.bucket_id, marker.key)
     marker = marker._replace(ref_id=b"", size=0, part_count=0, delete_marker=True)
-    placed = insert_version(db, plan_insert(db, stack, marker, None, placed=True))
-    queue_tasks(db, announce, placed)
-    return placed
+    return _insert_announced(db, plan_insert(db, stack, marker, None, placed=True), announce)
 
 
 def version_amend(
@@ -566,6 +567,22 @@ def version_amend(
         amended = with_tasks(amended, tasks, version.attributes)
     update_version(db, amended)
     return amended
+
+
+def replication_amend(
+    db: SqlSession, version: Version, amend: Callable[[Replication], Replication], announce: Announce | None
+) -> None:
+    """Change the replication state of a version or delete marker. Raises Missing."""
+    db.lock_keys(version.bucket_id, version.key)
+    found = version_at(db, version.bucket_id, version.key, VersionRef(version.seq, version.version_id))
+    if found.seq != version.seq:
+        raise Missing("the null version was replaced")
+    amended = found._replace(attributes=replace(found.attributes, replication=amend(found.attributes.replication)))
+    if announce is not None:
+        tasks = announce(amended)
+        _put_tasks(db, tasks)
+        amended = with_tasks(amended, tasks)
+    update_version(db, amended)
 
 
 def queue_tasks(db: SqlSession, announce: Announce | None, version: Version | None) -> None:
@@ -650,9 +667,7 @@ def _delete_locked_current(db: SqlSession, delete: DeleteCurrent, stack_result: 
     stack = stack_from_result(*key, stack_query(db, *key) if stack_result is None else stack_result)
     if check is not None:
         check(stack.head)
-    deletion = apply_current_delete(db, plan_current_delete(db, stack, marker, replaced_check))
-    queue_tasks(db, announce, deletion.marker or deletion.removed)
-    return deletion
+    return apply_current_delete(db, plan_current_delete(db, stack, marker, replaced_check), announce)
 
 
 def _delete_locked_version(db: SqlSession, bucket_id: BucketId, delete: DeleteVersion) -> Version | None:
@@ -835,7 +850,7 @@ def complete_upload(db: SqlSession, completion: Completion) -> Version:
     }
     for part in completion.parts:
         if stored.pop(part.number, None) != (part.ref_id, part.etag):
-            raise Conflict(f"part {part.number} was replaced or removed meanwhile")
+            raise Conflict(f"part {part.number} was replaced or removed concurrently")
     db.executemany(
         "UPDATE part SET start = ? WHERE upload_id = ? AND number = ?",
         [(part.start, upload_id, part.number) for part in completion.parts],

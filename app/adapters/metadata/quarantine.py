@@ -1,4 +1,4 @@
-"""SQL of the quarantine: blobs that no row names, and that are kept for days all the same.
+"""SQL of the quarantine, which keeps unreferenced blobs for days before they are deleted.
 
 The quarantine does not take part in the protocol of references. A blob leaves it through `blobs_queue_orphans`, which
 decides under locks. The caller begins and commits the transaction. Manual: docs/internals/storage.md.

@@ -23,12 +23,12 @@ import gevent
 from gevent.event import Event
 from gevent.hub import Waiter
 
-from app.adapters.metadata.inspection import read_only_uri
-from app.adapters.metadata.lineage_notes import advance_position
-from app.adapters.metadata.log_copy import LogCopy
-from app.adapters.metadata.page_sums import SUFFIX
-from app.adapters.metadata.wal_index import WalIndex
-from app.adapters.server_copy.link import CopyLink, commits_stopped, link_path
+from app.adapters.standby.inspection import read_only_uri
+from app.adapters.standby.lineage_notes import advance_position
+from app.adapters.standby.link import CopyLink, commits_stopped, link_path
+from app.adapters.standby.log_copy import LogCopy
+from app.adapters.standby.page_sums import SUFFIX
+from app.adapters.standby.wal_index import WalIndex
 from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, Overloaded, StoreError, Unavailable
 from app.core.limits import (
     COMMIT_BATCH_MAX,
@@ -181,7 +181,7 @@ def open_copy(path: str) -> LogCopy | None:
     try:
         return LogCopy(path, CopyLink(path))
     except OSError as error:
-        raise Unavailable(f"{error.filename or path}: {error.strerror}; start the server again") from error
+        raise Unavailable(f"{error.filename or path}: {error.strerror}; restart the server") from error
 
 
 class ReadOnlyDatabase:
@@ -206,7 +206,7 @@ class ReadOnlyDatabase:
 
     def change(self, operation: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Always raises Unavailable."""
-        raise Unavailable("the database is open for reading only")
+        raise Unavailable("the database is open read-only")
 
     read_aside = read
     change_aside = change
@@ -433,7 +433,7 @@ def _caller_error(error: Exception) -> BaseException:
     if isinstance(error, StoreError):
         return type(error)(str(error))
     if isinstance(error, OSError):
-        return Unavailable(f"the disk of the database failed: {error}")
+        return Unavailable(f"the database disk failed: {error}")
     if not isinstance(error, sqlite3.Error):
         return error
     try:

@@ -28,6 +28,7 @@ from app.core.model import (
     Part,
     ReferencedBlob,
     RefId,
+    Replication,
     Task,
     Upload,
     Usage,
@@ -169,6 +170,11 @@ class SqlStore:
         announce: Announce | None = None,
     ) -> Version:
         return self._database.change(objects.version_amend, bucket_id, key, place, amend, announce)
+
+    def replication_amend(
+        self, version: Version, amend: Callable[[Replication], Replication], announce: Announce | None = None
+    ) -> None:
+        self._database.change(objects.replication_amend, version, amend, announce)
 
     def tier_change(self, change: TierChange) -> Version:
         return self._database.change(tier_moves.tier_change, change)

@@ -1,4 +1,4 @@
-"""SQL of a version's way to a tier and back. Manual: docs/internals/background.md."""
+"""SQL that moves a version to a tier and back. Manual: docs/internals/background.md."""
 
 from dataclasses import replace
 
@@ -20,7 +20,7 @@ def tier_change(db: SqlSession, change: TierChange) -> Version:
         before.storage_class,
         before.tier,
     ):
-        raise Conflict("the version changed meanwhile")
+        raise Conflict("the version changed concurrently")
     changed = found._replace(attributes=replace(attributes, storage_class=change.storage_class, tier=change.tier))
     old, new = (None if tier is None else tier.place for tier in (before.tier, change.tier))
     if new is not None and new != old:
@@ -37,7 +37,7 @@ def tier_change(db: SqlSession, change: TierChange) -> Version:
 def content_return(db: SqlSession, returned: ReturnedContent) -> None:
     """See ReturnedContent. Raises Conflict, Missing."""
     if _locked(db, returned.version).attributes.is_here:
-        raise Conflict("the bytes of the version are here")
+        raise Conflict("the version's data is already stored locally")
     tiers.insert_returned(db, returned)
 
 

@@ -1,4 +1,4 @@
-"""SQL of versions whose bytes lie at another S3 server: hooks of every change, and bytes that leave or come back.
+"""SQL of versions whose data is stored at a remote: hooks for every change, and transfers in both directions.
 
 The caller begins and commits the transaction, and has locked the version's key. Manual: docs/internals/background.md.
 """
@@ -74,9 +74,9 @@ def insert_returned(db: SqlSession, returned: ReturnedContent) -> None:
     """Give a content that was written anew the id of the one that left. See MetadataStore.content_return."""
     ref_id = returned.ref_id
     if db.execute(f"SELECT 1 FROM release_outbox WHERE ref_id = ?{FOR_UPDATE}", (ref_id,)).fetchone() is not None:
-        raise Conflict("the content that left is still being released")
+        raise Conflict("the previous local content is still being released")
     if db.execute("SELECT 1 FROM content WHERE ref_id = ? AND page = 0", (ref_id,)).fetchone() is not None:
-        raise Conflict("the content is here already")
+        raise Conflict("the content is already stored locally")
     written = references.commit_references(db, returned.content, returned.uploaded, returned.pinned)
     named = references.commit_references(db, written._replace(ref_id=ref_id), frozenset(), pinned=False)
     references.content_insert(db, named)

@@ -22,12 +22,16 @@ from app.core.garbage_collection import PAUSE_NOTE, Pause
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_ID_NOTE: Final = "database"
-_ACCEPT_NOTE: Final = "cluster/accept-database"  # written by ansible/restore.yml
-_MISSED_SLOT: Final = -1  # in the table of the position, so that loading a dump replaces both together
+ID_NOTE: Final = "database"
+ACCEPT_NOTE: Final = "cluster/accept-database"  # written by a restore
+RESTORING_NOTE: Final = "database/restoring"
+RESTORING: Final = (
+    "the metadata database is being restored. If `zapfs database restore` was interrupted, run that command again"
+)
+MISSED_SLOT: Final = -1  # in the table of the position, so that loading a dump replaces both together
 _FIND: Final = (
     "SELECT (SELECT document FROM note WHERE name = ?), (SELECT sum(changes) FROM write_position WHERE slot >= 0), "
-    "(SELECT changes FROM write_position WHERE slot = ?)"
+    "(SELECT changes FROM write_position WHERE slot = ?), (SELECT count(*) FROM note WHERE name = ?)"
 )
 _ADVANCE: Final = (
     "INSERT INTO write_position (slot, changes) VALUES (?, ?) "
@@ -104,7 +108,7 @@ class VerifiedDatabase:
     def is_acceptance_requested(self) -> bool:
         """See ClusterDatabase."""
         try:
-            self._database.read(background.note_get, _ACCEPT_NOTE)
+            self._database.read(background.note_get, ACCEPT_NOTE)
         except (Missing, WrongDatabase):
             return False
         return True
@@ -178,21 +182,24 @@ class _OlderDatabase(WrongDatabase):
 
 
 def _find(db: SqlSession) -> FoundDatabase:
-    ((database_id, position, missed),) = db.execute(_FIND, (_ID_NOTE, _MISSED_SLOT)).fetchall()
+    ((database_id, position, missed, restoring),) = db.execute(_FIND, (ID_NOTE, MISSED_SLOT, RESTORING_NOTE)).fetchall()
+    if restoring:
+        raise WrongDatabase(RESTORING)
     return FoundDatabase(bytes(database_id or b"").decode(errors="replace"), int(position or 0), int(missed or 0))
 
 
 def _record_missed(db: SqlSession, expected: DatabaseMark) -> None:
     found = _find(db)
     if found.database_id == expected.database_id and 0 < found.position < expected.position:
-        db.execute("REPLACE INTO write_position (slot, changes) VALUES (?, ?)", (_MISSED_SLOT, expected.position))
+        db.execute("REPLACE INTO write_position (slot, changes) VALUES (?, ?)", (MISSED_SLOT, expected.position))
 
 
 def _ensure_id(db: SqlSession, database_id: str) -> str:
+    _find(db)  # a database that is being restored gets its id from the backup
     db.execute(
-        "INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING", (_ID_NOTE, database_id.encode())
+        "INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING", (ID_NOTE, database_id.encode())
     )
-    ((found,),) = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_UPDATE}", (_ID_NOTE,)).fetchall()
+    ((found,),) = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_UPDATE}", (ID_NOTE,)).fetchall()
     return bytes(found).decode(errors="replace")
 
 
@@ -201,7 +208,7 @@ def _accept(db: SqlSession, known: DatabaseMark, pause: Pause) -> DatabaseMark:
     found = _find(db)
     position = next_era(max(known.position, found.position, found.missed))
     db.execute(_ADVANCE, (0, position - found.position))
-    db.execute("DELETE FROM write_position WHERE slot = ?", (_MISSED_SLOT,))
-    background.note_put(db, _ACCEPT_NOTE, None)
+    db.execute("DELETE FROM write_position WHERE slot = ?", (MISSED_SLOT,))
+    background.note_put(db, ACCEPT_NOTE, None)
     background.note_put(db, PAUSE_NOTE, pause.encode())
     return DatabaseMark(database_id, position)

@@ -132,8 +132,8 @@ def _write_all(fd: int, data: bytes) -> None:
 
 SNAPSHOT_NAME: Final = "snapshot"
 REMEDY: Final = (
-    "do not delete anything here while the other managers still have their data; remove this manager from the cluster, "
-    "then join it again with an empty directory and a NEW node id"
+    "do not delete any files in this directory while the other managers still have their data; remove this manager "
+    "from the cluster, then join it again with an empty directory and a NEW node id"
 )
 _MAGIC: Final = b"ZAPFRS01"
 _LENGTH: Final = struct.Struct("<I")
@@ -168,7 +168,7 @@ def decode_snapshot(data: bytes) -> Snapshot:
         members = parsed_members(json.dumps(head["members"]).encode())
         return Snapshot(int(head["index"]), int(head["term"]), members, rest[4 + size :])
     except (ValueError, KeyError, TypeError, BadMessage) as error:
-        raise Corrupt(f"the Raft snapshot has an invalid head ({error}); {REMEDY}") from error
+        raise Corrupt(f"the Raft snapshot has an invalid header ({error}); {REMEDY}") from error
 
 
 # Incarnations: each directory has a random id, so that a member that lost its disk cannot vote again under its name.
@@ -264,7 +264,7 @@ def decode_message(data: bytes) -> Message:
         (size,) = _LENGTH.unpack_from(data)
         head = json.loads(data[4 : 4 + size])
     except (struct.error, ValueError, RecursionError) as error:
-        raise BadMessage(f"the head is invalid: {error}") from error
+        raise BadMessage(f"the header is invalid: {error}") from error
     tail = data[4 + size :]
     kind = head.get("type") if isinstance(head, dict) else None
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
@@ -273,7 +273,7 @@ def decode_message(data: bytes) -> Message:
     for name, field_type in fields.items():
         head[name] = _field(head[name], field_type, tail)
     if tail and not {list, bytes} & set(fields.values()):
-        raise BadMessage("unexpected bytes after the head")
+        raise BadMessage("unexpected bytes after the header")
     return head  # type: ignore[no-any-return]
 
 
@@ -282,7 +282,7 @@ def _field(value: Any, field_type: type, tail: bytes) -> Any:
         return _entries(value, tail)
     if field_type is bytes:
         if value != len(tail) or not _is_number(value):
-            raise BadMessage("the data does not have the length in the head")
+            raise BadMessage("the data length does not match the header")
         return tail
     if field_type is int:
         if not _is_number(value):
@@ -303,7 +303,7 @@ def _entries(value: Any, tail: bytes) -> list[Entry]:
         entries.append((tail[at : at + item[0]], item[1], item[2]))
         at += item[0]
     if at != len(tail):
-        raise BadMessage("the entries do not have the lengths in the head")
+        raise BadMessage("the entry lengths do not match the header")
     return entries
 
 
@@ -604,8 +604,8 @@ def open_log(
 def _begin(journal: Journal, start: StartMode, members: Mapping[str, str]) -> None:
     if start is StartMode.RESUME:
         raise NotBootstrapped(
-            "this manager's directory is empty: begin a cluster with --bootstrap, or join one with --join. A manager "
-            "whose disk was lost joins under a NEW node id: the old one may have voted"
+            "this manager's directory is empty: create a cluster with --bootstrap, or join one with --join. A manager "
+            "whose disk was lost must join under a NEW node id, because the old id may have voted"
         )
     journal.setCurrentTerm(0, None)
     journal.create([(members_command(members) if start is StartMode.BOOTSTRAP else NO_OP_ENTRY, 1, 0)])

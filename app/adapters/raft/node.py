@@ -41,10 +41,16 @@ _LOG = logging.getLogger("zapfs.raft")
 class RaftNode:
     """A running member, from its creation until `close`. The process must not fork meanwhile.
 
-    `entropy(n)` returns n random bytes. Raises StartRefused.
+    `entropy(n)` returns n random bytes. `erasures`: see RaftOptions. Raises StartRefused.
     """
 
-    def __init__(self, config: RaftConfig, machine: StateMachine, entropy: Callable[[int], bytes]) -> None:
+    def __init__(
+        self,
+        config: RaftConfig,
+        machine: StateMachine,
+        entropy: Callable[[int], bytes],
+        erasures: Callable[[], int] = int,
+    ) -> None:
         election_s = config.election_ms / 1000
         self._lock_fd = _lock_directory(config)
         disk = DirectoryDisk(config.directory)
@@ -59,7 +65,7 @@ class RaftNode:
             machine,
             (disk, *stored),
             self._transport,
-            RaftOptions(election_s, config.compact_entries, _die, self._wake, _LOG.error),
+            RaftOptions(election_s, config.compact_entries, _die, self._wake, _LOG.error, erasures),
         )
         if config.start is StartMode.JOIN and self._core.membership.has_no_members:
             self._transport.set_peers({name: at for name, at in config.peers.items() if name != config.node_id})
@@ -177,7 +183,7 @@ class RaftNode:
 
 def _die(reason: str) -> NoReturn:
     """End the process at once, without exit handlers, so that no other thread can acknowledge anything."""
-    os.write(2, f"zapfs raft: {reason}; the process ends\n".encode())
+    os.write(2, f"zapfs raft: {reason}; exiting\n".encode())
     os._exit(EXIT_DISK)
 
 
@@ -195,9 +201,11 @@ def _lock_directory(config: RaftConfig) -> int:
 def _transport_settings(config: RaftConfig, incarnations: Incarnations) -> TransportSettings:
     if config.secret is None:
         if config.bind.rpartition(":")[0] not in ("127.0.0.1", "[::1]", "localhost"):
-            raise StartRefused(f"without a cluster secret Raft listens on loopback only, not on {config.bind}")
+            raise StartRefused(
+                f"without a cluster secret, Raft can listen only on a loopback address, not on {config.bind}"
+            )
         return TransportSettings(config.node_id, config.address, config.bind, None, None, incarnations)
-    identity = create_identity(config.secret, config.node_id)
+    identity = create_identity(config.secret, config.node_id, config.secondary_secret)
     listening, dialing = socket_context(identity, server=True), socket_context(identity, server=False)
     return TransportSettings(config.node_id, config.address, config.bind, listening, dialing, incarnations)
 
@@ -280,7 +288,7 @@ class StatusReporter:
             silent = sorted(peer.id for peer in core.others if core.answered.get(peer, 0.0) <= since)
             if 2 * (len(core.others) + 1 - len(silent)) > len(core.others) + 1:
                 return None
-            return f"no majority answers: no answer from {', '.join(silent)}"
+            return f"no quorum: no response from {', '.join(silent)}"
         if core.leader is not None and core.campaign.hears_leader():
             return None
         away = sorted(peer.id for peer in core.others - core.connected)

@@ -32,7 +32,7 @@ _REMEDY: Final = f"install the tested release: pip install --force-reinstall pys
 def verify(directory: Path, version: str) -> None:
     """Raise WrongLibrary unless `directory` has exactly the tested source."""
     if version != VERSION:
-        raise WrongLibrary(f"pysyncobj {version} is installed, {VERSION} is needed; {_REMEDY}")
+        raise WrongLibrary(f"pysyncobj {version} is installed, but {VERSION} is required; {_REMEDY}")
     for name, expected in SOURCE_HASHES.items():
         try:
             digest = sha256((directory / name).read_bytes()).hexdigest()

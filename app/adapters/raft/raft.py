@@ -49,13 +49,17 @@ class Network(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RaftOptions:
-    """What the process gives its member. `die` ends the process. `wake` makes the next tick begin without a wait."""
+    """What the process gives its member. `die` ends the process. `wake` makes the next tick begin without a wait.
+
+    `erasures` grows when the state has lost a secret that the log and the snapshot must not keep.
+    """
 
     election_s: float
     compact_entries: int
     die: Callable[[str], NoReturn]
     wake: Callable[[], None]
     log_error: Callable[[str], None]
+    erasures: Callable[[], int] = int
 
 
 class Raft(PySyncObjAdapter):
@@ -81,6 +85,7 @@ class Raft(PySyncObjAdapter):
         self.faults = 0
         self._compact_entries = options.compact_entries
         self._compact_after = 0.0
+        self._erasures, self._erased = options.erasures, 0
         self._queue: deque[tuple[str, Any, Waiter]] = deque()
         self._waiting: dict[int, tuple[int, Waiter]] = {}
         self._unsent_answers: list[tuple[Any, Message]] = []
@@ -191,7 +196,7 @@ class Raft(PySyncObjAdapter):
             if waiter is None:
                 continue
             if waiting_term != term:
-                set_waiter_error(waiter, NotLeader(self.leader_id, "a new leader replaced the command by another"))
+                set_waiter_error(waiter, NotLeader(self.leader_id, "a new leader overwrote the command"))
             elif isinstance(result, RaftError):
                 set_waiter_error(waiter, result)
             else:
@@ -214,8 +219,13 @@ class Raft(PySyncObjAdapter):
     # --- snapshots
 
     def compact(self) -> None:
-        """Take a snapshot when the log has grown by `compact_entries` since the last one."""
-        if self.log.last - max(self.snapshot_index, 1) >= self._compact_entries:
+        """Take a snapshot when the log has grown by `compact_entries` since the last one, or has a secret that
+        was erased."""
+        if (erasures := self._erasures()) != self._erased:
+            if self.take_snapshot():
+                self.log.forget_before(max(self.log.first, self.applied))
+                self._erased = erasures
+        elif self.log.last - max(self.snapshot_index, 1) >= self._compact_entries:
             self.take_snapshot()
 
     def take_snapshot(self) -> bool:
@@ -495,17 +505,17 @@ class Membership:
         removed = set(self.current) - set(members)
         moved = {name for name in members if name in self.current and members[name] != self.current[name]}
         if core.commit < core.no_op_index:
-            return "this leader has committed no entry of its own yet; try again"
+            return "this leader has not committed an entry in its term yet; try again"
         if self._history[-1][0] > core.commit or self._joining is not None:
-            return "another change of members is in progress; try again"
+            return "another membership change is in progress; try again"
         if len(added) + len(removed) + len(moved) > 1:
-            return "members change one at a time: add one, remove one or change one address"
+            return "only one membership change is allowed at a time: add a member, remove one, or change one address"
         if self._node_id in removed:
             return "the leader cannot remove itself: transfer leadership first"
         if len(members) > limits.RAFT_MEMBERS_MAX:
             return f"a cluster has at most {limits.RAFT_MEMBERS_MAX} members"
         if any(not 0 < len(name) <= limits.RAFT_NODE_ID_CHARS_MAX for name in added):
-            return f"a node id has 1 to {limits.RAFT_NODE_ID_CHARS_MAX} characters"
+            return f"a node id must have 1 to {limits.RAFT_NODE_ID_CHARS_MAX} characters"
         return None
 
     def _add_learner(self, name: str, members: Mapping[str, str], waiter: Waiter) -> None:
@@ -774,7 +784,8 @@ class Replication:
             if present is not None:
                 if index <= core.commit:
                     core.die(
-                        f"the leader of term {core.term} has another committed entry {index}: refusing to replace it"
+                        f"the leader of term {core.term} has a different committed entry {index}: refusing to replace "
+                        "it"
                     )
                 core.log.truncate_from(index)
                 changed = True
@@ -906,7 +917,7 @@ class SnapshotTransfer:
         try:
             snapshot = log.decode_snapshot(data)
             if snapshot.index != index:
-                raise Corrupt(f"the snapshot has index {snapshot.index}, its pieces said {index}")
+                raise Corrupt(f"the snapshot has index {snapshot.index}, but its pieces declared index {index}")
             core.disk.replace(log.SNAPSHOT_NAME, data)
         except (Corrupt, OSError) as error:
             core.log_error(f"the leader's snapshot could not be installed: {error}")

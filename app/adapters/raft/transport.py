@@ -312,7 +312,7 @@ class Transport(LibraryTransport):  # type: ignore[misc]
     def _dialed_ready(self, node_id: str, connection: PeerConnection) -> None:
         if connection.peer_name() not in (None, node_id):
             where = f"the address of {node_id} leads to node {connection.peer_name()}"
-            self._log_once(node_id, f"{where}; if that one replaced it, remove {node_id}")
+            self._log_once(node_id, f"{where}; if that node replaced it, remove {node_id}")
             connection.close()
             return
         self._faults.pop(node_id, None)
@@ -375,15 +375,15 @@ class Transport(LibraryTransport):  # type: ignore[misc]
         """False when the peer has another directory than the one known here. Ends the process when this node does."""
         if hello["yours"] not in ("", self._incarnations.own):
             self._die(
-                f"{node_id} knows {self._settings.node_id} with another data directory, which may have voted under "
-                "this node id: remove the member from the cluster, then join under a NEW node id"
+                f"{node_id} has recorded a different data directory for {self._settings.node_id}, which may have "
+                "voted under this node id: remove the member from the cluster, then join under a NEW node id"
             )
         if not self._incarnations.is_consistent(node_id, hello["incarnation"]):
             if node_id not in self._refused:
                 self._refused.add(node_id)
                 self._log_error(
-                    f"{node_id} has another data directory than before and is refused. If its disk was lost, remove "
-                    "the member and join it under a NEW node id"
+                    f"{node_id} is refused because its data directory has changed. If its disk was lost, remove the "
+                    "member and join it under a NEW node id"
                 )
             return False
         return True

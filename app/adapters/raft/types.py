@@ -50,6 +50,7 @@ class RaftConfig:
     peers: Mapping[str, str] = field(default_factory=dict)
     advertise: str | None = None  # the address for other members; `bind` when None
     start: StartMode = StartMode.RESUME
+    secondary_secret: bytes = field(default=b"", repr=False)  # also accepted from members, during a rotation
     election_ms: int = limits.RAFT_ELECTION_MS  # an election begins after one to two times this without a leader
     compact_entries: int = limits.RAFT_COMPACT_ENTRIES
 

@@ -120,7 +120,7 @@ class IsaCodec:
     def _common_length(self, fragments: Mapping[int, bytes | memoryview]) -> int:
         """The length of every fragment, in bytes. Raises Corrupt when lengths differ or fragments are too few."""
         if len(fragments) < self.data:
-            raise Corrupt(f"only {len(fragments)} of the {self.data} fragments needed are readable")
+            raise Corrupt(f"only {len(fragments)} of the {self.data} required fragments are readable")
         if not all(0 <= index < self.data + self.parity for index in fragments):
             raise Corrupt(f"a fragment index is out of range for {self.data}+{self.parity}")
         sizes = {len(fragment) for fragment in fragments.values()}

@@ -1,4 +1,4 @@
-"""Maintenance of segments: deletion, merging of sparse segments, sealing what dead writers left.
+"""Segment maintenance: deletion, merging of sparse segments, and sealing of segments left by crashed writers.
 
 - One process at a time maintains a device (the lock `upkeep`), in bounded steps. It may be killed at any point: the
   next step, or a recovery, finishes or undoes what it began.

@@ -1,4 +1,4 @@
-"""The LMDB index of a device: where each blob lies, and how much of each segment is live.
+"""The LMDB index of a device: the location of each blob, and how much of each segment is live.
 
 - The index is a cache: recovery rebuilds it from the segments.
 - It is synced only when the last process closes the device, so a commit does not wait for the disk. A killed process

@@ -104,7 +104,7 @@ def walk_index(device: DeviceFiles) -> IndexSummary:
     try:
         found = json.loads(output.removeprefix(index_walk.STARTED))
     except ValueError:
-        raise Corrupt("reading it ends the process") from None
+        raise Corrupt("reading it crashes the process") from None
     if "damage" in found:
         raise Corrupt(found["damage"])
     return IndexSummary(found["digest"], dict(found["last"]))

@@ -1,4 +1,4 @@
-"""The chunk store of a server without disks of its own. It reopens its device when the index had to be rebuilt."""
+"""The chunk store of a server without `devices`. It reopens its device after an index rebuild."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

@@ -132,9 +132,9 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
         state = read_state(device)
         if not _is_usable(device, state):
             why = "is damaged" if index_check.damage_of(state) else "was written before the last boot"
-            raise Unavailable(f"{device.root} needs a recovery: its index {why}")
+            raise Unavailable(f"{device.root} needs recovery: its index {why}")
         if _misplaced_lock(device):
-            raise Unavailable(f"{device.root} needs a recovery: it was last used with another data directory")
+            raise Unavailable(f"{device.root} needs recovery: it was last used with another data directory")
         if state != device.boot():
             write_state(device, device.boot())
     except (OSError, StoreError) as error:
@@ -171,7 +171,7 @@ def close_device(device: DeviceFiles, lock: int) -> None:
 
 
 def _never_opened_error(device: DeviceFiles) -> Unavailable:
-    return Unavailable(f"{device.root} needs a recovery: it has never been opened")
+    return Unavailable(f"{device.root} needs recovery: it has never been opened")
 
 
 def _place_lock(device: DeviceFiles) -> None:
@@ -326,8 +326,8 @@ def _create_directories(device: DeviceFiles) -> None:
         raise Corrupt(f"{marker} is damaged") from error
     if version != FORMAT:
         raise Corrupt(
-            f"{device.root} was written by a later release of ZapFS (format {version}, this one reads {FORMAT}). Start "
-            "that release"
+            f"{device.root} was written by a later release of ZapFS (format {version}; this release reads format "
+            f"{FORMAT}). Start that release"
         )
 
 
@@ -354,9 +354,9 @@ def check_marker(device: DeviceFiles, cluster_id: str) -> DeviceMarker | None:
     if marker is None:
         return None
     if marker.cluster_id and cluster_id and marker.cluster_id != cluster_id:
-        raise Conflict(f"{device.root} belongs to cluster {marker.cluster_id}, this node to {cluster_id}")
+        raise Conflict(f"{device.root} belongs to cluster {marker.cluster_id}, but this node belongs to {cluster_id}")
     if not marker.cluster_id and any(device.segments.glob("*" + segments.SEGMENT_SUFFIX)):
-        raise Conflict(f"{device.root} has chunks of a single machine (`zapfs server`); use an empty directory")
+        raise Conflict(f"{device.root} contains chunks of a single server (`zapfs server`); use an empty directory")
     return marker
 
 

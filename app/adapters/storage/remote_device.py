@@ -1,6 +1,7 @@
 """A device of another file host, over its blob routes; and all devices of the cluster by number.
 
 - The routes, their headers and the proof of a request's sender are in core/blob_protocol.py.
+- With node_tls, connections use mutual TLS. Only `prefer` falls back to plaintext, and it reports that.
 - Every wait has a time limit, and every host a bounded pool of connections.
 - Received fragment bytes are verified against the block checksums stored with their record on the device.
 
@@ -9,8 +10,10 @@ Manual: docs/internals/storage.md.
 
 import json
 import re
+import ssl
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode
@@ -99,6 +102,8 @@ class BlobConnection:
         host, _, port = address.rpartition(":")
         self.idle_since_s = 0.0
         self._pending = b""
+        self._early = b""
+        self._encrypted = False
         try:
             self._socket: Any = socket.create_connection(
                 (host.strip("[]"), int(port)), timeout=limits.BLOB_CONNECT_SECONDS_MAX
@@ -109,6 +114,28 @@ class BlobConnection:
             raise ConnectionLost(f"no connection: {error}") from error
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
+    def start_tls(self, context: ssl.SSLContext) -> None:
+        """Perform the handshake on a new connection. `context`: gevent's. Raises ConnectionLost."""
+        self._socket.settimeout(limits.BLOB_STALL_SECONDS_MAX)
+        try:
+            self._socket = context.wrap_socket(self._socket)
+        except ssl.SSLCertVerificationError as error:
+            raise ConnectionLost(
+                "its TLS certificate is not trusted: the nodes have different cluster secrets"
+            ) from error
+        except OSError as error:
+            why = f"the TLS handshake failed ({error}); check that the host is running with node_tls prefer or require"
+            raise ConnectionLost(why, silent=isinstance(error, TimeoutError)) from error
+        self._encrypted = True
+
+    def offers_tls(self, address: str) -> bool:
+        """Ask the host in plaintext whether it accepts TLS. Raises ConnectionLost."""
+        self.send(f"HEAD /health HTTP/1.1\r\nhost: {address}\r\n\r\n".encode("latin-1"), b"")
+        head = self.receive_head(bodyless=True)
+        if head.status != 200:
+            raise ConnectionLost(f"/health responded with status {head.status}", answering=True)
+        return blob_protocol.TLS_HEADER in head.headers
+
     def send(self, head: bytes, body: bytes | memoryview) -> None:
         """Send head and body without copying them. Raises ConnectionLost.
 
@@ -116,9 +143,11 @@ class BlobConnection:
         """
         self._socket.settimeout(limits.BLOB_STALL_SECONDS_MAX)
         pieces = [memoryview(head), memoryview(body)]
+        if self._encrypted and len(body) <= limits.TLS_SEND_BYTES:
+            pieces = [memoryview(head + body)]  # the copy is cheaper than a separate record and packet
         try:
             while pieces:
-                sent = self._socket.sendmsg(pieces)
+                sent = self._socket.send(pieces[0]) if self._encrypted else self._socket.sendmsg(pieces)
                 while pieces and sent >= len(pieces[0]):
                     sent -= len(pieces.pop(0))
                 if pieces:
@@ -132,7 +161,7 @@ class BlobConnection:
     def receive_head(self, *, bodyless: bool) -> ResponseHead:
         """The head of the response. `bodyless`: to a HEAD request. Raises ConnectionLost."""
         self._socket.settimeout(limits.BLOB_ANSWER_SECONDS_MAX)
-        data = b""
+        data, self._early = self._early, b""
         while b"\r\n\r\n" not in data:
             if len(data) > limits.HEAD_BYTES_MAX:
                 raise ConnectionLost(f"response headers exceed {limits.HEAD_BYTES_MAX} bytes", answering=True)
@@ -185,15 +214,16 @@ class BlobConnection:
         return bool(self._peek())
 
     def _peek(self) -> bytes | None:
-        """The next byte, without receiving it: b"" when the connection is closed, None when nothing has arrived."""
+        """The bytes that have arrived, which `receive_head` still gets: b"" when the connection is closed, None when
+        nothing has arrived."""
         self._socket.settimeout(0.0)
         try:
-            seen: bytes = self._socket.recv(1, socket.MSG_PEEK)
-        except BlockingIOError:
+            self._early = self._socket.recv(_RECEIVE_BYTES)
+        except (BlockingIOError, ssl.SSLWantReadError):
             return None
         except OSError:
             return b""
-        return seen
+        return self._early
 
 
 def _parse_head(text: bytes, bodyless: bool) -> ResponseHead:
@@ -219,16 +249,29 @@ def _parse_head(text: bytes, bodyless: bool) -> ResponseHead:
 
 
 @dataclass(frozen=True, slots=True)
+class ClientTls:
+    """How connections to file hosts are encrypted. `context`: gevent's.
+
+    `on_plaintext`: called with the address of a host that does not offer TLS, which is then used without it. If it is
+    None, TLS is required.
+    """
+
+    context: ssl.SSLContext
+    on_plaintext: Callable[[str], object] | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class NodeIdentity:
     """What signs requests between nodes. `key`: derived from the cluster's secret.
 
-    `now_ms`: milliseconds since the epoch. `clock`: monotonic seconds.
+    `now_ms`: milliseconds since the epoch. `clock`: monotonic seconds. `tls`: None for plaintext.
     """
 
     key: bytes = field(repr=False)
     node_id: str
     now_ms: Callable[[], int]
     clock: Callable[[], float]
+    tls: ClientTls | None = None
 
 
 class RepeatedPut(Conflict):
@@ -269,6 +312,7 @@ class FileHostClient:
         self._streams = 0
         self._down_until_s = 0.0
         self._failed = ""
+        self._fell_back = False
 
     @property
     def is_down(self) -> bool:
@@ -383,7 +427,29 @@ class FileHostClient:
             except ConnectionLost as lost:
                 if lost.answering or lost.silent:
                     raise
-        return self._exchange(BlobConnection(self._address), method, head, body, repeated=idle is not None)
+        return self._exchange(self._connect(), method, head, body, repeated=idle is not None)
+
+    def _connect(self) -> BlobConnection:
+        """Open a connection. A failed handshake never leads to plaintext. Raises ConnectionLost."""
+        tls = self._identity.tls
+        if tls is None:
+            return BlobConnection(self._address)
+        if tls.on_plaintext is not None:
+            # Asked for every connection, because the host may have restarted with another setting.
+            with closing(BlobConnection(self._address)) as probe:
+                offered = probe.offers_tls(self._address)
+            if not offered and not self._fell_back:
+                tls.on_plaintext(self._address)
+            self._fell_back = not offered
+            if not offered:
+                return BlobConnection(self._address)
+        connection = BlobConnection(self._address)
+        try:
+            connection.start_tls(tls.context)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
 
     def _exchange(
         self, connection: BlobConnection, method: str, head: bytes, body: bytes | memoryview, *, repeated: bool

@@ -1,4 +1,4 @@
-"""Blobs reported damaged, on their way to healing: a queue in a file on each file host, and a client for gateways.
+"""The queue of damaged blobs that await healing: a file on each file host, and a client for gateways.
 
 Reports are best effort. Nothing here raises or is durable: the sweeps of placement groups find what gets lost.
 """

@@ -232,7 +232,7 @@ def _open_index(device: DeviceFiles, offload: ThreadPool) -> Index:
     index = Index(device.index, lambda: offload.call(check_index, device, None))
     try:
         if not index.is_complete:
-            raise Unavailable(f"{device.root} needs a recovery: its index is incomplete")
+            raise Unavailable(f"{device.root} needs recovery: its index is incomplete")
     except Unavailable:
         index.close()
         raise
@@ -331,7 +331,7 @@ class SegmentWriter:
         failure: StoreError | None = None
         try:
             refused = self._index.add(entries)
-            outcome: StoreError = Conflict("a blob with this id is stored already")
+            outcome: StoreError = Conflict("a blob with this id is already stored")
         except StoreError as error:
             refused, outcome, failure = entries, error, error
         if refused:
@@ -603,7 +603,7 @@ class BlobReaders:
         table = None if head is None else segments.decode_table(head, page)
         if head is None or table is None or head.name.blob_id != blob_id or head.length != place.length:
             self._index.is_suspect = True
-            raise Corrupt(f"the head of the record at {place.offset} in {place.segment_id:016x} is damaged")
+            raise Corrupt(f"the header of the record at {place.offset} in {place.segment_id:016x} is damaged")
         return table
 
     def fetch(self, fd: int, offset: int, length: int) -> bytes | bytearray:

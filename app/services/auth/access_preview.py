@@ -1,4 +1,4 @@
-"""Who may do what in a bucket, now and with another policy: decided by the simulator, for the principals that matter.
+"""Simulates the access of the relevant principals to a bucket, under the current and a proposed policy.
 
 A policy may allow some keys and not others. So each principal is asked about one key of every pattern that the policies
 name, and about a key that none of them names.
@@ -33,12 +33,13 @@ ALL: Final = "all"
 NONE: Final = "none"
 ONLY: Final = "only"
 EXCEPT: Final = "except"
-ACTIONS: Final[Mapping[str, str]] = {
-    "list": "s3:ListBucket",
-    "read": "s3:GetObject",
-    "write": "s3:PutObject",
-    "delete": "s3:DeleteObject",
+ACTIONS: Final[Mapping[str, tuple[str, ...]]] = {
+    "list": ("s3:ListBucket", "s3:ListBucketVersions"),
+    "read": ("s3:GetObject", "s3:GetObjectVersion"),
+    "write": ("s3:PutObject",),
+    "delete": ("s3:DeleteObject", "s3:DeleteObjectVersion"),
 }
+"""Any one of the actions is sufficient: every object can also be addressed by its version id, which may be "null"."""
 _UNNAMED_KEY: Final = "any-other-key-7f3a"
 _EVERYTHING: Final = AttachedPolicy(
     "inline", "everything", '{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"*","Resource":"*"}}'
@@ -139,15 +140,13 @@ class AccessPreviewer:
         return Access(asked.kind, asked.name, asked.arn, own, asked.elsewhere, now, after)
 
     def _extent(self, call: RequestContext, bucket: Bucket, name: str, patterns: tuple[str, ...]) -> Extent:
-        action = ACTIONS[name]
+        def may(key: str = "") -> bool:
+            return any(self._may(call, bucket, action, key) for action in ACTIONS[name])
+
         if name == "list":
-            return Extent(ALL if self._may(call, bucket, action) else NONE)
-        rest = self._may(call, bucket, action, _UNNAMED_KEY)
-        different = tuple(
-            pattern
-            for pattern in patterns
-            if self._may(call, bucket, action, _key_of(pattern, call.caller.identity.name)) is not rest
-        )
+            return Extent(ALL if may() else NONE)
+        rest = may(_UNNAMED_KEY)
+        different = tuple(each for each in patterns if may(_key_of(each, call.caller.identity.name)) is not rest)
         if not different:
             return Extent(ALL if rest else NONE)
         return Extent(EXCEPT if rest else ONLY, different)

@@ -108,7 +108,7 @@ class AclResolver:
 
     def _grants(self, request: AclRequest, owner: str, bucket_owner: str) -> tuple[Grant, ...]:
         if request.owner and request.owner != owner:
-            raise S3Error("AccessDenied", reason="the ACL names another owner")
+            raise S3Error("AccessDenied", reason="the ACL specifies a different owner")
         if request.canned:
             return acl.canned_grants(request.canned, owner, bucket_owner)
         return tuple(Grant(self._grantee(requested), requested.permission) for requested in request.asked)

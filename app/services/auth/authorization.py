@@ -82,11 +82,15 @@ class RequestedAction(NamedTuple):
         return self.version.owner if self.version is not None else self.owner or self.bucket.owner
 
 
-_REQUESTER_PAYS_REASON: Final = "the requester pays: the request must be signed and have x-amz-request-payer"
+_REQUESTER_PAYS_REASON: Final = (
+    "the bucket is Requester Pays: the request must be signed and include x-amz-request-payer"
+)
 _NO_TAGS: Final[Mapping[str, str]] = {}
 _NO_KEYS: Final[Mapping[str, tuple[str, ...]]] = {}
 _CREATION: Final[Mapping[str, tuple[str, ...]]] = {"s3:objectcreationoperation": ("true",)}
 _NO_CREATION: Final[Mapping[str, tuple[str, ...]]] = {"s3:objectcreationoperation": ("false",)}
+_TAG_ACTIONS_OF_UPLOADS: Final = frozenset({"s3:PutObjectTagging", "s3:GetObjectTagging", "s3:GetObjectVersionTagging"})
+_TAGGED_UPLOAD_HEADERS: Final = frozenset({"x-amz-tagging", "x-amz-copy-source"})
 _UNREADABLE_POLICY: Final = Decision(Effect.EXPLICIT_DENY, "resource", "the bucket policy cannot be read")
 _REQUESTER_MUST_PAY: Final = Decision(Effect.EXPLICIT_DENY, "resource", _REQUESTER_PAYS_REASON)
 _ALLOWED_AS_OPERATOR: Final = Decision(Effect.ALLOW, "root")
@@ -125,7 +129,7 @@ class AccessEvaluator:
             facts = facts._replace(parameters={"prefix": requested.key.decode("utf-8", "replace")})
         version = requested.version
         tags = _NO_TAGS if version is None else version.attributes.tags
-        action_keys = _creation(facts) if requested.action == "s3:PutObject" else _NO_KEYS
+        action_keys = _creation(facts, requested.action)
         if facts.condition_overrides:
             action_keys = {**action_keys, **facts.condition_overrides}
         resource = ResourceFacts(
@@ -148,12 +152,18 @@ class AccessEvaluator:
         call.stages.charged = True
 
 
-def _creation(facts: RequestFacts) -> Mapping[str, tuple[str, ...]]:
+def _creation(facts: RequestFacts, action: str) -> Mapping[str, tuple[str, ...]]:
     """The condition key s3:ObjectCreationOperation: false for requests that create or feed a multipart upload, from
-    which policies cannot require a precondition.
+    which policies cannot require a precondition. The actions on tags have the key when an upload or a copy needs them,
+    so that a policy can allow that without allowing changes to the tags of existing objects.
 
     https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html
     """
+    if action != "s3:PutObject":
+        if action not in _TAG_ACTIONS_OF_UPLOADS or "tagging" in facts.parameters:
+            return _NO_KEYS
+        if facts.auth_type != "POST" and _TAGGED_UPLOAD_HEADERS.isdisjoint(facts.headers):
+            return _NO_KEYS
     return _NO_CREATION if "uploads" in facts.parameters or "partNumber" in facts.parameters else _CREATION
 
 
@@ -394,9 +404,7 @@ class Authorizer:
             raise S3Error("InvalidBucketOwnerAWSAccountID")
         bucket = self.bucket_get(name)
         if owner and owner != self._directory.account_id(bucket.owner):
-            raise S3Error(
-                "AccessDenied", reason="the bucket belongs to another account than x-amz-expected-bucket-owner"
-            )
+            raise S3Error("AccessDenied", reason="the bucket owner does not match x-amz-expected-bucket-owner")
         return bucket
 
     def _check_object(
@@ -495,7 +503,7 @@ def _is_marker(store: MetadataStore, bucket_id: BucketId, key: bytes, version_re
 
 
 _TEMPORARY_CREDENTIALS: Final = Decision(
-    Effect.EXPLICIT_DENY, "session", "temporary credentials of this kind cannot administer"
+    Effect.EXPLICIT_DENY, "session", "temporary credentials of this kind cannot perform administrative actions"
 )
 _ADMINISTERING_SESSIONS: Final = frozenset({ASSUMED_ROLE, CONSOLE, WEB_IDENTITY, LDAP})
 _ASSUME_ROLE_ACTIONS: Final = frozenset({"sts:AssumeRole", "sts:TagSession", "sts:SetSourceIdentity"})

@@ -229,7 +229,9 @@ def caller_of_arn(account: Account, principal: str) -> Caller | None:
 def _context_keys(context: Mapping[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
     if len(context) > SIMULATED_CONTEXT_MAX or any(len(values) > SIMULATED_CONTEXT_MAX for values in context.values()):
         raise CommandRefused(
-            "ValidationError", f"At most {SIMULATED_CONTEXT_MAX} context keys, each with at most as many values."
+            "ValidationError",
+            f"At most {SIMULATED_CONTEXT_MAX} context keys are allowed, each with at most {SIMULATED_CONTEXT_MAX} "
+            "values.",
         )
     return {canonical_key(name): values for name, values in context.items()}
 
@@ -291,7 +293,10 @@ class RequestTraces:
         """
         trace = self._find(request_id)
         if trace is None or not self._may_see(caller, trace):
-            text = "This node has no trace of this request. Only the node that answered has it, and only for a while."
+            text = (
+                "This node has no trace of this request. Only the node that served a request keeps its trace, and "
+                "only for a limited time."
+            )
             raise CommandRefused("NoSuchEntity", text)
         return trace
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
-from app.core.errors import S3Error, StoreError
+from app.core.errors import S3Error, StoreError, describe_error
 from app.core.model import Bucket
 from app.core.policy.document import BUCKET_POLICY, SERVICE, PolicyRequest, Principal, parse_policy
 from app.core.policy.evaluation import Effect, decide
@@ -101,7 +101,7 @@ class AccessLogWriter:
         """Write all collected lines; returns the number of objects written."""
         batches, self._lines, self._bytes = self._lines, {}, 0
         if self._lost:
-            self._dropped(f"{self._lost} lines of access logs did not fit into the buffer")
+            self._dropped(f"{self._lost} access log entries were dropped because the buffer was full")
             self._lost = 0
         return sum(self._deliver(batch, b"".join(lines)) for batch, lines in batches.items())
 
@@ -116,16 +116,16 @@ class AccessLogWriter:
             key = access_log.log_object_key(rule, origin, named_ms, self._sources.new_id()[-8:].hex().upper())
             if not may_deliver(self._directory, source, target, key.decode(), now_ms):
                 self._dropped(
-                    f"{target.name} does not let the log of {source.name} in: its policy must allow "
-                    "logging.s3.amazonaws.com s3:PutObject"
+                    f"{target.name} does not accept the access log of {source.name}: its policy must allow "
+                    "s3:PutObject for logging.s3.amazonaws.com"
                 )
                 return False
             caller = Caller(account, target.owner, "", "", root=True, principal=SERVICE)
             call = RequestContext(caller, "", now_ms, RequestTrace())
             options = _write_options(rule, target)
             self._objects.put(call, ObjectRef(target.name, key), options, UploadBody(BytesBody(data), NOTHING_DECLARED))
-        except (S3Error, StoreError) as error:
-            self._dropped(f"the log of {batch.source}: {error}")
+        except Exception as error:  # noqa: BLE001 -- the logs of other buckets are still written
+            self._dropped(f"the log of {batch.source}: {describe_error(error)}")
             return False
         return True
 

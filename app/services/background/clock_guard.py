@@ -18,23 +18,24 @@ _JUMP_NOTE_PREFIX: Final = "gc/clock-jump/"
 
 
 class ClockGuard:
-    """The guard of one node, named `holder`. All methods raise StoreError."""
+    """The guard of one node, named `holder`. `confirmed_ms`: the date that an operator last confirmed, as of the last
+    `jump_ms`; 0 for none. All methods raise StoreError."""
 
     def __init__(self, store: MetadataStore, holder: str, read_clock: Callable[[], ClockReading]) -> None:
         self._store = store
         self._jump_note = _JUMP_NOTE_PREFIX + holder
-        self._read_clock = read_clock
+        self.read_clock = read_clock
         self._trusted: ClockReading | None = None
-        self._confirmed_ms = 0
+        self.confirmed_ms = 0
         self._saved_uptime_ms: int | None = None
 
     def jump_ms(self) -> int:
         """By how much the clock is ahead now; 0 when it is plausible. Dates read before this call are covered by it."""
         saved, confirmed_ms = self._load()
-        if confirmed_ms != self._confirmed_ms:
-            self._trusted, self._confirmed_ms = None, confirmed_ms
+        if confirmed_ms != self.confirmed_ms:
+            self._trusted, self.confirmed_ms = None, confirmed_ms
         trusted, recorded = self._trusted or saved, self._recorded_jump()
-        now = self._read_clock()
+        now = self.read_clock()
         jump_ms = 0 if trusted is None else now.jump_ms(trusted)
         if recorded is not None and not jump_ms:  # a reboot does not turn a jump into downtime
             seen_ms, recorded_ms = recorded
@@ -47,7 +48,7 @@ class ClockGuard:
 
     def confirm(self) -> None:
         """Declare the present date to be right, for every node whose clock agrees."""
-        now = self._read_clock()
+        now = self.read_clock()
         self._store.note_put(_NOTE, json.dumps([*now, now.date_ms]).encode())
         while page := self._store.notes_scan(_JUMP_NOTE_PREFIX, "", limits.SWEEP_ROWS):
             for name, _ in page:
@@ -60,7 +61,7 @@ class ClockGuard:
             now = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(trusted)))
         self._trusted = now
         if self._saved_uptime_ms is None or abs(now.uptime_ms - self._saved_uptime_ms) >= limits.CLOCK_SAVE_MS:
-            self._store.note_put(_NOTE, json.dumps([*now, self._confirmed_ms]).encode())
+            self._store.note_put(_NOTE, json.dumps([*now, self.confirmed_ms]).encode())
             self._saved_uptime_ms = now.uptime_ms
 
     def _load(self) -> tuple[ClockReading | None, int]:
@@ -71,7 +72,7 @@ class ClockGuard:
         except Missing:
             return None, 0
         except (ValueError, TypeError):
-            return ClockReading(0, "", 0), self._confirmed_ms
+            return ClockReading(0, "", 0), self.confirmed_ms
 
     def _recorded_jump(self) -> tuple[int, int] | None:
         """The date at which this node noticed a jump, and its size."""

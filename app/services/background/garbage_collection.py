@@ -81,16 +81,16 @@ class GcSafety:
         """A line for each pause, with the command that ends it."""
         lines = []
         if self.paused:
-            lines.append(f"garbage collection is paused ({self.pause_reason}): to end that, run zapfs admin gc resume")
+            lines.append(f"garbage collection is paused ({self.pause_reason}): to resume it, run zapfs admin gc resume")
         if self.too_many_orphans:
             lines.append(
-                f"the database does not know {self.quarantined_blobs} stored blobs, so they are not deleted: restore "
+                f"{self.quarantined_blobs} stored blobs are missing from the database and are not deleted: restore "
                 "the right database, or if this is the right one, run zapfs admin gc resume --orphans"
             )
         if self.clock_jump_s:
             lines.append(
-                f"the clock jumped {self.clock_jump_s // 86_400} days ahead, so lifecycle rules and quarantine are "
-                "paused: correct the clock, or if it is right, run zapfs admin gc resume --clock"
+                f"the clock jumped {self.clock_jump_s // 86400} days ahead, so lifecycle rules and quarantine are "
+                "paused: correct the clock, or if it is correct, run zapfs admin gc resume --clock"
             )
         return lines
 

@@ -13,15 +13,16 @@ from typing import Any, Final, NamedTuple
 
 from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
-from app.core.errors import Corrupt, Missing, S3Error, StoreError
+from app.core.errors import Corrupt, Missing, S3Error, describe_error
 from app.core.model import Bucket, Version
 from app.core.policy.document import SERVICE
 from app.core.s3 import inventory
-from app.core.s3.headers import NO_WRITE_OPTIONS
+from app.core.s3.headers import WriteOptions
 from app.core.s3.inventory import InventoryConfig, InventoryFile
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.ports.metadata import MetadataStore
 from app.services.background.access_logs import BytesBody
+from app.services.backoff import Backoff
 from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
 from app.services.s3.objects import Objects
 
@@ -44,8 +45,8 @@ class _Run(NamedTuple):
 
 
 class InventoryWriter:
-    """Writes the inventories of all buckets. `failed` is called with the text of each error; the next `run` tries
-    again."""
+    """Writes the inventories of all buckets. `failed` is called with the text of each error; that inventory then
+    backs off."""
 
     def __init__(
         self,
@@ -62,6 +63,7 @@ class InventoryWriter:
         self._holder = holder
         self._clock = clock
         self._failed = failed
+        self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
 
     def run(self) -> int:
         """Take one step of each inventory that is due; returns the number of steps."""
@@ -77,10 +79,15 @@ class InventoryWriter:
         for name, document in self._store.configs_scan(bucket.bucket_id, CONFIG_KIND, "", limits.NAMED_CONFIGS_MAX):
             if not self._store.lease_take(LEASE, self._holder, self._sources.now_ms(), LEASE_MS):
                 return steps
+            item = bucket.bucket_id, name, document
+            if self._backoff.is_waiting(item):
+                continue
             try:
                 steps += self._step(bucket, inventory.parse_inventory_config(document))
-            except (S3Error, StoreError) as error:
-                self._failed(f"inventory {name} of {bucket.name}: {error}")
+                self._backoff.succeed(item)
+            except Exception as error:  # noqa: BLE001 -- the other inventories continue
+                self._backoff.fail(item)
+                self._failed(f"inventory {name} of {bucket.name}: {describe_error(error)}")
         return steps
 
     def _step(self, bucket: Bucket, config: InventoryConfig) -> bool:
@@ -136,20 +143,22 @@ class InventoryWriter:
     def _write_file(self, bucket: Bucket, target: Bucket, config: InventoryConfig, rows: bytes) -> InventoryFile:
         data = gzip.compress(rows, mtime=0)
         key = f"{inventory.folder(bucket, config)}/data/{self._sources.new_id().hex()}.csv.gz"
-        self._put(target, key, data)
+        self._put(target, config, key, data)
         return InventoryFile(key, len(data), md5(data, usedforsecurity=False).hexdigest())
 
     def _write_manifest(self, bucket: Bucket, target: Bucket, config: InventoryConfig, run: _Run) -> None:
         where = inventory.manifest_folder(bucket, config, run.begun_ms)
         data = inventory.manifest(bucket, config, run.begun_ms, run.files)
-        self._put(target, f"{where}/manifest.json", data)
-        self._put(target, f"{where}/manifest.checksum", md5(data, usedforsecurity=False).hexdigest().encode())
+        self._put(target, config, f"{where}/manifest.json", data)
+        self._put(target, config, f"{where}/manifest.checksum", md5(data, usedforsecurity=False).hexdigest().encode())
 
-    def _put(self, target: Bucket, key: str, data: bytes) -> None:
+    def _put(self, target: Bucket, config: InventoryConfig, key: str, data: bytes) -> None:
         caller = Caller("", target.owner, "", "", root=True, principal=SERVICE)
         call = RequestContext(caller, "", self._sources.now_ms(), RequestTrace())
         incoming = UploadBody(BytesBody(data), NOTHING_DECLARED)
-        self._objects.put(call, ObjectRef(target.name, key.encode()), NO_WRITE_OPTIONS, incoming)
+        self._objects.put(
+            call, ObjectRef(target.name, key.encode()), WriteOptions(encryption=config.encryption), incoming
+        )
 
     def _read(self, note: str) -> _Run:
         try:

@@ -15,23 +15,29 @@ from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
 from app.core import limits
-from app.core.errors import Conflict, Corrupt, Missing, S3Error, StoreError, Unavailable
+from app.core.errors import Conflict, Missing, S3Error, StoreError, Unavailable, describe_error
 from app.core.model import (
     FOR_GOOD,
-    NULL_VERSION,
-    NULL_VERSION_REF,
+    NOT_REPLICATED,
     Attributes,
     Bucket,
     Upload,
     Version,
     Versioning,
-    VersionRef,
 )
 from app.core.s3 import lifecycle, object_lock
 from app.core.s3.lifecycle import DAY_MS, LIFECYCLE_GRAMMAR, DueAction, LifecycleClock, LifecycleEvaluator, VersionFacts
 from app.core.s3.listing import end_of_prefix
+from app.core.s3.replication import LOCAL_ONLY, active_rules, is_unreplicated
 from app.core.s3.tiers import MOVE_QUEUE, RESTORE_QUEUE, TierTask
-from app.core.s3.versions import MIGRATION_CONFIG, ScannedVersion, ScanPosition, describe_versions, least_seq
+from app.core.s3.versions import (
+    MIGRATION_CONFIG,
+    ScannedVersion,
+    ScanPosition,
+    describe_versions,
+    least_seq,
+    version_ref_of,
+)
 from app.ports.metadata import (
     AbortUpload,
     Announce,
@@ -41,7 +47,9 @@ from app.ports.metadata import (
     VersionCheck,
 )
 from app.services.background.pauses import read_pause
+from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
+from app.services.replication.resync import awaits_replication
 from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
 
 NOTE_PREFIX: Final = "lifecycle/"
@@ -151,11 +159,6 @@ RewriteChunks = Callable[[Bucket, Version, str], None]
 """(bucket, version, storage class): store the version's chunks with the profile of that class; durable on return."""
 
 
-def version_place_of(version: Version) -> VersionRef:
-    """The reference by which the metadata store finds this version."""
-    return NULL_VERSION_REF if version.version_id == NULL_VERSION else VersionRef(version.seq, version.version_id)
-
-
 def is_unchanged(checked: Version, found: Version) -> bool:
     """Whether a version is still the one that the rules were applied to: the same commit, nothing appended, and the
     same tags."""
@@ -201,12 +204,12 @@ class StorageClassTransitions:
         def amend(found: Version) -> Attributes:
             tier = found.attributes.tier
             if not is_unchanged(version, found) or tier is None or tier.restoring:
-                raise Conflict("the version changed meanwhile, or is being restored")
+                raise Conflict("the version changed concurrently, or is being restored")
             return replace(found.attributes, tier=tier._replace(restoring=FOR_GOOD))
 
         queue = RESTORE_QUEUE + version.attributes.storage_class
         tasks = {queue: [TierTask.of(version, storage_class).queued(now_ms)]}
-        self._store.version_amend(version.bucket_id, version.key, version_place_of(version), amend, lambda _: tasks)
+        self._store.version_amend(version.bucket_id, version.key, version_ref_of(version), amend, lambda _: tasks)
         return True
 
     def move(self, bucket: Bucket, version: Version, storage_class: str, announce: Announce | None = None) -> Version:
@@ -219,15 +222,15 @@ class StorageClassTransitions:
 
         def amend(found: Version) -> Attributes:
             if not is_unchanged(version, found):
-                raise Conflict("the version changed meanwhile")
+                raise Conflict("the version changed concurrently")
             return replace(found.attributes, storage_class=storage_class)
 
-        return self._store.version_amend(bucket.bucket_id, version.key, version_place_of(version), amend, announce)
+        return self._store.version_amend(bucket.bucket_id, version.key, version_ref_of(version), amend, announce)
 
 
 OUTCOME_ACTED: Final = "acted"
 OUTCOME_KEPT: Final = "kept"
-"""The action was skipped, because the version is locked or has changed."""
+"""The action was skipped, because the version is locked, has changed, or is not replicated yet."""
 OUTCOME_MOVING: Final = "moving"
 """The version is queued for its way to a tier, or from one."""
 
@@ -304,24 +307,25 @@ class LifecycleActions:
             etag="",
             modified_ms=now_ms,
             owner=bucket.owner,
+            attributes=Attributes(replication=LOCAL_ONLY if active_rules(bucket) else NOT_REPLICATED),
             delete_marker=True,
         )
         unlocked = None if bucket.versioning is Versioning.OFF else self._unlocked(now_ms)
         announce = self._make_announcement(bucket, "LifecycleExpiration:DeleteMarkerCreated", now_ms)
-        return DeleteCurrent(marker, _check_unchanged(version), unlocked, announce)
+        return DeleteCurrent(marker, _check_unchanged(bucket, version), unlocked, announce)
 
     def _version_delete(self, bucket: Bucket, version: Version, noncurrent: bool) -> DeleteVersion:
         """Delete one version permanently. With `noncurrent` the store checks that it is still noncurrent: it is the
         current one again when the versions after it were deleted meanwhile."""
         now_ms = self._sources.now_ms()
-        unchanged, unlocked = _check_unchanged(version), self._unlocked(now_ms)
+        unchanged, unlocked = _check_unchanged(bucket, version), self._unlocked(now_ms)
 
         def check(found: Version | None) -> None:
             unchanged(found)
             unlocked(found)
 
         announce = self._make_announcement(bucket, "LifecycleExpiration:Delete", now_ms)
-        return DeleteVersion(version.key, version_place_of(version), check, announce, noncurrent)
+        return DeleteVersion(version.key, version_ref_of(version), check, announce, noncurrent)
 
     def _unlocked(self, now_ms: int) -> VersionCheck:
         def check(found: Version | None) -> None:
@@ -331,10 +335,10 @@ class LifecycleActions:
         return check
 
 
-def _check_unchanged(checked: Version) -> Callable[[Version | None], None]:
+def _check_unchanged(bucket: Bucket, checked: Version) -> Callable[[Version | None], None]:
     def check(found: Version | None) -> None:
-        if found is None or not is_unchanged(checked, found):
-            raise Conflict("the version changed meanwhile")
+        if found is None or not is_unchanged(checked, found) or is_unreplicated(bucket, found):
+            raise Conflict("the version changed concurrently")
 
     return check
 
@@ -380,13 +384,14 @@ def _keeps_locked(version: Version, action: DueAction, now_ms: int) -> bool:
 class LifecycleSettings:
     """`holder`: the name of this process in the lease. `pause(rows)`: called after that many rows were checked or
     deleted, limits the rate of the sweep. `move_bytes_min`: see app.core.s3.lifecycle.LifecycleEvaluator.
-    `clock_jump_ms()`: see ClockGuard.jump_ms."""
+    `clock_jump_ms()`: see ClockGuard.jump_ms. `failed`: called with the reason when a step of a bucket fails."""
 
     holder: str
     clock: LifecycleClock
     move_bytes_min: int
     pause: Callable[[int], object]
     clock_jump_ms: Callable[[], int] = int
+    failed: Callable[[str], object] = bool
 
 
 class LifecycleSweeper:
@@ -406,6 +411,8 @@ class LifecycleSweeper:
         self._held_until_ms = 0
         self.outcomes: dict[str, int] = {}
         self._has_more = False
+        self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
+        self._action_error: StoreError | None = None  # the last one of the current step
 
     def turn(self) -> bool:
         """As `run`; returns whether it ended at its limit, so that the next turn has work."""
@@ -427,7 +434,7 @@ class LifecycleSweeper:
                 self._has_more = steps >= steps_max
                 if self._has_more or not self._hold_lease():
                     return steps
-                more = self._step(bucket)
+                more = self._try_step(bucket)
                 steps += more is not None
                 bucket = self._reload(ruled)
             self._after = ruled.name
@@ -456,6 +463,7 @@ class LifecycleSweeper:
                     for each in found
                     for action in evaluator.due_actions(each.facts, now_ms)
                     if not _keeps_locked(each.version, action, now_ms)
+                    and not awaits_replication(self._store, bucket, each.version)
                 ),
             )
             place = found[-1].place if found else place
@@ -522,14 +530,27 @@ class LifecycleSweeper:
         varies = bucket.configs.get(MINIMUM_SIZE_CONFIG_KIND) == MINIMUM_SIZE_VARIES
         return LifecycleEvaluator(rules, self._settings.clock, self._settings.move_bytes_min, varies)
 
+    def _try_step(self, bucket: Bucket) -> bool | None:
+        """As `_step`. A bucket whose step raises is reported and backs off, and the sweep continues with the next."""
+        if self._backoff.is_waiting(bucket.bucket_id):
+            return None
+        self._action_error = None
+        try:
+            more = self._step(bucket)
+        except Exception as error:  # noqa: BLE001 -- the other buckets continue
+            self._backoff.fail(bucket.bucket_id)
+            self._settings.failed(f"{bucket.name}: {describe_error(error)}")
+            return None
+        self._backoff.succeed(bucket.bucket_id)
+        if self._action_error is not None:
+            self._settings.failed(f"{bucket.name}: {describe_error(self._action_error)}")
+        return more
+
     def _step(self, bucket: Bucket) -> bool | None:
         """Take one step of the bucket's pass. False when that ended the pass, None when no pass is due."""
         begun_ms = self._sources.now_ms()
         state = LifecyclePass.read(self._store, bucket)
-        try:
-            evaluator = self._evaluator(bucket)
-        except Corrupt:
-            return None  # nothing is deleted by rules that cannot be read
+        evaluator = self._evaluator(bucket)  # raises Corrupt: nothing is deleted by rules that cannot be read
         if not state.under_way and not state.begin(bucket.configs[CONFIG_KIND], begun_ms):
             return None
         if self._is_paused():  # after the clock was read: `begun_ms` alone decides what is due
@@ -562,7 +583,9 @@ class LifecycleSweeper:
         for each in found:
             for action in evaluator.due_actions(each.facts, now_ms):
                 state.count(action.rule_id, "matched")
-                if action.kind == lifecycle.TRANSITION:
+                if awaits_replication(self._store, bucket, each.version):
+                    state.count(action.rule_id, self._count_outcome(OUTCOME_KEPT))
+                elif action.kind == lifecycle.TRANSITION:
                     state.count(action.rule_id, self._run_transition(bucket, each.version, action))
                 else:
                     deletes.append((each.version, action))
@@ -598,7 +621,8 @@ class LifecycleSweeper:
     def _run_transition(self, bucket: Bucket, version: Version, action: DueAction) -> str:
         try:
             return self._count_outcome(self._actions.apply(bucket, version, action))
-        except StoreError:
+        except StoreError as error:
+            self._action_error = error
             return self._count_outcome(_OUTCOME_FAILED)  # the pass goes on, and the next one begins at once
 
     def _run_in_batches(self, act: Callable[[Sequence[T]], list[str]], due: Sequence[T]) -> Iterator[tuple[T, str]]:
@@ -615,10 +639,11 @@ class LifecycleSweeper:
         others."""
         try:
             return act(batch)
-        except Unavailable:
+        except StoreError as error:
+            if len(batch) > 1 and not isinstance(error, Unavailable):
+                return [self._run_batch(act, [entry])[0] for entry in batch]
+            self._action_error = error
             return [_OUTCOME_FAILED] * len(batch)
-        except StoreError:
-            return [_OUTCOME_FAILED] if len(batch) == 1 else [self._run_batch(act, [entry])[0] for entry in batch]
 
     def _count_outcome(self, outcome: str) -> str:
         self.outcomes[outcome] = self.outcomes.get(outcome, 0) + 1

@@ -1,4 +1,4 @@
-"""What lifecycle rules would do now, before they are stored: counted by the code that also acts."""
+"""Previews lifecycle rules before they are stored, with the same code that applies them."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -80,7 +80,7 @@ class Quarantine:
         if summary != before:
             self._store.note_put(_SUMMARY_NOTE, json.dumps(summary).encode())
         if too_many and not before.too_many:
-            self._warn("too many orphaned blobs", new.blobs, "none is deleted; see zapfs admin gc status")
+            self._warn("too many orphaned blobs", new.blobs, "no blobs are deleted; see zapfs admin gc status")
         return summary
 
     def expired(self, now_ms: int, duration_ms: int) -> list[FoundBlob]:

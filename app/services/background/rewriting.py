@@ -1,4 +1,4 @@
-"""Stores the chunks of versions anew: with another redundancy profile, or on other disks.
+"""Rewrites the chunks of versions with another redundancy profile, or to other disks.
 
 Memory holds one chunk at a time. A chunk is durable in its new place before the version refers to it.
 """
@@ -119,7 +119,7 @@ class ChunkRewriter:
         self._offload.call(hashing.update, memoryview(data))
         digest = hashing.digest()
         if digest[:31] != entry.chunk_id[:31]:
-            raise Corrupt(f"the hash of chunk {entry.chunk_id.hex()} is not its id")
+            raise Corrupt(f"checksum mismatch in chunk {entry.chunk_id.hex()}")
         return data, digest
 
 

@@ -1,4 +1,4 @@
-"""How much each bucket held over time: objects and bytes, noted every USAGE_SECONDS.
+"""The usage history of each bucket: objects and bytes, recorded every USAGE_SECONDS.
 
 Each node with the metadata database notes it for itself, in files below its data directory.
 """

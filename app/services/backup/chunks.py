@@ -49,7 +49,7 @@ def read_chunk(opener: ChunkOpener, entry: ChunkEntry, offload: ThreadPool) -> b
     else:
         hashing.update(memoryview(data))
     if hashing.digest()[:-1] != entry.chunk_id[:-1]:  # the last byte may be a profile number
-        raise Corrupt("its bytes do not match its id")
+        raise Corrupt("checksum mismatch")
     return data
 
 

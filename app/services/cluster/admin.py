@@ -1,4 +1,4 @@
-"""What operators see and change of a cluster: nodes, devices, storage profiles, transitions and healing.
+"""Cluster status and operator commands: nodes, devices, storage profiles, transitions and healing.
 
 The status combines the control state with the nodes' last heartbeats, so parts of it are some seconds old. A cluster is
 reported as healed only when there is no reason against it; the reasons are listed. See docs/cluster.md.
@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, SetDeviceState
+from app.core.cluster.key_deletion import key_deletion_warning
 from app.core.errors import CommandRefused
 from app.core.limits import HEARTBEAT_SECONDS_MAX, INLINE_BYTES_MAX, SCRUB_DAYS_MAX, TIB
 from app.core.metadata_copies import MetadataCopies
@@ -39,7 +40,9 @@ from app.core.placement.group_assignment import (
 )
 from app.core.placement.margins import Margin, smallest
 from app.ports.cluster import Cluster, HeartbeatClient
+from app.services.cluster.database_gauges import database_gauges
 from app.services.cluster.metadata_status import MetadataStatus, metadata_of_cluster, metadata_of_server
+from app.services.cluster.node_encryption import node_tls_status, node_tls_warning
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
     Conditions,
@@ -93,16 +96,24 @@ class ClusterStatus:
         reasons = list(_reasons_not_healed(placement, health))
         releases = node_releases(placement, health, self._managers())
         mixed, metadata = describe_mixed(releases), self.metadata()
+        deletions = "" if self._copies else key_deletion_warning(state, self._now_ms())  # a server adds it itself
+        node_tls = node_tls_status(placement, health)
         return {
             "cluster_id": state.cluster_id,
             "version": state.version,
             "epoch": placement.current.epoch,
             "healed": not reasons,
             "not_healed_because": reasons,
-            "warnings": [*metadata.problems, *self.warnings(), *([mixed] if mixed else [])],
+            "warnings": [
+                *metadata.problems,
+                *metadata.warnings,
+                *self.warnings(),
+                *filter(None, (mixed, deletions, node_tls_warning(node_tls))),
+            ],
             "metadata": metadata.as_json(),
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
             "formats": state.written_formats,
+            **({} if self._copies else {"node_tls": node_tls}),
             "nodes": {node_id: _node_status(health.get(node_id)) for node_id in sorted({*placement.nodes, *health})},
             "devices": _devices_summed(placement, health),
             "redundancy": self.redundancy(),
@@ -125,7 +136,7 @@ class ClusterStatus:
         """Where the database is, whether it works, and how many failures it and the control state survive."""
         if self._copies is not None:
             return metadata_of_server(self._copies())
-        return metadata_of_cluster(self._cluster.state(), self._heartbeats.health())
+        return metadata_of_cluster(self._cluster.state(), self._heartbeats.health(), self._now_ms())
 
     def redundancy(self) -> JsonObject:
         """Of everything, and of each profile that has chunks or is in force: `level` (redundancy_history.py), since
@@ -213,6 +224,7 @@ class ClusterStatus:
             **_profile_gauges(placement, summary["profiles"]),
             **safety_gauges(summary["redundancy"]["level"], summary["metadata"]),
             **({} if self._copies else _cluster_gauges(summary["redundancy"], health)),
+            **({} if self._copies else database_gauges(self.metadata(), self._now_ms())),
             "zapfs_cluster_groups_to_move": (
                 "Placement groups moving to other devices.",
                 float(sum(map(len, placement.pending.values()))),
@@ -229,12 +241,12 @@ class ClusterStatus:
                 "Devices by state in the placement and by status.",
                 _device_counts(placement, health),
             ),
-            "zapfs_cluster_size_bytes": ("Size of the devices that serve.", float(capacity["bytes_total"])),
-            "zapfs_cluster_free_bytes": ("Free bytes on the devices that serve.", float(capacity["bytes_free"])),
+            "zapfs_cluster_size_bytes": ("Capacity of the devices in service.", float(capacity["bytes_total"])),
+            "zapfs_cluster_free_bytes": ("Free bytes on the devices in service.", float(capacity["bytes_free"])),
             "zapfs_cluster_warnings": ("Warnings in the cluster's status.", float(len(summary["warnings"]))),
             **_work_gauges(summary["work"]),
             "zapfs_cluster_scrubbed_timestamp_seconds": (
-                "Every byte was verified since this time; 0 while some never were.",
+                "Time since which all data has been verified; 0 while some data has never been verified.",
                 min((r.verified_ms for one in _up_reports(placement, health) for r in one.ledger.values()), default=0)
                 / 1000,
             ),
@@ -357,10 +369,10 @@ def change_effects(before: Placement, after: Placement) -> list[str]:
     for storage_class, (text, losses) in _redundancy_by_class(with_missing_maps(with_default_profile(after))).items():
         text_before, losses_before = previous.get(storage_class, (text, losses))
         if text != text_before:
-            lines.append(f"new objects of {storage_class} are kept as {text}, no longer as {text_before}")
+            lines.append(f"new objects of {storage_class} are stored as {text} instead of {text_before}")
         if losses < losses_before:
             lines.append(
-                f"new objects of {storage_class} survive the loss of {_hosts(losses)}, no longer of {losses_before}"
+                f"new objects of {storage_class} survive the loss of {_hosts(losses)} instead of {losses_before}"
             )
     return lines
 
@@ -377,23 +389,34 @@ def _hosts(count: int) -> str:
 
 def _warnings(placement: Placement) -> Iterator[str]:
     inside = [device for device in placement.devices.values() if device.state == IN]
-    hosts = len({device.node_id for device in inside})
+    devices_of = Counter(device.node_id for device in inside)
+    hosts, remaining = len(devices_of), len(inside) - max(devices_of.values(), default=0)
     for storage_class, number in sorted(placement.classes.items()):
         profile = placement.profiles[number]
         how = f"{storage_class} ({redundancy_text(profile)})"
         if profile.quorum > len(inside):
-            yield f"{how} takes no writes: they need {profile.quorum} devices, {len(inside)} are in"
+            yield (
+                f"{how} cannot accept writes: the write quorum is {profile.quorum} devices, but only {len(inside)} "
+                "are in service"
+            )
         elif hosts > 1 and not host_losses_survived(placement, profile):
             yield f"{how} does not survive the loss of one host: with {hosts} hosts it needs another profile"
+        elif hosts > 2 and profile.erasure and profile.quorum > remaining:
+            yield (
+                f"{how} cannot accept writes while {devices_of.most_common(1)[0][0]} is down: the write quorum is "
+                f"{profile.quorum} devices, and the other hosts have {remaining}; add devices or choose another profile"
+            )
     standard = placement.profile_for(STANDARD)
     if placement.automatic and standard is not None:
         widest = max((p for p in placement.profiles.values() if p.storage_class == STANDARD), key=lambda p: p.width)
         if widest.width > standard.width:
             now, before = redundancy_text(standard), redundancy_text(widest)
-            yield f"new objects of STANDARD are kept as {now}, no longer as {before}, with {_hosts(hosts)} in"
+            yield f"new objects of STANDARD are stored as {now} instead of {before}, with {_hosts(hosts)} in service"
     silent = len({device.node_id for device in placement.devices.values() if device.silent})
     if silent:
-        yield f"{_hosts(silent)} silent for too long: the devices there are out until heartbeats return"
+        yield (
+            f"{_hosts(silent)} unreachable for too long: the affected devices are marked out until heartbeats resume"
+        )
 
 
 def _labels_of(profile: Profile) -> Labels:
@@ -415,7 +438,7 @@ def _profile_gauges(
             float(sum(row["unswept"] for row in rows)),
         ),
         "zapfs_cluster_host_losses_survived": (
-            "Hosts that can be lost at once without losing new objects, by storage class.",
+            "Hosts that can fail simultaneously without losing new objects, by storage class.",
             {_labels_of(profile): float(host_losses_survived(placement, profile)) for profile in in_force},
         ),
     }
@@ -433,7 +456,7 @@ def safety_gauges(level: str, metadata: JsonObject) -> dict[str, tuple[str, floa
             float(metadata["losses_survived"]),
         ),
         "zapfs_metadata_problems": (
-            "Problems of the database that the status shows, and reasons why gateways cannot serve.",
+            "Database problems that the status shows, and reasons why gateways cannot serve requests.",
             float(len(metadata["problems"])),
         ),
     }
@@ -445,10 +468,11 @@ def _cluster_gauges(
     unready = sum(bool(one.up and one.report and one.report.unready) for one in health.values())
     return {
         "zapfs_host_losses_survived": (
-            "Hosts that can fail at once without losing an object, the database or the control state; 0 while unknown.",
+            "Hosts that can fail simultaneously without losing an object, the database or the control state; 0 while "
+            "unknown.",
             float(redundancy["hosts_may_fail"]),
         ),
-        "zapfs_cluster_gateways_unready": ("Gateways that are up and cannot serve.", float(unready)),
+        "zapfs_cluster_gateways_unready": ("Gateways that are up but cannot serve requests.", float(unready)),
     }
 
 
@@ -519,9 +543,9 @@ def _sum_ledgers(placement: Placement, health: Mapping[str, NodeHealth], number:
 def _reasons_not_healed(placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[str]:
     """Why the cluster is not reported as healed, a line for each reason."""
     if not placement.current.epoch:
-        yield "no device is in yet"
+        yield "no device has been added yet"
     if placement.previous is not None or placement.staged:
-        yield "a transition is in flight"
+        yield "a transition is in progress"
     reports, device_reports = _up_reports(placement, health), _device_reports(health)
     for node_id in sorted({device.node_id for device in placement.devices.values() if device.state == IN}):
         report = next((one for one in reports if one.node_id == node_id), None)
@@ -621,8 +645,10 @@ class ClusterChanges:
         health = self._heartbeats.health()
         for device in lost:
             if not chosen.lost and _may_work(device, health):
-                text = "drain it first" if device.state == IN else "wait until it is drained"
-                text = f"device {device.number} is {device.state}: {text}, or give it up as lost"
+                text = (
+                    "in service: drain it first" if device.state == IN else f"{device.state}: wait until it is drained"
+                )
+                text = f"device {device.number} is {text}, or declare it lost"
                 raise CommandRefused("DeleteConflict", text)
         if not chosen.lost:
             _check_empty([device for device in devices if device.state == DRAINING and device not in lost], health)
@@ -658,7 +684,7 @@ class ClusterChanges:
         `compression` and `inline_bytes`."""
         erasure = "data" in options or "parity" in options
         if erasure == ("copies" in options):
-            raise CommandRefused("InvalidInput", "give either copies, or data and parity")
+            raise CommandRefused("InvalidInput", "specify either copies, or data and parity")
         data, parity = (options.get("data", 0), options.get("parity", 0)) if erasure else (1, options["copies"] - 1)
         compression = options.get("compression", NO_COMPRESSION)
         inline_bytes = options.get("inline_bytes", INLINE_BYTES_MAX)
@@ -683,7 +709,8 @@ class ClusterChanges:
         )
         if settings.bytes_per_s > TIB or settings.days > SCRUB_DAYS_MAX:
             raise CommandRefused(
-                "InvalidInput", f"a rate is at most {TIB} bytes a second, and a scrub period {SCRUB_DAYS_MAX} days"
+                "InvalidInput",
+                f"the rate must be at most {TIB} bytes per second, and the scrub period at most {SCRUB_DAYS_MAX} days",
             )
         if settings != before:
             self._commands.submit(lambda command_id: PutHealSettings(command_id, kind, settings))
@@ -719,7 +746,7 @@ class ClusterChanges:
         if chosen.waiting:
             return [device for device in found if device.state == WAITING]
         if not found:
-            raise CommandRefused("InvalidInput", f"no device that is {' or '.join(states)} was chosen")
+            raise CommandRefused("InvalidInput", f"the selection contains no device that is {' or '.join(states)}")
         return found
 
 
@@ -742,15 +769,18 @@ def _check_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> Non
         fragments = reports[device.number].fragments if device.number in reports else 0
         if fragments:
             text = f"device {device.number} still has {fragments} fragments: wait until they are moved"
-            raise CommandRefused("DeleteConflict", f"{text}, or give it up as lost")
+            raise CommandRefused("DeleteConflict", f"{text}, or declare it lost")
 
 
 def _check_readable(placement: Placement, health: Mapping[str, NodeHealth], leaving: list[Device]) -> None:
     """Raise CommandRefused when devices that are down are to go while chunks are missing that may be only there."""
     missing = sum(_sum_ledgers(placement, health, number).lost for number in placement.profiles)
     if leaving and missing:
-        text = f"{missing} chunks cannot be read and may be only on devices that are down: bring those back"
-        raise CommandRefused("DeleteConflict", f"{text}, or give them up as lost")
+        text = (
+            f"{missing} chunks cannot be read and may exist only on devices that are down: bring those devices back "
+            "online"
+        )
+        raise CommandRefused("DeleteConflict", f"{text}, or declare them lost")
 
 
 def devices_in_maps(placement: Placement) -> set[int]:

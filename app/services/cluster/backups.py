@@ -2,7 +2,7 @@
 
 A backup is one encrypted document. It is restored into an empty control state only, by several commands, of which the
 last puts everything in force at once. A restore that was interrupted changes nothing, and is simply repeated. See
-docs/administration.md.
+docs/control-state-backups.md.
 """
 
 import re
@@ -21,6 +21,7 @@ from app.core.cluster.commands import (
     RestorePiece,
     RestoreRemotes,
 )
+from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS
 from app.core.cluster.transitions import why_not_empty
 from app.core.errors import CommandRefused, Corrupt, StoreError
@@ -29,7 +30,7 @@ from app.core.placement.cluster_map import Layout, Placement
 from app.ports.cluster import BackupTarget
 from app.services.context import CommandSubmitter
 
-_SINGLE: Final = "a server of one machine"
+_SINGLE: Final = "a single server"
 _CLUSTER: Final = "a cluster"
 
 
@@ -87,13 +88,15 @@ class Backups:
         # Objects may be encrypted with keys of this control state, which a restore would replace.
         self._require_empty("root owns buckets" if any(map(self._owns_buckets, state.by_canonical_id)) else "")
         try:
-            contents = self._codec.decode(document)
+            contents = with_unconfirmed_deletions(self._codec.decode(document))
         except Corrupt as error:
             raise CommandRefused("InvalidInput", str(error)) from error
         self._check_kind(contents)
         problem = self._secrets_problem(contents)
         if problem:
-            raise CommandRefused("InvalidInput", f"The master keys here do not decrypt the backup's secrets: {problem}")
+            raise CommandRefused(
+                "InvalidInput", f"The configured master keys cannot decrypt the backup's secrets: {problem}"
+            )
         restore_id = self._commands.identities.random(16).hex()
         # A single machine writes its whole state with each command, so there one piece is fastest; it has no size
         # limit.
@@ -124,7 +127,7 @@ class Backups:
         own = self._commands.cluster.state().cluster_id
         if bool(own) != bool(contents.cluster_id):
             theirs, ours = (_CLUSTER if cluster_id else _SINGLE for cluster_id in (contents.cluster_id, own))
-            raise CommandRefused("InvalidInput", f"The backup is of {theirs}, this is {ours}.")
+            raise CommandRefused("InvalidInput", f"The backup is from {theirs}, but this is {ours}.")
 
     def _restore_result(self, contents: ClusterState) -> RestoreResult:
         accounts = contents.accounts.values()
@@ -169,7 +172,9 @@ def split_into_pieces(
     for item in _items(contents):
         size = size_of(item)
         if size > CONTROL_COMMAND_BYTES_MAX - RESTORE_PIECE_BYTES // 2:
-            raise CommandRefused("LimitExceeded", f"One entry of the backup has {size} bytes, more than a command may.")
+            raise CommandRefused(
+                "LimitExceeded", f"An entry of the backup has {size} bytes, which exceeds the size limit of a command."
+            )
         if size > bytes_left and items:
             pieces.append(_piece(items))
             items, bytes_left = [], piece_bytes

@@ -1,4 +1,4 @@
-"""The control plane of one manager: proposals, membership, heartbeats, and nodes that are taken out when silent.
+"""The control plane of one manager: proposals, membership, heartbeats, and marking unreachable nodes out.
 
 Calls may come from any thread. Those that need a majority block for at most CONTROL_TRY_SECONDS_MAX per step. See
 docs/internals/cluster.md.
@@ -17,6 +17,7 @@ from app.core.limits import (
     CONTROL_NODES_MAX,
     CONTROL_TRY_SECONDS_MAX,
     CONTROL_WORKS_MAX,
+    DATABASE_MEMBERS_MAX,
     DEVICES_OF_NODE_MAX,
     HEARTBEAT_SECONDS_MAX,
     NODE_CERTIFICATE_CHARS_MAX,
@@ -34,6 +35,7 @@ from app.core.placement.cluster_map import (
     NodeReport,
     Placement,
 )
+from app.core.placement.database_report import DatabaseReport
 from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, QuorumStatus, ReplicatedLog
 from app.services.cluster.admin import change_effects
 
@@ -85,9 +87,9 @@ class ControlPlane:
         """Apply a command; returns a version that has it, and its outcome. Raises Corrupt for an invalid or too large
         command, which is not applied, NotLeader, and Undecided."""
         if len(document) > CONTROL_COMMAND_BYTES_MAX:
-            raise Corrupt(f"a command of {len(document)} bytes; {CONTROL_COMMAND_BYTES_MAX} are the most")
+            raise Corrupt(f"the command has {len(document)} bytes; the limit is {CONTROL_COMMAND_BYTES_MAX}")
         if len(self._codec.decode(document).command_id) > CONTROL_COMMAND_ID_CHARS_MAX:
-            raise Corrupt(f"a command's id has at most {CONTROL_COMMAND_ID_CHARS_MAX} characters")
+            raise Corrupt(f"a command id must have at most {CONTROL_COMMAND_ID_CHARS_MAX} characters")
         return self._codec.result(self._log.propose(document, CONTROL_TRY_SECONDS_MAX))
 
     def submit(self, command: Command) -> Outcome:
@@ -156,7 +158,7 @@ class ManagerMembership:
         for other in self._seats.managers().seats:
             taken = {other.grpc_address, other.raft_address} & {seat.grpc_address, seat.raft_address}
             if other.node_id != seat.node_id and taken:
-                raise Conflict(f"{other.node_id} is at {taken.pop()}")
+                raise Conflict(f"{other.node_id} already uses the address {taken.pop()}")
         return self._seats.add_manager(seat)
 
     def remove(self, node_id: str) -> QuorumStatus:
@@ -172,7 +174,7 @@ class ManagerMembership:
     def replace(self, node_id: str, seat: ManagerNode) -> QuorumStatus:
         """Add one manager, then remove the other. After an interruption the same call completes the change."""
         if node_id == seat.node_id:
-            raise Conflict("the new manager needs a name of its own: names of managers are never reused")
+            raise Conflict("the new manager needs a new name: manager names are never reused")
         names = {one.node_id for one in self._seats.managers().seats}
         if not names & {node_id, seat.node_id}:
             raise Missing(f"there is no manager {node_id}")
@@ -240,22 +242,26 @@ class HeartbeatRegistry:
 def _check_report_size(report: NodeReport) -> None:
     """Every node receives the reports of all others, so a report without limits would break them all."""
     names = [report.node_id, report.role, report.address, report.s3_url, report.admin_url, *report.ledger]
-    names += [report.unready, report.database]
+    names += [report.unready, report.database, report.node_tls]
     names += [one.status for one in report.devices] + [one.kind for one in report.work]
+    database = report.database_report or DatabaseReport()
+    names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
+    names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail)]
     if (
-        len(report.devices) > DEVICES_OF_NODE_MAX
+        len(database.members) > DATABASE_MEMBERS_MAX
+        or len(report.devices) > DEVICES_OF_NODE_MAX
         or len(report.ledger) > PROFILES_MAX
         or len(report.work) > CONTROL_WORKS_MAX
         or max(map(len, names)) > NODE_NAME_CHARS_MAX
         or len(report.certificate) > NODE_CERTIFICATE_CHARS_MAX
     ):
-        raise Corrupt(f"{report.node_id[:NODE_NAME_CHARS_MAX]} reports more than one node can have")
+        raise Corrupt(f"the report of {report.node_id[:NODE_NAME_CHARS_MAX]} exceeds the limits for one node")
 
 
 def _check_same_node(known: NodeReport, report: NodeReport) -> None:
     if (known.role, known.address) != (report.role, report.address):
         who = f"{report.node_id} is up at {known.address} ({known.role})"
-        raise Conflict(f"{who}, so {report.address} ({report.role}) needs a node_id of its own")
+        raise Conflict(f"{who}, so {report.address} ({report.role}) needs a different node_id")
 
 
 class SilentNodeMonitor:
@@ -304,14 +310,14 @@ class SilentNodeMonitor:
             if leaving and too_long:
                 self._set(leaving, OUT, silent=False)  # it was being drained, so it does not come back in
             if inside and too_long and self._set(inside, OUT, silent=True):
-                what = f"{node_id} has been silent for {silent_s:.0f} s: its devices are out"
+                what = f"{node_id} has sent no heartbeat for {silent_s:.0f} s: its devices are marked out"
                 lines.append("; ".join([what, *change_effects(placement, self._placement())]))
             elif (
                 outside
                 and self._heartbeats.has_heartbeat_within(node_id, HEARTBEAT_SECONDS_MAX)
                 and self._set(outside, IN)
             ):
-                lines.append(f"{node_id} is back: its devices are in again")
+                lines.append(f"{node_id} is reachable again: its devices are marked in")
         return lines
 
     def _set(self, devices: list[Device], state: str, *, silent: bool = False) -> bool:

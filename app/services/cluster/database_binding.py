@@ -108,7 +108,7 @@ class DatabaseBinding:
         except WrongDatabase as error:
             return str(error)
         except StoreError as error:
-            return f"the metadata database does not answer: {type(error).__name__}"
+            return f"the metadata database does not respond: {type(error).__name__}"
         return "" if self._cluster.state().database_id else "the cluster is not bound to this database yet"
 
     def _accept(self, reason: str) -> DatabaseMark:

@@ -1,4 +1,4 @@
-"""How safe the objects of a single machine are: its disks, and the redundancy of everything on them."""
+"""The status of a single server's disks, and the redundancy of the objects on them."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -39,11 +39,11 @@ class DiskStatus:
         rows = self._rows()
         return {
             "zapfs_disks_down": (
-                "Disks in use that do not work.",
+                "Disks in use that are not working.",
                 float(sum(row["state"] == IN and row["status"] != DEVICE_UP for row in rows)),
             ),
             "zapfs_disk_losses_survived": (
-                "Disks that can fail at once without losing an object or the database; 0 while that is unknown.",
+                "Disks that can fail simultaneously without losing an object or the database; 0 while unknown.",
                 float(self._status.redundancy()["disks_may_fail"]),
             ),
         }

@@ -1,4 +1,4 @@
-"""The disks of a single machine: taken into use, replaced, emptied and removed while it serves.
+"""Adds, replaces, drains and removes the disks of a single server while it is running.
 
 Each disk is a device of a layout whose only node is this machine. So placement, repair and redundancy are those of a
 cluster (docs/internals/cluster.md).
@@ -95,7 +95,7 @@ class DiskChanges:
         known = self._disks.known()
         for path in paths:
             if path in known:
-                raise CommandRefused("InvalidInput", f"{path} is a disk of this server already")
+                raise CommandRefused("InvalidInput", f"{path} is already a disk of this server")
             self._refuse_own_disk(path, only_working=True)
         self._disks.check_new(paths)
         cluster_id = self.found()
@@ -111,14 +111,16 @@ class DiskChanges:
         old = self._device_at(path)
         if self._disks.health(old.device_id).status == DEVICE_UP:
             raise CommandRefused(
-                "InvalidInput", f"the disk at {path} works. Unmount it and mount the new one there, then repeat this"
+                "InvalidInput",
+                f"the disk at {path} is still working. Unmount it, mount the new disk at that path, and repeat "
+                "this command",
             )
         self._refuse_own_disk(path, only_working=False)
         self._require_others(old, path)
         self._disks.check_new([path])
         new = self._disks.prepare(path, self.found())
         if new.device_id == old.device_id:
-            raise CommandRefused("InvalidInput", f"the disk at {path} is the old one, and is used again in a moment")
+            raise CommandRefused("InvalidInput", f"the disk at {path} is the old disk; it will be back in use shortly")
         self._disks.use({path: new.device_id})
         self.register([new])
         self._settle()
@@ -133,8 +135,8 @@ class DiskChanges:
         if self._copies is not None and PurePath(self._copies().path).is_relative_to(path):
             raise CommandRefused(
                 "DeleteConflict",
-                f"{path} has the database since a failover. Stop the server, unmount this disk and start the server, "
-                "which fails over to a standby; then remove the disk with --lost",
+                f"{path} has held the database since a failover. Stop the server, unmount this disk and start the "
+                "server, which fails over to a standby; then remove the disk with --lost",
             )
         if device.state == IN:
             placement = self._placement()
@@ -177,7 +179,7 @@ class DiskChanges:
         if other and (not only_working or self._disks.health(found).status == DEVICE_UP):
             raise CommandRefused(
                 "InvalidInput",
-                f"{path} has this server's disk from {other}, or a copy of it. A disk that was moved is found by its "
+                f"{path} contains this server's disk from {other}, or a copy of it. A moved disk is detected by its "
                 "id within seconds; a new disk must be empty",
             )
 
@@ -193,14 +195,14 @@ class DiskChanges:
         device = next((one for one in self._placement().devices.values() if one.device_id == device_id), None)
         if device is None:
             known = ", ".join(sorted(self._disks.known())) or "none"
-            raise CommandRefused("NoSuchEntity", f"{path} is no disk of this server; its disks are: {known}")
+            raise CommandRefused("NoSuchEntity", f"{path} is not a disk of this server; its disks are: {known}")
         return device
 
     def _require_others(self, device: Device, path: str) -> None:
         others = [one for one in _in_use(self._placement()) if one.number != device.number]
         if not any(self._disks.health(one.device_id).status == DEVICE_UP for one in others):
             raise CommandRefused(
-                "DeleteConflict", f"{path} is the last disk that works: add another one first (zapfs admin disk add)"
+                "DeleteConflict", f"{path} is the last working disk: add another one first (zapfs admin disk add)"
             )
 
     def _placement(self) -> Placement:
@@ -230,7 +232,7 @@ class DiskWatch:
             if self._is_up(device):
                 self._down_since.pop(number, None)
                 if device.state == OUT and device.silent and self._set_state(number, IN, silent=False):
-                    lines.append(f"disk {path} is back")
+                    lines.append(f"disk {path} is available again")
                 continue
             since = self._down_since.setdefault(number, now)
             others = any(one.number != number and self._is_up(one) for one in _in_use(placement))
@@ -240,7 +242,9 @@ class DiskWatch:
                 and 0 < self._out_after_s <= now - since
                 and self._set_state(number, OUT, silent=True)
             ):
-                lines.append(f"disk {path} has been down for {now - since:.0f} s: its data is made again on the others")
+                lines.append(
+                    f"disk {path} has been down for {now - since:.0f} s: its data is being rebuilt on the other disks"
+                )
         return lines
 
     def _is_up(self, device: Device) -> bool:

@@ -1,4 +1,4 @@
-"""Which gateways the managers' web console uses. Gateways tell in their heartbeats where they are reached."""
+"""Selects the gateways that the managers' web console uses. Gateways report their addresses in heartbeats."""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -59,14 +59,14 @@ class Gateways:
             if self._accepts(address.url):
                 self._last[kind] = address.url, self._monotonic()
                 return [address, *addresses[:number], *addresses[number + 1 :]]
-        raise Unavailable(f"no gateway answers this manager; asked: {', '.join(one.url for one in addresses)}")
+        raise Unavailable(f"this manager cannot reach any gateway; tried: {', '.join(one.url for one in addresses)}")
 
 
 def _why_none(kind: str, count: int) -> str:
     if not count:
-        return "no gateway is up: start one (zapfs metadata), or see why it has stopped"
+        return "no gateway is up: start one (zapfs metadata), or check why it has stopped"
     setting = "s3_bind" if kind == "s3" else "ops_bind"
     return (
-        f"gateways are up, but managers cannot reach their {setting}: bind it to an address of the network, and "
-        "upgrade gateways of an older release"
+        f"gateways are up, but managers cannot reach their {setting}: bind it to a network address, and upgrade "
+        "gateways that run an older release"
     )

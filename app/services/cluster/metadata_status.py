@@ -1,12 +1,19 @@
-"""How safe the database and the control state are. Without them, the fragments on the disks are of no use."""
+"""The redundancy of the database and the control state. Without them, the fragments on the disks are unusable."""
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, Final
+from urllib.parse import urlsplit
 
 from app.core.cluster import ClusterState
 from app.core.metadata_copies import MetadataCopies
-from app.core.placement.cluster_map import NodeHealth
+from app.core.placement.cluster_map import NodeHealth, NodeReport
+from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
+
+COMPONENTS: Final = ("database", "gateway", "manager", "backup")
+"""What can be a single point of failure in a cluster."""
+_OVERDUE_MS_MIN: Final = 60_000  # beyond two intervals, for the delays of the schedule and the heartbeats
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +24,12 @@ class MetadataStatus:
     - `problems`: what does not work now. `serving`: False when these keep every gateway from serving.
     - `single_points_of_failure`: what has no second copy.
     - `set_aside`, `verified_ms`: as in MetadataCopies.
+
+    In a cluster only:
+    - `replication`, `members`: as in DatabaseReport. A single server is not listed as a member.
+    - `backup`: None while no gateway reports on backups.
+    - `warnings`: members and backups that need attention, although the database works.
+    - `single_components`: the one of COMPONENTS that each of `single_points_of_failure` concerns.
     """
 
     database: str
@@ -27,6 +40,11 @@ class MetadataStatus:
     single_points_of_failure: tuple[str, ...] = ()
     set_aside: tuple[str, ...] = ()
     verified_ms: int = 0
+    replication: str = ""
+    members: tuple[DatabaseMember, ...] = ()
+    backup: BackupReport | None = None
+    warnings: tuple[str, ...] = ()
+    single_components: tuple[str, ...] = ()
 
     def as_json(self) -> dict[str, Any]:
         """For the admin API."""
@@ -47,28 +65,120 @@ def metadata_of_server(copies: MetadataCopies) -> MetadataStatus:
     )
 
 
-def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth]) -> MetadataStatus:
+def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], now_ms: int) -> MetadataStatus:
     """By the heartbeats of the gateways that are up. Replicas that no gateway has reported are not counted.
 
-    Every manager has the whole control state, so it outlives all of them but one."""
-    gateways = [one.report for one in health.values() if one.up and one.report and one.report.role == "metadata"]
+    Every manager has the whole control state, so it outlives all of their hosts but one."""
+    known = [(one.up, one.report) for one in health.values() if one.report and one.report.role == "metadata"]
+    gateways = [report for is_up, report in known if is_up]
     informed = [report for report in gateways if report.database]
-    replicas = min((report.database_replicas for report in informed), default=0)
+    worst = min([one for one in informed if not one.unready] or informed, key=_safety, default=None)
+    observed = (worst.database_report if worst else None) or DatabaseReport()
+    members = observed.members if observed.replication or len(observed.members) > 1 else ()
+    backup = _backup(gateways)
     by_reason: dict[str, list[str]] = {}
     for report in gateways:
         if report.unready:
             by_reason.setdefault(report.unready, []).append(report.node_id)
-    singles = []
-    if not informed:
-        singles.append("no gateway has reported the database's replicas, so it may be a single point of failure")
-    elif not replicas:
-        singles.append("the database has no synchronous replica, so it is a single point of failure")
-    if len(state.managers) == 1:
-        singles.append("there is only one manager, so the control state has a single point of failure")
+    if known and not gateways:
+        by_reason["no gateway is reachable"] = [report.node_id for _, report in known]
+    manager_hosts = Counter(address.rpartition(":")[0] or node_id for node_id, address in state.managers.items())
+    risks = _database_risk(worst), _gateway_risk(gateways), _manager_risk(manager_hosts), _backup_risk(backup, observed)
+    if known and not gateways:  # unknown is not safe
+        risks = risks[0], "no gateway is reachable", risks[2], "no gateway reports the database's backups"
+    singles = {component: risk for component, risk in zip(COMPONENTS, risks, strict=True) if risk}
     return MetadataStatus(
         ", ".join(sorted({report.database for report in informed})),
-        min(replicas, max(0, len(state.managers) - 1)),
+        min(worst.database_replicas if worst else 0, max(0, len(manager_hosts) - 1)),
         problems=tuple(f"{', '.join(sorted(names))} cannot serve: {why}" for why, names in sorted(by_reason.items())),
-        serving=not gateways or any(not report.unready for report in gateways),
-        single_points_of_failure=tuple(singles),
+        serving=not known or any(not report.unready for report in gateways),
+        single_points_of_failure=tuple(singles.values()),
+        replication=observed.replication,
+        members=members,
+        backup=backup,
+        warnings=(*_member_warnings(members), *_backup_warnings(backup, now_ms)),
+        single_components=tuple(singles),
     )
+
+
+def _safety(report: NodeReport) -> tuple[int, int, str]:
+    """Gateways observe at different moments and over different networks. The status shows the worst view."""
+    members = report.database_report.members if report.database_report else ()
+    return report.database_replicas, sum(member.state == SYNCED for member in members), report.node_id
+
+
+def _backup(gateways: Iterable[NodeReport]) -> BackupReport | None:
+    """A gateway that cannot read the database repeats what it read last, so ready ones come first."""
+    reports = [(not one.unready, one.database_report.backup) for one in gateways if one.database_report]
+    if not reports:
+        return None
+    return max(reports, key=lambda one: (bool(one[1].destination), one[0], one[1].last_ms or 0, one[1].error))[1]
+
+
+def _database_risk(report: NodeReport | None) -> str:
+    if report is None:
+        return "no gateway has reported the database's replicas, so it may be a single point of failure"
+    if report.database_replicas:
+        return ""
+    observed = report.database_report or DatabaseReport()
+    if report.database_report and not observed.members:
+        return f"{report.node_id} has no recent observation of the database, so it may be a single point of failure"
+    if len(observed.members) < 2:
+        return "the database has no synchronous replica, so it is a single point of failure"
+    synced = [member for member in observed.members if member.state == SYNCED]
+    for host, count in Counter(member.host for member in synced).most_common(1):
+        if count > 1:
+            return f"{count} database members run on the host {host}, so that host is a single point of failure"
+    return f"synced database members: {len(synced)} of {len(observed.members)}, too few to tolerate a host failure"
+
+
+def _gateway_risk(gateways: Sequence[NodeReport]) -> str:
+    ready = [report for report in gateways if not report.unready]
+    hosts = {_host_of(report) for report in ready}
+    if len(ready) == 1:
+        return f"{ready[0].node_id} is the only gateway that serves, so it is a single point of failure"
+    return f"all gateways run on the host {hosts.pop()}, so it is a single point of failure" if len(hosts) == 1 else ""
+
+
+def _host_of(gateway: NodeReport) -> str:
+    try:
+        return urlsplit(gateway.admin_url or gateway.s3_url).hostname or gateway.node_id
+    except ValueError:
+        return gateway.node_id
+
+
+def _manager_risk(hosts: Counter[str]) -> str:
+    if hosts.total() == 1:
+        return "there is only one manager, so the control state has a single point of failure"
+    for host, count in hosts.most_common(1):
+        if 2 * count >= hosts.total():
+            return f"the managers lose their majority if the host {host} fails, so it is a single point of failure"
+    return ""
+
+
+def _backup_risk(backup: BackupReport | None, observed: DatabaseReport) -> str:
+    if backup is None:
+        return ""
+    if not backup.destination:
+        return "the database has no scheduled backup: set database_backup_to on the gateways"
+    if backup.last_ms is None:
+        return "no gateway could read the time of the last database backup, so there may be none"
+    if not backup.last_ms:
+        return f"the database has no verified backup at {backup.destination}"
+    if backup.host and {member.host for member in observed.members if member.host} == {backup.host}:
+        return f"the database and its backups are on the same host, {backup.host}"
+    return ""
+
+
+def _member_warnings(members: Sequence[DatabaseMember]) -> Iterator[str]:
+    for member in members:
+        if member.state not in (SYNCED, UNKNOWN):
+            state = "a donor" if member.state == DONOR else member.state
+            yield f"database member {member.address} is {state}" + (f": {member.detail}" if member.detail else "")
+
+
+def _backup_warnings(backup: BackupReport | None, now_ms: int) -> Iterator[str]:
+    if backup is not None and backup.error:
+        yield f"the last database backup failed: {backup.error}"
+    if backup is not None and backup.last_ms and now_ms - backup.last_ms > 2_000 * backup.interval_s + _OVERDUE_MS_MIN:
+        yield f"the database backup is overdue: the newest one is {(now_ms - backup.last_ms) // 60_000} minutes old"

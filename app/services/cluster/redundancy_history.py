@@ -33,6 +33,7 @@ def level_of(counts: Mapping[str, int], down: int, spare: int, *, settled: bool)
     return FULL if settled else UNKNOWN
 
 
+_STALLED_MS: Final = 30_000  # counts of waiting work are refreshed several times within this
 _PERCENT_MIN: Final = 5  # with less done, nobody can tell how long the rest takes
 
 
@@ -47,6 +48,7 @@ class RedundancyHistory:
         self._spells: Spells = dict(spells or {})
         self._keep = keep
         self._comparing: set[str] = set()  # subjects whose waiting work is groups, not chunks
+        self._last_change: dict[str, tuple[int, int]] = {}  # subject -> what waits, and since when
 
     def observe(self, levels: Mapping[str, tuple[str, int]]) -> None:
         """`levels`: the level of every subject, and what waits for work. To be called every few seconds."""
@@ -58,6 +60,9 @@ class RedundancyHistory:
                 since_ms, most, most_ms = self._spells.get(subject, [now_ms, 0, now_ms])
                 restarts = waiting >= most or not waiting or (level == UNKNOWN) != (subject in self._comparing)
                 spells[subject] = [since_ms, *((waiting, now_ms) if restarts else (most, most_ms))]
+        seen = {subject: (levels[subject][1], self._now_ms()) for subject in spells}
+        same = {subject: old for subject, old in self._last_change.items() if seen.get(subject, (-1,))[0] == old[0]}
+        self._last_change = seen | same
         self._comparing = {subject for subject, (level, _) in levels.items() if level == UNKNOWN}
         self._spells = spells
         if {subject: spell[0] for subject, spell in spells.items()} != before:
@@ -65,7 +70,7 @@ class RedundancyHistory:
 
     def progress(self, subject: str, level: str, waiting: int) -> JsonObject:
         """`since_ms`: 0 while it is full. `restored_percent`, `done_ms`: of the work that makes it full again, None
-        while that cannot be told."""
+        while that cannot be told, or when the work has stalled."""
         since_ms, most, most_ms = self._spells.get(subject, [0, 0, 0])
         told: JsonObject = {
             "since_ms": since_ms if level != FULL else 0,
@@ -82,7 +87,18 @@ class RedundancyHistory:
             return told
         done = max(0, most - waiting)
         told["restored_percent"] = done * 100 // most
-        if done * 100 >= most * _PERCENT_MIN:
+        if done * 100 >= most * _PERCENT_MIN and not self._is_stalled(subject, waiting, done, most_ms):
             now_ms = self._now_ms()
             told["done_ms"] = now_ms + (now_ms - most_ms) * waiting // done
         return told
+
+    def _is_stalled(self, subject: str, waiting: int, done: int, begun_ms: int) -> bool:
+        """Whether nothing was restored in the time that all the rest should have taken."""
+        last, changed_ms = self._last_change.get(subject, (-1, 0))
+        expected_ms = (changed_ms - begun_ms) * waiting // done
+        return last == waiting and self._now_ms() - changed_ms > max(_STALLED_MS, expected_ms)
+
+
+def has_stalled(restored_percent: int | None, done_ms: int | None) -> bool:
+    """Whether a result of `progress` is that of stalled work: far enough for an estimate, but without one."""
+    return restored_percent is not None and restored_percent >= _PERCENT_MIN and not done_ms

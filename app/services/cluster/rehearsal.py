@@ -1,4 +1,4 @@
-"""What a change of devices or disks means for redundancy and space, before it is made.
+"""Previews how a change of devices or disks affects redundancy and free space.
 
 The change is made in a copy of the control state, by the same code and with the same refusals.
 """
@@ -64,7 +64,7 @@ class Rehearsal:
         space = _space(before, after, reports)
         effects = change_effects(before, after)
         if space["bytes_used"] > space["bytes_total_after"]:
-            effects.append("the devices that stay have no room for everything: add others first")
+            effects.append("the remaining devices do not have enough space for all data: add devices first")
         stored = {number for one in self._heartbeats.health().values() for number in _stored_profiles(one.report)}
         return {
             "dry_run": True,

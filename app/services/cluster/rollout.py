@@ -1,4 +1,4 @@
-"""How far the rollout of a release is: what each node runs, and when all nodes read the newest formats.
+"""The progress of a rolling upgrade: the release of each node, and whether all nodes read the newest formats.
 
 While a node cannot read a new format, no node writes it. The managers' leader then raises the level in the control
 state, for good; nodes that are too old for it are refused. See docs/upgrading.md.

@@ -1,4 +1,4 @@
-"""Finds chunks that the database refers to and that no disk has anything of.
+"""Finds chunks that the database refers to but that have no fragment on any disk.
 
 Sweeps start from the fragments on the disks, so they cannot see such a chunk. The census starts from the database.
 """

@@ -1,4 +1,4 @@
-"""Blobs that writers reported as incomplete and that nobody could complete yet, mostly because a device is away.
+"""Blobs that writers reported as incomplete and that are not repaired yet, usually because a device is unreachable.
 
 Sweeps do not count blobs that may still be being written, and come back to a group only after a while. So these are
 counted here until sweeps do, and tried again as soon as a device returns.

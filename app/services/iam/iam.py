@@ -319,7 +319,7 @@ def _check_session_seconds(seconds: int) -> int:
 
 _RULES: Final[Mapping[str, ValueRule]] = value_rules(
     name=(r"[A-Za-z0-9+=,.@_-]{1,64}", "1..64 letters, digits or one of +=,.@_-"),
-    access_key=(r"[A-Za-z0-9_.-]{3,128}", "3..128 letters, digits, '_', '.' or '-'"),
+    access_key=(r"[A-Za-z0-9_.@+'-]{3,128}", "3..128 letters, digits or one of _.@+'-"),
     secret_key=(r"[\x21-\x7e]{8,128}", "8..128 printable ASCII characters without spaces"),
     account_id=(r"[0-9]{12}", "12 digits"),
     canonical_id=(r"[A-Za-z0-9_-]{1,64}", "1..64 letters, digits, '_' or '-'"),

@@ -1,73 +1,258 @@
 """Creates the users, groups, roles and policies that another store has exported.
 
-Everything is tried on a copy of the control state first. What cannot be created is left out and told; what exists stays
-as it is, so an import can be repeated.
+Everything is tried on a copy of the control state first. What cannot be created is left out and reported. An import
+can be repeated: it applies the source's changes to the users it created, unless they were changed here too.
 """
 
+import hmac
 from collections.abc import Callable
-from typing import NamedTuple
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
 
-from app.core.cluster.commands import SeedAccount
-from app.core.cluster.identity_exports import IdentityExport, read_export
-from app.core.cluster.state import Holder
+from app.core.cluster import Account, Role, User, Who
+from app.core.cluster.commands import SeedAccount, SeedEntity, SeedPolicy
+from app.core.cluster.identity_exports import AWS, SEAWEEDFS, IdentityExport, read_export
+from app.core.cluster.identity_names import ORIGIN_TAG, LocalNames, permissions_digest
+from app.core.cluster.state import ENTITY_FIELDS, Holder, principal_of_user
 from app.core.errors import CommandRefused
+from app.core.policy.minio import USER_NAME_TAG
 from app.services.context import ClockAndIds, CommandSubmitter
-from app.services.iam.iam import DryRunCluster, Iam, InvalidSeed, Seeder
+from app.services.iam.iam import Accounts, DryRunCluster, Iam, InvalidSeed, Seeder
+
+_PERMISSIONS_TAG: Final = "imported-permissions"
+"""The digest of a user's permissions after its last import. If it still matches, they have no local changes."""
 
 
 class ImportReport(NamedTuple):
-    """`created`, `refused`, `remarks`: a line for each thing."""
+    """A line for each thing. `incomplete`: the remarks on what the source has and this server does not."""
 
     source: str
     created: list[str]
     refused: list[str]
     remarks: list[str]
+    incomplete: list[str]
+
+
+class Sealing(NamedTuple):
+    """`seal(access_key, secret)` encrypts a secret for storage; `unseal(access_key, sealed)` decrypts it."""
+
+    seal: Callable[[str, str], bytes]
+    unseal: Callable[[str, bytes], str]
 
 
 class IdentityImport:
-    """`commands`: to the cluster. `seal`: as in Accounts."""
+    """`commands`: to the cluster."""
 
-    def __init__(self, commands: CommandSubmitter, sources: ClockAndIds, seal: Callable[[str, str], bytes]) -> None:
+    def __init__(self, commands: CommandSubmitter, sources: ClockAndIds, sealing: Sealing) -> None:
         self._commands = commands
         self._sources = sources
-        self._seal = seal
+        self._sealing = sealing
 
-    def run(self, account: str, content: bytes, *, dry_run: bool) -> ImportReport:
-        """Create in an account what a file has. Raises CommandRefused for a file that cannot be read."""
+    def run(self, account: str, content: bytes, *, dry_run: bool, root_user: str = "") -> ImportReport:
+        """Create in an account what a file has. `root_user`: see read_export. Raises CommandRefused for a file that
+        cannot be read."""
         cluster = self._commands.cluster
-        export = read_export(content, cluster.state().accounts[account].account_id)
+        export = read_export(content, cluster.state().accounts[account].account_id, self._commands.now_ms(), root_user)
         trial = DryRunCluster(cluster.state())
-        commands = CommandSubmitter(trial, self._sources, self._commands.identities)
-        created, refused = self._create(account, export, commands)
-        if not dry_run:
-            for command in trial.commands:
-                outcome = cluster.submit(command)
-                if outcome.error:  # somebody else changed the same thing meanwhile
-                    refused.append(outcome.message)
-        return ImportReport(export.source, created, refused, export.remarks)
 
-    def _create(self, account: str, export: IdentityExport, commands: CommandSubmitter) -> tuple[list[str], list[str]]:
-        created: list[str] = []
-        refused: list[str] = []
-        for policy in export.policies:
-            self._try(commands, SeedAccount(account, policies=(policy,)), created, refused)
-        for entity in export.entities:
-            made = self._try(commands, SeedAccount(account, entities=(entity,)), created, refused)
-            if made and entity.kind == "user" and entity.name in export.disabled:
-                Iam(commands).set_disabled(Holder(account, entity.name), True)
-                created.append(f"user {entity.name} of {account} is disabled, as it was")
-        return created, refused
+        def submitter(to: DryRunCluster) -> CommandSubmitter:
+            return CommandSubmitter(to, self._sources, self._commands.identities)
 
-    def _try(self, commands: CommandSubmitter, seed: SeedAccount, created: list[str], refused: list[str]) -> bool:
-        """Create something with all that belongs to it, or nothing. Returns whether it was created."""
-        trial = DryRunCluster(commands.cluster.state())
-        within = CommandSubmitter(trial, self._sources, commands.identities)
+        plan = _Plan(account, export, trial, submitter, self._sealing)
+        plan.make()
+        for command in () if dry_run else trial.commands:
+            outcome = cluster.submit(command)
+            if outcome.error:  # the later commands rely on this one, which may have attached a Deny
+                plan.refused.append(f"the import stopped at a concurrent change; run it again: {outcome.message}")
+                break
+        remarks = list(dict.fromkeys(export.remarks))
+        return ImportReport(export.source, plan.created, plan.refused, remarks, export.incomplete)
+
+
+class _Plan:
+    """Applies an export to `trial`, which records the commands."""
+
+    def __init__(
+        self,
+        account: str,
+        export: IdentityExport,
+        trial: DryRunCluster,
+        submitter: Callable[[DryRunCluster], CommandSubmitter],
+        sealing: Sealing,
+    ) -> None:
+        self._account_name = account
+        self._export = export
+        self._trial = trial
+        self._submitter = submitter
+        self._sealing = sealing
+        self._names = LocalNames(export)
+        self._seen: set[tuple[str, str]] = set()
+        self._users: set[str] = set()
+        self.created: list[str] = []
+        self.refused = [f"{name}: {reason}" for name, reason in export.unreadable.items()]
+
+    def make(self) -> None:
+        for policy in self._export.policies:
+            self._step("policy", policy.name, partial(self._policy, policy))
+        for entity in self._export.entities:
+            self._step(entity.kind, entity.name, partial(self._entity, entity))
+        for entity in self._export.entities:
+            if entity.kind == "user" and not self._names.is_accepted(entity):
+                self._disable_earlier_import(entity)
+        for user in self._account(self._submitter(self._trial)).users.values():
+            is_imported = user.tags.get(ORIGIN_TAG, "").startswith(f"{self._export.source}:")
+            if is_imported and user.name not in self._users and not user.disabled:
+                self._export.report_missing(
+                    f"user {user.name} was imported earlier but not by this import; if it was removed from the "
+                    "source, disable it"
+                )
+
+    def _disable_earlier_import(self, refused: SeedEntity) -> None:
+        """What was refused this time may be a new restriction of a user that exists here."""
+        commands = self._submitter(self._trial)
+        for user in self._account(commands).users.values():
+            if user.tags.get(ORIGIN_TAG) == self._names.origin(refused) and not user.disabled:
+                Iam(commands).set_disabled(Holder(self._account_name, user.name), True)
+                self.created.append(f"user {user.name} of {self._account_name} is disabled: it cannot be updated")
+
+    def _account(self, commands: CommandSubmitter) -> Account:
+        return commands.cluster.state().accounts[self._account_name]
+
+    def _step(self, kind: str, name: str, apply: Callable[[CommandSubmitter], tuple[str, list[str]]]) -> None:
+        """Apply all commands for one thing, or none. `apply` returns its local name and lines on what it did."""
+        attempt = DryRunCluster(self._trial.state())
         try:
-            made = Seeder(within, self._seal).create_missing((seed,)).made
+            if (kind, name) in self._seen:
+                raise CommandRefused("EntityAlreadyExists", f"the file has a second {kind} with this name")
+            self._seen.add((kind, name))
+            local, lines = apply(self._submitter(attempt))
         except (InvalidSeed, CommandRefused) as error:
-            refused.append(str(error))
-            return False
-        for command in trial.commands:
-            commands.cluster.submit(command)
-        created += made
-        return bool(made)
+            cause = error.__cause__ if isinstance(error, InvalidSeed) else error
+            self.refused.append(f"{name}: {getattr(cause, 'message', cause)}")
+            return
+        for command in attempt.commands:
+            self._trial.submit(command)
+        self._names.accept(kind, name, local)
+        self._users |= {local} if kind == "user" else set()
+        self.created += lines
+        if local != name:
+            self._export.remarks.append(f"{name} is imported as {local}")
+
+    def _create(self, commands: CommandSubmitter, seed: SeedAccount) -> list[str]:
+        return Seeder(commands, self._sealing.seal).create_missing((seed,)).made
+
+    def _policy(self, source: SeedPolicy, commands: CommandSubmitter) -> tuple[str, list[str]]:
+        seed = self._names.policy(self._account(commands), source)
+        return seed.name, self._create(commands, SeedAccount(self._account_name, policies=(seed,)))
+
+    def _entity(self, source: SeedEntity, commands: CommandSubmitter) -> tuple[str, list[str]]:
+        account = self._account(commands)
+        is_disabled = source.kind == "user" and source.name in self._export.disabled
+        seed = self._names.entity(account, source)
+        existing = getattr(account, ENTITY_FIELDS[seed.kind]).get(seed.name)
+        if isinstance(existing, User | Role):
+            return seed.name, self._revisit(commands, existing, seed, is_disabled=is_disabled)
+        # Keys come last, so that an interrupted import leaves no user who can sign in without its restrictions.
+        lines = self._create(commands, SeedAccount(account.name, entities=(replace(seed, keys=()),)))
+        if seed.kind == "user":
+            holder = Holder(account.name, seed.name)
+            self._check_user_name(commands, source.name, seed.name)
+            self._record_permissions(commands, seed.name)
+            if is_disabled:
+                Iam(commands).set_disabled(holder, True)
+                lines.append(f"user {seed.name} of {account.name} remains disabled")
+            for key in seed.keys:
+                Accounts(commands, self._sealing.seal).add_key(holder, key.access_key, key.secret_key)
+        return seed.name, lines
+
+    def _check_user_name(self, commands: CommandSubmitter, source_name: str, name: str) -> None:
+        """Only MinIO's policies are translated for users who have another name here."""
+        account = self._account(commands)
+        if name != source_name and self._export.source == SEAWEEDFS:
+            policies = principal_of_user(account, account.users[name]).identity
+            if any("aws:username" in policy.text.lower() for policy in policies):
+                raise CommandRefused("InvalidInput", "its policies refer to its user name, which cannot be kept")
+
+    def _record_permissions(self, commands: CommandSubmitter, name: str) -> None:
+        if self._export.source != AWS:
+            account = self._account(commands)
+            user = account.users[name]
+            tags = {**user.tags, _PERMISSIONS_TAG: permissions_digest(account, user)}
+            Iam(commands).set_tags(Who(account.name, "user", name), tags)
+
+    def _revisit(
+        self, commands: CommandSubmitter, existing: User | Role, seed: SeedEntity, *, is_disabled: bool
+    ) -> list[str]:
+        """Compare a user or role that exists with the source's."""
+        account = self._account(commands)
+        lines = self._revoke(commands, existing, seed, is_disabled=is_disabled) if isinstance(existing, User) else []
+        name_tag = {tag: value for tag, value in seed.tags.items() if tag == USER_NAME_TAG}
+        wanted = replace(existing, inline=seed.inline, attached=seed.attached, boundary=seed.boundary, tags=name_tag)
+        wanted = replace(wanted, groups=seed.groups) if isinstance(wanted, User) else wanted
+        present = permissions_digest(account, existing)
+        if present == permissions_digest(account, wanted):
+            return lines
+        if isinstance(existing, User) and existing.tags.get(_PERMISSIONS_TAG) == present:
+            self._replace_permissions(commands, self._account(commands).users[seed.name], seed)
+            return [*lines, f"user {seed.name} of {account.name} was updated with the source's permissions"]
+        self._export.report_missing(
+            f"{seed.kind} {seed.name} already exists with permissions that differ from the source, and is unchanged; "
+            "to replace them, delete it and import again"
+        )
+        return lines
+
+    def _revoke(self, commands: CommandSubmitter, user: User, seed: SeedEntity, *, is_disabled: bool) -> list[str]:
+        """Refuse the credentials that the source refuses. Nothing is enabled again."""
+        holder, lines = Holder(self._account_name, user.name), []
+        if is_disabled and not user.disabled:
+            Iam(commands).set_disabled(holder, True)
+            lines.append(f"user {user.name} of {holder.account} is disabled, as it is at the source")
+        elif user.disabled and not is_disabled:
+            self._export.remarks.append(
+                f"user {user.name} is disabled locally but not at the source, and stays disabled"
+            )
+        secrets = {key.access_key: key.secret_key for key in seed.keys}
+        for key in user.keys:
+            secret = secrets.pop(key.access_key, None)
+            is_changed = secret is not None and not hmac.compare_digest(
+                secret.encode(errors="replace"), self._sealing.unseal(key.access_key, key.sealed_secret).encode()
+            )
+            if is_changed:
+                self._export.report_missing(
+                    f"key {key.access_key} has a different secret at the source, and is inactive locally; create it "
+                    "again"
+                )
+            if key.active and (is_changed or key.access_key in self._export.revoked_keys):
+                Accounts(commands, self._sealing.seal).set_key_active(holder, key.access_key, False)
+                lines.append(f"key {key.access_key} of {user.name} is inactive")
+        for access_key in secrets:
+            self._export.report_missing(
+                f"user {user.name} already exists without the key {access_key}, which is skipped"
+            )
+        return lines
+
+    def _replace_permissions(self, commands: CommandSubmitter, user: User, seed: SeedEntity) -> None:
+        """The user is disabled meanwhile: half of its policies may allow more than all of them."""
+        iam, who, holder = (
+            Iam(commands),
+            Who(self._account_name, "user", user.name),
+            Holder(self._account_name, user.name),
+        )
+        iam.set_disabled(holder, True)
+        for name in user.inline:
+            iam.delete_inline(who, name)
+        for arn in user.attached:
+            iam.detach(who, arn)
+        for group in user.groups:
+            iam.set_member(who.account, group, user.name, False)
+        for name, text in seed.inline.items():
+            iam.put_inline(who, name, text)
+        for arn in seed.attached:
+            iam.attach(who, arn)
+        for group in seed.groups:
+            iam.set_member(who.account, group, user.name, True)
+        iam.set_boundary(who, seed.boundary)
+        iam.set_tags(who, {**user.tags, **seed.tags})
+        self._record_permissions(commands, user.name)
+        iam.set_disabled(holder, user.disabled)

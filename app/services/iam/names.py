@@ -23,18 +23,18 @@ NAME_RULES: Final[Mapping[str, ValueRule]] = value_rules(
     role=(rf"[{_WORD_CHARS}+=,.@-]{{1,64}}", f"1..64 {_NAME_TEXT}"),
     group=(rf"[{_WORD_CHARS}+=,.@-]{{1,128}}", f"1..128 {_NAME_TEXT}"),
     policy=(rf"[{_WORD_CHARS}+=,.@-]{{1,128}}", f"1..128 {_NAME_TEXT}"),
-    path=(r"/|/[\x21-\x7e]{1,510}/", '"/", or up to 512 printable characters between two of them'),
+    path=(r"/|/[\x21-\x7e]{1,510}/", '"/", or up to 512 printable characters that begin and end with "/"'),
     policy_path=(
         rf"(?=.{{1,512}}\Z)(/[{_WORD_CHARS}.,+@=-]+)*/",
-        f'"/", or up to 512 {_NAME_TEXT} between single ones of them',
+        f'"/", or up to 512 {_NAME_TEXT}, enclosed and separated by single slashes',
     ),
     tag_key=(
         rf"(?!(?i:aws):)[{_TAG_CHARS}]{{1,128}}",
-        '1..128 letters, digits, blanks or one of _.:/=+@-, not "aws:…"',
+        '1..128 letters, digits, spaces or one of _.:/=+@-, not "aws:…"',
     ),
     tag_value=(
         rf"(?!(?i:aws):)[{_TAG_CHARS}]{{0,256}}",
-        'up to 256 letters, digits, blanks or one of _.:/=+@-, not "aws:…"',
+        'up to 256 letters, digits, spaces or one of _.:/=+@-, not "aws:…"',
     ),
     description=(rf"[{_LATIN1_CHARS}]{{0,1000}}", "up to 1000 printable characters of Latin-1"),
     policy_description=(r"[^\x00-\x08\x0b\x0c\x0e-\x1f\x7f\ud800-\udfff\ufffe\uffff]{0,1000}", "up to 1000 characters"),

@@ -123,7 +123,9 @@ class SessionIssuer:
         )
         token = self._seal(session)
         if len(token) > limits.SESSION_TOKEN_CHARS_MAX:
-            raise CommandRefused("PackedPolicyTooLarge", "The session's policies and tags are too large together.")
+            raise CommandRefused(
+                "PackedPolicyTooLarge", "The combined size of the session's policies and tags is too large."
+            )
         percent = -(-100 * len(token) // limits.SESSION_TOKEN_CHARS_MAX)
         return IssuedCredentials(session, token, *_arn_and_unique_id(account.account_id, session), percent)
 
@@ -328,7 +330,8 @@ def seconds_of(requested: int | None, default: int, maximum: int) -> int:
     seconds = min(default, maximum) if requested is None else requested
     if not limits.SESSION_SECONDS_MIN <= seconds <= maximum:
         raise CommandRefused(
-            "ValidationError", f"The requested DurationSeconds must lie in {limits.SESSION_SECONDS_MIN}..{maximum}."
+            "ValidationError",
+            f"The requested DurationSeconds must be in the range {limits.SESSION_SECONDS_MIN}..{maximum}.",
         )
     return seconds
 
@@ -377,7 +380,7 @@ _SECONDS_CLAIM: Final = "https://aws.amazon.com/session_duration"
 _SESSION_CLAIMS: Final = ("aud", "sub", "amr", "oaud")
 _NOT_IN_NAMES: Final = re.compile(r"[^\w+=,.@-]", re.ASCII)
 _SECONDS: Final = re.compile(r"[0-9]{1,9}", re.ASCII)
-_LOGIN_FAILED: Final = "The username or password is wrong, or no role is mapped to this user (ldap_role_of)."
+_LOGIN_FAILED: Final = "The username or password is wrong, or no role is mapped to this user (ldap_role_map)."
 
 
 class WebIdentityCredentials(NamedTuple):

@@ -189,7 +189,9 @@ def collect_fragments(profile: Profile, blob_id: BlobId, sources: Sequence[Fragm
     while len(found) < profile.needed:
         batch = _next_batch(left, found, profile.needed)
         if not batch:
-            raise too_few_error(failures, f"{len(found)} of {profile.needed} fragments needed of blob {blob_id.hex()}")
+            raise too_few_error(
+                failures, f"{len(found)} of {profile.needed} required fragments of blob {blob_id.hex()}"
+            )
         reads = [
             run_beside(result_or_error, partial(source.device.read_fragment, fragment_id(blob_id, source.index)))
             for source in batch
@@ -221,10 +223,10 @@ def reconstruct(
 def too_few_error(failures: Sequence[StoreError], what: str) -> StoreError:
     """The error for too few readable fragments: Missing only when every source answered that it has none."""
     if all(isinstance(failure, Missing) for failure in failures):
-        return Missing(f"no device has enough of it: {what}")
+        return Missing(f"too few fragments exist: {what}")
     if not any(isinstance(failure, Unavailable | Full | Conflict) for failure in failures):
         return Corrupt(f"too many fragments are damaged: {what}")
-    return Unavailable(f"too few devices answer: {what}")
+    return Unavailable(f"too few devices respond: {what}")
 
 
 def _next_batch(left: list[FragmentHolder], found: Mapping[int, memoryview], needed: int) -> list[FragmentHolder]:

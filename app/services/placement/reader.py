@@ -188,7 +188,7 @@ class FragmentSources:
             return Corrupt(f"blob {self.blob_id.hex()} has too few readable fragments")
         needed = self.profile.needed
         why = "; ".join(f"device {number}: {error}" for (_, number), error in sorted(self.failures.items())[:4])
-        return Unavailable(f"blob {self.blob_id.hex()}: {found} of {needed} fragments needed are readable ({why})")
+        return Unavailable(f"blob {self.blob_id.hex()}: {found} of {needed} required fragments are readable ({why})")
 
     def close(self) -> None:
         """Close every device's reader; those still in use are closed when they are returned."""

@@ -6,7 +6,7 @@ put below the quorum leaves nothing behind. See docs/internals/cluster.md.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from heapq import merge
 from typing import NamedTuple
@@ -299,6 +299,22 @@ class WriteProgress:
             return False
         return len(set(self.durable.values())) >= write_quorum(self._profile, self._devices_up)
 
+    def awaits_host_redundancy(self, node_of: Callable[[int], str], late: Container[FragmentWrite]) -> bool:
+        """Whether the loss of one host would lose the chunk now, but not once the pending writes are done. That happens
+        when a host stores several fragments. Writes that are `late` or unlikely to succeed do not count."""
+        durable = [(fragment, node_of(device)) for fragment, device in self.durable.items()]
+        if self._survives_any_host(durable):
+            return False
+        expected = (step for step in self.pending if step not in late and self._is_promising(step.device))
+        return self._survives_any_host([*durable, *((step.fragment, node_of(step.device)) for step in expected)])
+
+    def _survives_any_host(self, fragments: Sequence[tuple[int, str]]) -> bool:
+        """`fragments`: the index and the host of each."""
+        return all(
+            len({index for index, host in fragments if host != lost}) >= self._profile.needed
+            for lost in {host for _, host in fragments}
+        )
+
     @property
     def is_complete(self) -> bool:
         """Whether every fragment is durable on its home device."""
@@ -311,7 +327,7 @@ class WriteProgress:
         devices = len(set(self.durable.values()))
         why = "; ".join(f"device {number}: {error}" for number, error in sorted(self.failures.items())[:4])
         needed = write_quorum(self._profile, self._devices_up)
-        what = f"{devices} of {needed} devices needed stored the chunk ({why or 'too few devices'})"
+        what = f"{devices} of {needed} required devices stored the chunk ({why or 'too few devices'})"
         full = bool(self.failures) and all(isinstance(error, Full) for error in self.failures.values())
         return Full(what) if full else DataUnavailable(what)
 
@@ -373,7 +389,7 @@ class FragmentWriter:
         attempt = _QuorumWrite(self._deps, name, fragments, progress, self._slow_devices)
         attempt.ended = partial(self._end, memory)
         try:
-            attempt.run_until(lambda: progress.has_quorum, self._deps.now_s() + limits.PUT_SECONDS_MAX)
+            attempt.run_until(attempt.may_acknowledge, self._deps.now_s() + limits.PUT_SECONDS_MAX)
         except BaseException:
             self._run_in_background(attempt.abandon)
             raise
@@ -443,6 +459,17 @@ class _QuorumWrite:
         self._late: set[FragmentWrite] = set()
         for step in progress.begin():
             self._start(step)
+
+    def may_acknowledge(self) -> bool:
+        """Whether the put can return: it has its quorum, and waiting would not protect it from the loss of a host."""
+        progress = self._progress
+        return progress.has_quorum and not (
+            progress.pending and progress.awaits_host_redundancy(self._node_of, self._late)
+        )
+
+    def _node_of(self, number: int) -> str:
+        device = self._deps.placement().devices.get(number)
+        return "" if device is None else device.node_id
 
     def run_until(self, enough: Callable[[], bool], until_s: float) -> None:
         """Process answers and start further writes until `enough()`, until no write is in flight, or until

@@ -4,7 +4,7 @@ Every operation is authorized before its request body is read. Bucket configurat
 changed in one transaction.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -12,7 +12,17 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import Conflict, Missing, S3Error
-from app.core.model import NULL_VERSION_REF, Bucket, BucketId, ListedObject, RefId, Upload, Version, Versioning
+from app.core.model import (
+    NULL_VERSION_REF,
+    Bucket,
+    BucketId,
+    ListedObject,
+    RefId,
+    TierState,
+    Upload,
+    Version,
+    Versioning,
+)
 from app.core.s3 import buckets, encryption
 from app.core.s3 import headers as rules
 from app.core.s3.acl import (
@@ -28,7 +38,7 @@ from app.core.s3.acl import (
 )
 from app.core.s3.buckets import ConfigKind, NamedConfigKind
 from app.core.s3.encryption import SSE_S3
-from app.core.s3.headers import Tags
+from app.core.s3.headers import STANDARD, Tags
 from app.core.s3.listing import ListingPage, ListingQuery, list_page
 from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import parse_version_id
@@ -107,7 +117,7 @@ class Buckets:
         """
         bucket = self._new_bucket(call, name, settings)
         if self._store.buckets_count(bucket.owner) >= limits.BUCKETS_PER_ACCOUNT_MAX:
-            raise self._name_taken_error(call, name) if self.is_own(call, name) else S3Error("TooManyBuckets")
+            raise self._name_taken_error(call, name) if self.own(call, name) else S3Error("TooManyBuckets")
         try:
             self._store.bucket_create(bucket)
         except Conflict:
@@ -155,12 +165,13 @@ class Buckets:
             raise S3Error("AccessDenied", reason="anonymous callers cannot own buckets")
         self._guard.require_permission(call, bucket, action)
 
-    def is_own(self, call: RequestContext, name: str) -> bool:
-        """Whether the caller's account owns a bucket of this name."""
+    def own(self, call: RequestContext, name: str) -> Bucket | None:
+        """The bucket of this name, if the caller's account owns it."""
         try:
-            return self._store.bucket_get(name).owner == call.caller.canonical_id
+            bucket = self._store.bucket_get(name)
         except Missing:
-            return False
+            return None
+        return bucket if bucket.owner == call.caller.canonical_id else None
 
     def _name_taken_error(self, call: RequestContext, name: str) -> S3Error:
         try:
@@ -490,6 +501,17 @@ class Listing:
         take_turn(query.keys_max)
         with call.stages.timed("list"):
             return list_page(scan, query)
+
+    def tier_states(self, call: RequestContext, objects: Iterable[ListedObject]) -> list[TierState | None]:
+        """For each object of the page that `call` has just listed, its state in a tier. Reads one version for each
+        object outside the class STANDARD."""
+        bucket = call.stages.bucket
+        assert bucket is not None
+        return [None if each.storage_class == STANDARD else self._tier_state(bucket, each) for each in objects]
+
+    def _tier_state(self, bucket: Bucket, listed: ListedObject) -> TierState | None:
+        newest = self._store.versions_scan(bucket.bucket_id, listed.key, None, listed.key + b"\0", 1)
+        return newest[0].attributes.tier if newest and newest[0].modified_ms == listed.modified_ms else None
 
     def versions(
         self, call: RequestContext, bucket: str, expected_owner: str, query: ListingQuery, after_version: str = ""

@@ -15,8 +15,9 @@ from typing import Final, NamedTuple
 from app.core import checksums, limits
 from app.core.checksums import DEFAULT_ALGORITHM as DEFAULT_CHECKSUM
 from app.core.checksums import DeclaredChecksums
-from app.core.errors import Conflict, Missing, S3Error
+from app.core.errors import Conflict, Missing, Outdated, S3Error
 from app.core.model import (
+    NO_LOCK,
     NULL_VERSION,
     Attributes,
     BodyPiece,
@@ -33,15 +34,18 @@ from app.core.s3.encryption import ENCRYPTION_CONFIG as ENCRYPTION
 from app.core.s3.encryption import SSE_S3
 from app.core.s3.headers import NO_WRITE_OPTIONS, RENAME_CLIENT_HEADER, WriteOptions
 from app.core.s3.headers import TAGGING_HEADER as TAGGING
+from app.core.s3.inheritance import APPEND, COPY, RENAME, inherit
+from app.core.s3.object_lock import lock_of_new_version
 from app.core.s3.versions import least_seq, written_version_id
 from app.ports.metadata import Append, MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ObjectRef, RequestContext, UploadBody
-from app.services.events import object_created_tasks
+from app.services.events import write_tasks
 from app.services.s3.objects import (
     NewObjectBuilder,
     ObjectRead,
     Objects,
+    Publication,
     PutResult,
     ReadSelection,
     exhausted_attempts_error,
@@ -189,10 +193,9 @@ class ObjectCopier:
 
     def _plan_copy(self, call: RequestContext, bucket: Bucket, request: CopyRequest, source: Version) -> CopyPlan:
         """The copy's version and options. Its encryption does not depend on the source's."""
-        tags = request.wanted.attributes.tags if request.replaces_tags else source.attributes.tags
-        if tags and not request.replaces_tags:
+        attributes = _attributes(request, source.attributes)
+        if attributes.tags and not request.replaces_tags:
             self._require_tags(call, request.source, source)
-        attributes = replace(_attributes(request, source.attributes), tags=tags)
         new_object = self._new_objects.build(
             call, bucket, request.target.key, request.wanted._replace(attributes=attributes)
         )
@@ -226,7 +229,8 @@ class ObjectCopier:
             return self.copy_by_reading(call, bucket, source, copy)
         version = self._with_etag_and_checksum(source, copy)
         with self._writer.reuse_chunks(call, source.size, contents, copy.storage_options) as pending:
-            return self._objects.commit(call, bucket, pending, version._replace(ref_id=pending.ref_id), copy.check)
+            version = version._replace(ref_id=pending.ref_id)
+            return self._objects.commit(call, bucket, pending, version, Publication(COPY, copy.check))
 
     def _with_etag_and_checksum(self, source: Version, copy: CopyPlan) -> Version:
         """The copy with its ETag and checksum. The source's are kept where they are digests of all its bytes;
@@ -262,7 +266,7 @@ class ObjectCopier:
                 etag=etag(copy.sealed, pending.digests["MD5"]),
                 checksum=Checksum.of(copy.algorithm, pending.digests[copy.algorithm]),
             )
-            return self._objects.commit(call, bucket, pending, version, copy.check)
+            return self._objects.commit(call, bucket, pending, version, Publication(COPY, copy.check))
 
     def source_body(self, call: RequestContext, read: ObjectRead) -> SpanBody:
         """The selected bytes as a body to be written as new content. The caller closes it."""
@@ -283,18 +287,21 @@ def _without_ignored_tags(call: RequestContext, request: CopyRequest) -> Request
 
 
 def _attributes(request: CopyRequest, source: Attributes) -> Attributes:
-    """The copy's headers and metadata, by the metadata directive. The source's redirect and storage class are never
-    kept.
+    """The copy's attributes, by its directives. The source's redirect is never kept.
 
     https://docs.aws.amazon.com/AmazonS3/latest/API/API_CopyObject.html
     """
     requested = request.wanted.attributes
-    if request.replaces_metadata:
-        return requested
-    kept = {name: value for name, value in source.headers.items() if name not in (REDIRECT, RENAME_CLIENT_HEADER)}
+    headers = {name: value for name, value in source.headers.items() if name not in (REDIRECT, RENAME_CLIENT_HEADER)}
     if REDIRECT in requested.headers:
-        kept[REDIRECT] = requested.headers[REDIRECT]
-    return Attributes(kept, source.metadata, requested.storage_class)
+        headers[REDIRECT] = requested.headers[REDIRECT]
+    directives = {
+        "headers": request.replaces_metadata,
+        "metadata": request.replaces_metadata,
+        "tags": request.replaces_tags,
+    }
+    replaced = [name for name, is_replaced in directives.items() if is_replaced]
+    return inherit(COPY, replace(source, headers=headers), requested, replaced)
 
 
 def _refuse_no_change(request: CopyRequest, bucket: Bucket, source: Version, copy: CopyPlan) -> None:
@@ -395,10 +402,12 @@ class ObjectRenamer:
         sealed = self._sealing.for_renamed_object(source, request.target.key)
         storage_options = self._objects.storage_options(authorization.bucket, source.attributes.storage_class)
         with self._content(call, source, sealed, storage_options) as pending:
-            tier = self._objects.tier(source.attributes.storage_class)
-            attributes = replace(source.attributes, headers=_headers(source, request), tier=tier)
-            if sealed is not None:
-                attributes = replace(attributes, encryption=sealed.encryption)
+            new = Attributes(
+                lock=lock_of_new_version(authorization.bucket, NO_LOCK, call.now_ms),
+                encryption=None if sealed is None else sealed.encryption,
+                tier=self._objects.tier(source.attributes.storage_class),
+            )
+            attributes = inherit(RENAME, replace(source.attributes, headers=_headers(source, request)), new)
             version_id = self._writer.sources.new_id()
             version = source._replace(
                 key=request.target.key,
@@ -410,7 +419,8 @@ class ObjectRenamer:
                 attributes=attributes,
             )
             moved_from = (source.key, _check_source_unchanged(call, source, request.source_check))
-            return self._objects.commit(call, authorization.bucket, pending, version, request.check, moved_from)
+            how = Publication(RENAME, request.check, moved_from)
+            return self._objects.commit(call, authorization.bucket, pending, version, how)
 
     @contextmanager
     def _content(
@@ -472,7 +482,7 @@ def _check_source_unchanged(call: RequestContext, source: Version, source_check:
 
     def check(current: Version | None) -> None:
         if current is None or current != source:
-            raise Conflict("the source was replaced or changed")
+            raise Outdated("the source was replaced or changed")
         if source_check is not None:
             source_check(current)
         unlocked(current)
@@ -560,7 +570,7 @@ class ObjectAppender:
     def _commit(
         self, call: RequestContext, bucket: Bucket, pending: PendingContent, part: Part, grow: GrowVersion, key: bytes
     ) -> Version:
-        announce = object_created_tasks(call, bucket)
+        announce = write_tasks(call, bucket, APPEND)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
             return self._store.append(Append(bucket.bucket_id, key, part, content, grow, uploaded, pinned, announce))
@@ -596,7 +606,7 @@ class _AppendRules(NamedTuple):
             return
         removal_check(self.call)(current)
         if current.attributes.tier is not None:
-            raise S3Error("InvalidObjectState", "Objects whose bytes lie at a tier cannot be appended to.")
+            raise S3Error("InvalidObjectState", "Objects that are stored in a tier cannot be appended to.")
         if current.attributes.encryption is not None:
             raise S3Error("InvalidRequest", _ENCRYPTED)
         if current.part_count >= limits.PART_NUMBER_MAX:
@@ -611,6 +621,7 @@ class _AppendRules(NamedTuple):
         return current._replace(
             size=current.size + added.size,
             etag=f"{digest.hex()}-{max(1, current.part_count) + 1}",
+            attributes=inherit(APPEND, current.attributes, added.attributes),
             checksum=_combined_checksum(current, added),
             modified_ms=self.call.now_ms,
         )

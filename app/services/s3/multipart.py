@@ -16,6 +16,7 @@ from app.core.errors import Conflict, Missing, PlaceTaken, S3Error
 from app.core.model import Bucket, Checksum, Content, Encryption, Part, RefId, Upload, Version, VersionOrigin
 from app.core.s3.conditions import completion_check, refuse_conflict
 from app.core.s3.headers import WriteOptions
+from app.core.s3.inheritance import COMPLETE
 from app.core.s3.multipart import AssembledObject, DeclaredObject, RequestedPart, assemble, part_checksum_algorithm
 from app.core.s3.versions import least_seq, written_version_id
 from app.core.s3.xml import parse_complete_document
@@ -23,7 +24,7 @@ from app.ports.metadata import Completion, MetadataStore, PartCommit, VersionChe
 from app.runtime.tasks import take_turn
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
-from app.services.events import event_tasks
+from app.services.events import write_tasks
 from app.services.s3.copy import ObjectCopier
 from app.services.s3.objects import (
     NewObjectBuilder,
@@ -31,6 +32,7 @@ from app.services.s3.objects import (
     PutResult,
     ReadSelection,
     exhausted_attempts_error,
+    placing_write,
     removal_check,
     replacing_check,
     with_origin,
@@ -243,14 +245,14 @@ class MultipartUploads:
             part_count=len(assembly.parts),
         )
         self._new_objects.quotas.reserve(call, bucket, 0, 1)  # its bytes were counted with its parts
-        announce = event_tasks(call, bucket, "ObjectCreated:CompleteMultipartUpload")
+        announce = write_tasks(call, bucket, COMPLETE if origin is None else placing_write(version))
         conflict = None
         if check is not None:
             check, conflict = completion_check(check, upload.initiated_ms), refuse_conflict
         completion = Completion(version, assembly.parts, check, replacing_check(call, bucket), announce, conflict)
         if origin is not None:
             placed = with_origin(version, origin)
-            completion = Completion(placed, assembly.parts, replaced_check=removal_check(call), placed=True)
+            completion = Completion(placed, assembly.parts, None, removal_check(call), announce, placed=True)
         with call.stages.timed("commit"):
             stored = self._store.complete_upload(completion)
         return PutResult(stored, written_version_id(stored))

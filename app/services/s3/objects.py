@@ -31,12 +31,13 @@ from app.core.model import (
 )
 from app.core.s3 import object_lock
 from app.core.s3.headers import STANDARD, WriteOptions
+from app.core.s3.inheritance import MIGRATE, POST, PUT, REPLICATE, Write
 from app.core.s3.versions import least_seq, response_version_id, version_ref_text, version_text, written_version_id
 from app.ports.metadata import Commit, MetadataStore, VersionCheck
 from app.services.auth.acls import AclResolver
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
-from app.services.events import event_tasks, object_created_tasks
+from app.services.events import DELETED_BY_KEY, event_tasks, rename_tasks, write_tasks
 from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ByteStream, ObjectReader
@@ -151,6 +152,16 @@ class PutResult(NamedTuple):
     response_version_id: str
 
 
+class Publication(NamedTuple):
+    """How a version is committed. `check`: the precondition on the key. `moved_from`: a rename's source key, and a
+    check of the version there, which is removed in the same transaction. `placed`: as in Commit."""
+
+    write: Write
+    check: VersionCheck | None = None
+    moved_from: tuple[bytes, VersionCheck | None] | None = None
+    placed: bool = False
+
+
 class ObjectRead(NamedTuple):
     """Bytes [start, start + length) of `version`. `partial`: the status is 206. `part`: the part selected by number.
     `pieces`: the bytes, to be iterated once and closed; None for HEAD.
@@ -233,8 +244,10 @@ class Objects:
                 checksum=checksum,
             )
             if options.origin is not None:
-                return self._place(call, bucket, pending, version, options.origin)
-            return self.commit(call, bucket, pending, version, check)
+                how = Publication(placing_write(version), placed=True)
+                return self.commit(call, bucket, pending, with_origin(version, options.origin), how)
+            write = POST if call.facts.auth_type == "POST" else PUT
+            return self.commit(call, bucket, pending, version, Publication(write, check))
 
     def precheck(self, authorization: Authorization, key: bytes, check: VersionCheck | None) -> Version | None:
         """Check a write against the current version before its body is read, and return that version, None for an
@@ -246,42 +259,23 @@ class Objects:
         return current
 
     def commit(
-        self,
-        call: RequestContext,
-        bucket: Bucket,
-        pending: PendingContent,
-        version: Version,
-        check: VersionCheck | None,
-        moved_from: tuple[bytes, VersionCheck | None] | None = None,
+        self, call: RequestContext, bucket: Bucket, pending: PendingContent, version: Version, how: Publication
     ) -> PutResult:
-        """Make `pending` the content of `version`, in one transaction; durable and visible on return. `moved_from`: a
-        rename's source key, and a check of the version there, which is removed in the same transaction.
+        """Make `pending` the content of `version`, in one transaction; durable and visible on return.
 
         Raises NoSuchBucket when the bucket was deleted meanwhile, and QuotaExceeded, except for a rename.
         """
+        write, check, moved_from, placed = how
         if moved_from is None:
             self._new_objects.quotas.reserve(call, bucket, version.size, 1)
-        replaced_check, announce = replacing_check(call, bucket), object_created_tasks(call, bucket)
+            announce = write_tasks(call, bucket, write)
+        else:
+            announce = rename_tasks(call, bucket, moved_from[0])
+        replaced_check = removal_check(call) if placed else replacing_check(call, bucket)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
-            commit = Commit(version, content, check, uploaded, pinned, replaced_check, announce, moved_from)
+            commit = Commit(version, content, check, uploaded, pinned, replaced_check, announce, moved_from, placed)
             return self._store.commit(commit)
-
-        try:
-            stored = pending.commit(publish)
-        except Missing:
-            raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
-        return PutResult(stored, written_version_id(stored))
-
-    def _place(
-        self, call: RequestContext, bucket: Bucket, pending: PendingContent, version: Version, origin: VersionOrigin
-    ) -> PutResult:
-        """As `commit`, for a version of another store."""
-        self._new_objects.quotas.reserve(call, bucket, version.size, 1)
-        placed = with_origin(version, origin)
-
-        def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
-            return self._store.commit(Commit(placed, content, None, uploaded, pinned, removal_check(call), placed=True))
 
         try:
             stored = pending.commit(publish)
@@ -455,8 +449,11 @@ class Objects:
     def describe(self, call: RequestContext, target: ObjectRef) -> ObjectRead:
         """The version, for GetObjectAttributes, which requires permission to read the object and its attributes."""
         suffix = "" if target.version is None else "Version"
-        self._guard.authorize(call, target.bucket, f"s3:GetObject{suffix}Attributes", target.key, target.expected_owner)
-        return self.head(call, target, ReadSelection())
+        action = f"s3:GetObject{suffix}Attributes"
+        authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        read = self.head(call, target, ReadSelection())
+        authorization.check_object(read.version)
+        return read
 
     def parts(self, version: Version, after_number: int, limit: int) -> list[Part]:
         """Parts of a multipart object with numbers above `after_number`, for GetObjectAttributes; [] for any other
@@ -481,6 +478,11 @@ def with_origin(version: Version, origin: VersionOrigin) -> Version:
         etag=origin.etag or version.etag,
         checksum=origin.checksum or version.checksum,
     )
+
+
+def placing_write(version: Version) -> Write:
+    """The operation that places a version of another store."""
+    return REPLICATE if version.attributes.replication.replica else MIGRATE
 
 
 def _marker_headers(marker: Version) -> dict[str, str]:
@@ -580,7 +582,7 @@ class ObjectDeleter:
             self._marker(call, bucket, target.key),
             _combined_check(authorization, request.check),
             replacing_check(call, bucket),
-            event_tasks(call, bucket, "ObjectRemoved:DeleteMarkerCreated"),
+            event_tasks(call, bucket, DELETED_BY_KEY),
         )
         return DeleteResult(target, done.removed, done.marker)
 

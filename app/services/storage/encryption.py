@@ -199,15 +199,17 @@ class ObjectEncryption:
         return OpenedEncryption(encryption, DataKey(data_key, upload.bucket_id))
 
     def check_completion(self, call: RequestContext, upload: Upload) -> None:
-        """Check the SSE-C key of a completion. It is required only if the upload was created with a checksum
-        algorithm. Raises as `for_part`.
+        """Check that the upload's key can be used, so that an unreadable object replaces no other. An SSE-C key is
+        required only if the upload was created with a checksum algorithm. Raises as `for_part`.
 
         https://docs.aws.amazon.com/AmazonS3/latest/API/API_CompleteMultipartUpload.html
         """
         encryption = upload.attributes.encryption
-        if encryption is None or encryption.scheme != SSE_C:
+        if encryption is None:
             return
-        if upload.checksum_algorithm or parse_customer_key(call.facts.headers, CUSTOMER_KEY_PREFIX) is not None:
+        if encryption.scheme != SSE_C:
+            self._data_key(encryption, upload.bucket_id, upload.key, None)
+        elif upload.checksum_algorithm or parse_customer_key(call.facts.headers, CUSTOMER_KEY_PREFIX) is not None:
             self.for_part(call, upload)
 
     # --- unwrapping data keys
@@ -240,4 +242,4 @@ def _refuse_anonymous(call: RequestContext) -> None:
     https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingKMSEncryption.html
     """
     if call.caller.principal is ANONYMOUS:
-        raise S3Error("AccessDenied", reason="a KMS key is not used for anonymous callers")
+        raise S3Error("AccessDenied", reason="anonymous callers cannot use KMS keys")

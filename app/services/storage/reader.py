@@ -255,7 +255,7 @@ class ObjectReader:
         _require_readable(version.attributes)
         for stored in self._ranges(version, None, 0, version.size):
             if isinstance(stored, RemoteRange):
-                raise TypeError("the bytes of the version are not here")
+                raise TypeError("the version's data is not stored locally")
             yield stored.data if isinstance(stored, InlineRange) else stored.entry
 
     # --- bytes as they are stored: what tiers move
@@ -274,14 +274,17 @@ class ObjectReader:
         stored_start = 0
         for part in self._all_parts(version):
             size = size_of(part.size)
-            yield StoredContent(part.ref_id, part.start, part.size, stored_start, size, part.checksum, part.etag)
+            checksum = part.checksum or (Checksum("CRC64NVME", part.crc64nvme) if part.crc64nvme else None)
+            yield StoredContent(part.ref_id, part.start, part.size, stored_start, size, checksum, part.etag)
             stored_start += size
 
     def _stored_ranges(self, version: Version, start: int, end: int) -> Iterator[StoredRange]:
         tier = version.attributes.tier
         if tier is not None and tier.place is not None and not version.attributes.is_here:
+            is_whole = (start, end) == (0, version.size) and version.attributes.encryption is None
             if start < end:
-                yield RemoteRange(tier.place, start, end - start)
+                checksums = [(each.size, each.checksum) for each in self.stored_contents(version)] if is_whole else []
+                yield RemoteRange(tier.place, start, end - start, checksums=checksums)
             return
         for each in self.stored_contents(version):
             low, high = max(start, each.stored_start), min(end, each.stored_start + each.stored_size)

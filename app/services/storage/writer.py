@@ -27,7 +27,7 @@ from gevent.lock import BoundedSemaphore
 from app.core import limits
 from app.core.checksums import Hasher, digest, hasher
 from app.core.encryption import FRAME_BYTES, DataKey, FrameCipher, stored_size
-from app.core.errors import Conflict, Full, Missing, PlaceTaken, S3Error, StoreError
+from app.core.errors import Conflict, Full, Missing, Outdated, S3Error, StoreError
 from app.core.model import BlobId, Body, BodyPiece, ChunkEntry, ChunkId, Content, FileSpan, RefId, id_time_ms
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for
 from app.ports.metadata import MetadataStore
@@ -305,7 +305,7 @@ def _return_buffer(buffer: Buffer, hashing: ParallelHasher) -> None:
         buffer.give_back()
 
 
-_NO_MEMORY_MESSAGE: Final = "Please reduce your request rate: the memory for uploads is in use."
+_NO_MEMORY_MESSAGE: Final = "Please reduce your request rate: the memory for uploads is exhausted."
 
 T = TypeVar("T")
 PublishContent = Callable[[Content, frozenset[ChunkId], bool], T]
@@ -363,7 +363,7 @@ class PendingContent:
         If the chunk of an unpinned content was found already stored, but has lost its last reference meanwhile, it is
         uploaded and the commit repeated once. Raises SlowDown when the upload took longer than an unpinned one may,
         or when garbage collection ended its intent. Raises Conflict instead for reused chunks: the caller looks the
-        source up again. Raises PlaceTaken for a placed version.
+        source up again. Passes on Outdated.
         """
         if not self._pinned and self._age_s() > limits.ATTEMPT_SECONDS_MAX:
             raise S3Error(
@@ -373,7 +373,7 @@ class PendingContent:
         try:
             try:
                 result = self._publish(publish)
-            except PlaceTaken:
+            except Outdated:
                 raise
             except Conflict:
                 if self._pinned or self._view is None or self._uploaded:
@@ -381,9 +381,9 @@ class PendingContent:
                 self._upload_released_chunk(self._view)
                 result = self._publish(publish)
         except Conflict as conflict:
-            if self._reuses_chunks or isinstance(conflict, PlaceTaken):
+            if self._reuses_chunks or isinstance(conflict, Outdated):
                 raise
-            raise S3Error("SlowDown", reason=f"garbage collection ended the upload: {conflict}") from None
+            raise S3Error("SlowDown", reason=f"garbage collection aborted the upload: {conflict}") from None
         self._pinned = False
         self._call.stages.add("commit", monotonic() - begun)
         return result

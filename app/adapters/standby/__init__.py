@@ -1,0 +1,1 @@
+"""Standbys of a server's SQLite database and state files: log shipping, page checksums and verification."""

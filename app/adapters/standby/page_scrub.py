@@ -1,0 +1,116 @@
+"""Verifies the pages of a SQLite database against their checksums, and learns those that are unknown.
+
+The process that does this must have no SQLite connection to the database: closing the file drops SQLite's locks.
+
+Manual: docs/internals/standbys.md.
+"""
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
+from pathlib import Path
+from typing import Final
+
+from app.adapters.standby.page_sums import Entry, PageSums, SumsHead
+from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, page_checksum, page_offset
+from app.adapters.standby.wal_index import Committed, read_index
+from app.core.errors import Corrupt
+
+STEP_PAGES: Final = 1_024  # read at once
+Lock = Callable[[], AbstractContextManager[object]]
+
+
+def steps(pages: range) -> Iterator[range]:
+    """These pages in pieces of STEP_PAGES."""
+    return (pages[begin : begin + STEP_PAGES] for begin in range(0, len(pages), STEP_PAGES))
+
+
+class PageScrub:
+    """The files of one database, open until `close`. All methods raise OSError, and Corrupt if the checksums have no
+    valid head."""
+
+    def __init__(self, database: Path, lock: Lock = nullcontext) -> None:
+        """`lock` stops the commits of a database that is in use."""
+        self._path = database
+        self._lock = lock
+        with ExitStack() as files:
+            self._sums = files.enter_context(closing(PageSums(database)))
+            self._file = files.enter_context(database.open("rb", buffering=0)).fileno()
+            self._files = files.pop_all()
+
+    def close(self) -> None:
+        """Close the files."""
+        self._files.close()
+
+    def pages(self) -> range:
+        """All pages of the database. The size of the file does not count: it may be truncated."""
+        return range(1, self._head().pages + 1)
+
+    def damaged(self, pages: range) -> list[int]:
+        """Those of these pages that do not match their known checksum. Commits wait only to confirm a mismatch."""
+        found: list[int] = []
+        for step in steps(pages):
+            suspects = self._mismatches(self._sums.entries(step), read_index(self._path))
+            if suspects:
+                with self._lock():
+                    committed, entries = read_index(self._path), self._sums.entries(step)
+                    confirmed = self._mismatches({page: entries[page] for page in suspects & entries.keys()}, committed)
+                    found += sorted(confirmed - self._unrecorded(committed))
+        return found
+
+    def learn(self, pages: range) -> None:
+        """Record the unknown checksums among these pages from the database file."""
+        in_log = None
+        for step in steps(pages):
+            unknown = set(step) - self._sums.entries(step).keys()
+            if unknown and in_log is None:  # before the file is read: a checkpoint may copy these pages at any time
+                with self._lock():
+                    self._sums.reserve(pages.stop - 1)
+                in_log = set(self._pages_in_log())
+            checksums = dict(self._checksums(unknown - (in_log or set())))
+            if checksums:
+                with self._lock():
+                    head = self._head()
+                    if head.recorded(committed := read_index(self._path)) >= committed.frames:
+                        new = checksums.keys() - self._sums.entries(step).keys()
+                        self._sums.put({page: checksums[page] for page in new if page <= head.pages})
+
+    def _head(self) -> SumsHead:
+        head = self._sums.head()
+        if head is None:
+            with self._lock():  # a commit may have been writing it
+                head = self._sums.head()
+        if head is None:
+            raise Corrupt(f"the page checksums of {self._path} are damaged")
+        return head
+
+    def _mismatches(self, entries: dict[int, Entry], committed: Committed) -> set[int]:
+        frames = {page: frame for page, entry in entries.items() if (frame := entry.frame_in(committed))}
+        found = dict(self._checksums(entries.keys() - frames.keys()))
+        with suppress(FileNotFoundError), open(f"{self._path}-wal", "rb", buffering=0) as log:
+            for page, frame in frames.items():
+                found[page] = page_checksum(os.pread(log.fileno(), PAGE_BYTES, page_offset(frame)))
+        return {page for page, entry in entries.items() if found.get(page) != entry.checksum}
+
+    def _checksums(self, pages: Iterable[int]) -> Iterator[tuple[int, int]]:
+        """Of those pages of one step that the database file has."""
+        ordered = sorted(pages)
+        if not ordered:
+            return
+        first = ordered[0]
+        data = memoryview(os.pread(self._file, (ordered[-1] - first + 1) * PAGE_BYTES, (first - 1) * PAGE_BYTES))
+        for page in ordered:
+            if (end := (page - first + 1) * PAGE_BYTES) <= len(data):
+                yield page, page_checksum(data[end - PAGE_BYTES : end])
+
+    def _unrecorded(self, committed: Committed) -> set[int]:
+        """The pages of a commit whose process was killed before it recorded them."""
+        head = self._head()
+        is_behind = head.recorded(committed) < committed.frames
+        return set(self._pages_in_log()[head.recorded(committed) :] if is_behind else ())
+
+    def _pages_in_log(self) -> list[int]:
+        """The page of each frame. The log is opened each time: SQLite creates and deletes it."""
+        with suppress(FileNotFoundError), open(f"{self._path}-wal", "rb", buffering=0) as log:
+            return [page for page, _ in frame_heads(log.fileno())]
+        return []

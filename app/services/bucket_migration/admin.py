@@ -1,0 +1,442 @@
+"""Operator commands for bucket migrations: start, status, pause, verify, finish and cancel."""
+
+import json
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, replace
+from typing import Any, Final, NamedTuple
+
+import gevent
+from gevent.event import Event
+from gevent.pool import Pool
+
+from app.core import limits
+from app.core.cluster import ClusterState
+from app.core.cluster.state import REMOTES, SCOPE_BUCKET, Scope
+from app.core.errors import CommandRefused, Conflict, Missing, S3Error, StoreError, Unavailable, describe_error
+from app.core.model import Bucket, Versioning
+from app.core.s3.buckets import check_bucket_name
+from app.core.s3.migration import (
+    MIGRATION_NOTES,
+    BucketProgress,
+    Migration,
+    MovingBucket,
+    moving_bucket,
+    progress_note,
+    recheck_note,
+)
+from app.ports.metadata import MetadataStore
+from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
+from app.services.bucket_migration.bucket_setup import AdoptedBucket, BucketAdopter, is_redirect
+from app.services.bucket_migration.settings_check import (
+    SettingsComparison,
+    compare_settings,
+    follow_source,
+    record_settings,
+    translate_policy,
+)
+from app.services.bucket_migration.source import SourceBucket, SourceFault
+from app.services.bucket_migration.verify import BucketComparer, BucketComparison
+from app.services.bucket_migration.worker import read_progress
+from app.services.context import ClockAndIds
+
+_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?")
+_REPORTS: Final = "migration-report/"
+_ANSWER_SECONDS: Final = 20  # a comparison that takes longer goes on without the request
+_LEASE_MS: Final = 60_000
+_SAVE_SECONDS: Final = 10.0  # between two notes of how far a comparison is, which also renew its lease
+_ENDED: Final = ("finished", "cancelled")
+_ALL_BUCKETS: Final = "migration-all-buckets/"  # notes of the migrations that were started without naming buckets
+_BUCKETS_AT_ONCE: Final = 8  # whose settings are read
+_NAMED_MAX: Final = 10  # items in one error message
+_HIDDEN_KEYS: Final = "not checked: MinIO does not list objects below another object, such as a/b if a exists"
+_SOURCE_ERRORS: Final = (StoreError, RemoteRefusal, SourceFault, S3Error)
+
+
+class MigrationView(NamedTuple):
+    """A migration, and how far each of its buckets is."""
+
+    migration: Migration
+    progress: Mapping[str, BucketProgress]
+
+
+class MigrationRequest(NamedTuple):
+    """A migration to start. `account`: name of the owner of its buckets. `buckets`: () for all. `paused`: copy only
+    what clients ask for, until it is resumed. `force`: start although settings that protect data cannot be read or
+    translated."""
+
+    name: str
+    remote: str
+    account: str
+    buckets: Sequence[str] = ()
+    paused: bool = False
+    force: bool = False
+
+
+class MigrationParts(NamedTuple):
+    """What Migrations works with. `state()`: the control state. `holder`: name of this node."""
+
+    store: MetadataStore
+    state: Callable[[], ClusterState]
+    remotes: Remotes
+    adopter: BucketAdopter
+    comparer: BucketComparer
+    sources: ClockAndIds
+    holder: str
+
+
+class Migrations:
+    """Raises CommandRefused, and what the stores raise."""
+
+    def __init__(self, parts: MigrationParts) -> None:
+        self._parts = parts
+        self._store = parts.store
+        self._comparisons: dict[str, gevent.Greenlet] = {}
+
+    def list_migrations(self) -> list[MigrationView]:
+        """All of them, by name."""
+        notes = self._store.notes_scan(MIGRATION_NOTES, "", limits.LIST_KEYS_MAX)
+        return [self._view(Migration.parse(document)) for _, document in notes]
+
+    def find(self, name: str) -> MigrationView:
+        """Raises NoSuchEntity."""
+        return self._view(self._read(name))
+
+    def _read(self, name: str) -> Migration:
+        try:
+            return Migration.parse(self._store.note_get(MIGRATION_NOTES + name))
+        except Missing:
+            raise CommandRefused("NoSuchEntity", f"There is no migration named {name}.") from None
+
+    def _view(self, migration: Migration) -> MigrationView:
+        progress = {name: read_progress(self._store, migration.name, name) for name in migration.buckets}
+        return MigrationView(migration, progress)
+
+    def _write(self, migration: Migration) -> MigrationView:
+        self._store.note_put(MIGRATION_NOTES + migration.name, migration.document())
+        return self._view(migration)
+
+    # --- beginning
+
+    def start(self, wanted: MigrationRequest, *, dry_run: bool) -> MigrationView:
+        """Create the buckets here, which answer at once, and begin to copy. `dry_run`: only say what cannot come
+        along."""
+        name, remote_name, account, buckets, paused, force = wanted
+        if not _NAME.fullmatch(name):
+            raise CommandRefused("InvalidInput", "name must be 1..64 lower-case letters, digits or inner hyphens")
+        state = self._parts.state()
+        if state.written_formats < REMOTES:
+            text = "A node runs an older release that does not support bucket migrations. Upgrade all nodes first."
+            raise CommandRefused("InvalidInput", text)
+        if account not in state.accounts:
+            raise CommandRefused("NoSuchEntity", f"There is no account named {account}.")
+        try:
+            remote = self._parts.remotes.get(remote_name)
+            adopted = self._adopt_all(remote, sorted(set(buckets) or _list_buckets(remote)))
+        except Missing as error:
+            raise CommandRefused("NoSuchEntity", str(error)) from error
+        except (RemoteRefusal, Unavailable) as error:
+            raise CommandRefused("RemoteRefused", f"{remote_name} cannot be read: {error}") from error
+        self._require_free(name, adopted)
+        if not force:
+            _refuse_any(
+                [f"{each.name}: {blocker}" for each in adopted for blocker in each.blockers],
+                "Nothing was started. Fix the cause and try again, or use --force to migrate without these settings.",
+            )
+        now_ms = self._parts.sources.now_ms()
+        migration = Migration(
+            name,
+            remote_name,
+            state.accounts[account].canonical_id,
+            now_ms,
+            tuple(each.name for each in adopted),
+            since_ms=now_ms,
+            remarks={each.name: each.remarks for each in adopted if each.remarks},
+        )
+        if dry_run:
+            return MigrationView(migration, {each.name: BucketProgress() for each in adopted})
+        for bucket in migration.buckets:  # what an earlier migration of this name left
+            self._store.note_put(progress_note(name, bucket), None)
+        self._store.note_put(_REPORTS + name, None)
+        self._store.note_put(_ALL_BUCKETS + name, None if buckets else b"")
+        self._write(migration)
+        for each in adopted:
+            self._create(migration, each)
+        return self._write(replace(migration, state="paused" if paused else "running"))
+
+    def _adopt_all(self, remote: RemoteStore, names: Sequence[str]) -> list[AdoptedBucket]:
+        def adopt(name: str) -> AdoptedBucket | Exception:
+            try:
+                return self._parts.adopter.adopt(remote, name)
+            except RemoteRefusal as refusal:
+                return _bucket_refused(remote, name, refusal)
+            except Exception as error:  # noqa: BLE001 -- raised below, in the request
+                return error
+
+        adopted, pool = [], Pool(min(_BUCKETS_AT_ONCE, remote.remote.requests))
+        for first in range(0, len(names), 4 * _BUCKETS_AT_ONCE):
+            for outcome in pool.map(adopt, names[first : first + 4 * _BUCKETS_AT_ONCE]):
+                if isinstance(outcome, Exception):
+                    raise outcome
+                adopted.append(outcome)
+        return adopted
+
+    def _require_free(self, name: str, adopted: Sequence[AdoptedBucket]) -> None:
+        """Buckets that exist here are refused, except those that an interrupted start of the same migration made."""
+        if not adopted:
+            raise CommandRefused("InvalidInput", "The remote has no buckets.")
+        present = next((view.migration for view in self.list_migrations() if view.migration.name == name), None)
+        if present is not None and present.state not in (*_ENDED, "starting"):
+            raise CommandRefused("EntityAlreadyExists", f"A migration named {name} already exists.")
+        taken = []
+        for each in adopted:
+            try:
+                check_bucket_name(each.name)
+                moving = moving_bucket(self._store.bucket_get(each.name))
+            except S3Error as error:
+                raise CommandRefused("InvalidInput", f"{each.name} is not a valid local bucket name.") from error
+            except Missing:
+                continue
+            if moving is None or moving.migration != name:
+                taken.append(each.name)
+        if taken:
+            text = (
+                f"These buckets already exist locally: {', '.join(taken)}. Select other buckets with --bucket, or "
+                "delete the local ones."
+            )
+            raise CommandRefused("EntityAlreadyExists", text)
+
+    def _create(self, migration: Migration, adopted: AdoptedBucket) -> None:
+        unversioned = adopted.versioning.value == "Off"
+        now_ms = self._parts.sources.now_ms()
+        moving = MovingBucket(migration.name, migration.remote, adopted.name, now_ms, unversioned, adopted.disordered)
+        try:
+            self._store.bucket_create(adopted.bucket(self._parts.sources.new_id(), migration.owner, moving))
+        except Conflict:
+            found = moving_bucket(self._store.bucket_get(adopted.name))
+            if found is None or found.migration != migration.name:
+                raise CommandRefused(
+                    "EntityAlreadyExists", f"The bucket {adopted.name} was created locally in the meantime."
+                ) from None
+        record_settings(self._store, migration.name, adopted)
+
+    # --- changing
+
+    def pause(self, name: str) -> MigrationView:
+        """Copy nothing more until `resume`. Its buckets keep answering for the source."""
+        return self._switch(name, ("running", "finishing"), "paused")
+
+    def resume(self, name: str) -> MigrationView:
+        """Go on after `pause`, or after `finish`, and copy at once."""
+        view = self._switch(name, ("paused", "finishing", "running"), "running")
+        for bucket, progress in view.progress.items():
+            if progress.next_ms:
+                progress.next_ms = 0
+                self._store.note_put(progress_note(name, bucket), progress.document())
+        return view
+
+    def finish(self, name: str, *, force: bool) -> MigrationView:
+        """Copy what has changed since the last pass, and stop querying the source. Writes to the source must
+        have ended. Without `force`, differences in settings are refused here, and a bucket whose versions differ stays
+        open with the reason."""
+        view = self.find(name)
+        behind = [bucket for bucket, progress in view.progress.items() if not progress.passes and not progress.closed]
+        if behind and not force:
+            text = f"Not everything has been copied yet: {', '.join(behind[:10])}. Wait, or use --force."
+            raise CommandRefused("InvalidInput", text)
+        migration = replace(view.migration, forced=force)
+        self._require_state(migration, ("running", "paused", "finishing"))
+        if not force:
+            _refuse_any(
+                self._unfinished(view),
+                "The migration was not finished. Fix the cause and try again, or use --force to accept this.",
+            )
+            self._require_state(self._read(name), ("running", "paused", "finishing"))  # that took some time
+        return self._write(replace(migration, state="finishing", since_ms=self._parts.sources.now_ms()))
+
+    def _unfinished(self, view: MigrationView) -> list[str]:
+        """Differences that the last pass cannot resolve."""
+        migration = view.migration
+
+        def faults(name: str) -> list[str]:
+            try:
+                bucket = self._store.bucket_get(name)
+            except Missing:
+                return []
+            moving = moving_bucket(bucket)
+            if moving is None or moving.closed:
+                return []
+            try:
+                remote = self._parts.remotes.get(migration.remote)
+                bucket = follow_source(self._store, bucket, moving, remote)
+                source = self._parts.adopter.adopt(remote, moving.source)
+                found = self._compare_settings(migration, translate_policy(self._store, bucket, source), source)
+            except _SOURCE_ERRORS as error:
+                return [f"{name}: the source cannot be read: {error}"]
+            return [f"{name}: {line}" for line in (*found.different, *found.unchecked)]
+
+        try:
+            left = [f"{name}: this source bucket is not migrated" for name in self._unmigrated(migration)]
+        except _SOURCE_ERRORS as error:
+            return [f"the buckets of the source cannot be listed: {error}"]
+        return left + [line for lines in Pool(_BUCKETS_AT_ONCE).map(faults, migration.buckets) for line in lines]
+
+    def _compare_settings(self, migration: Migration, bucket: Bucket, source: AdoptedBucket) -> SettingsComparison:
+        has_quota = bool(self._parts.state().limits_of(Scope(SCOPE_BUCKET, bucket.name)).bytes)
+        return compare_settings(self._store, migration.name, bucket, source, has_quota=has_quota)
+
+    def _unmigrated(self, migration: Migration) -> list[str]:
+        """For a migration of all buckets, those that were created at the source since, and that no other one has."""
+        try:
+            self._store.note_get(_ALL_BUCKETS + migration.name)
+        except Missing:
+            return []
+        others = [view.migration for view in self.list_migrations() if view.migration.remote == migration.remote]
+        migrated = {name for other in others if other.state != "cancelled" for name in other.buckets}
+        return sorted(_list_buckets(self._parts.remotes.get(migration.remote)) - migrated - set(migration.buckets))
+
+    def cancel(self, name: str) -> MigrationView:
+        """End a migration as it is. Its buckets keep what is here."""
+        return self._switch(name, ("starting", "running", "paused", "finishing"), "cancelling")
+
+    def _switch(self, name: str, states: Sequence[str], state: str) -> MigrationView:
+        migration = self._read(name)
+        self._require_state(migration, states)
+        return self._write(replace(migration, state=state, since_ms=self._parts.sources.now_ms()))
+
+    def _require_state(self, migration: Migration, states: Sequence[str]) -> None:
+        if migration.state not in states:
+            raise CommandRefused("InvalidInput", f"The migration {migration.name} is {migration.state}.")
+
+    # --- comparing
+
+    def verify(self, name: str) -> Mapping[str, Any]:
+        """Compare everything with the source, and return the report; one that is not complete yet goes on. If another
+        node compares already, its report is returned."""
+        migration = self._read(name)
+        if not self._is_comparing(name) and self._take_lease(name):
+            self._comparisons[name] = gevent.spawn(self._compare, migration)
+        for _ in range(_ANSWER_SECONDS):
+            if self._is_comparing(name):
+                self._comparisons[name].join(1)
+            elif self.report(name)["ended_ms"]:
+                break
+            else:
+                gevent.sleep(1)
+        return self.report(name)
+
+    def _is_comparing(self, name: str) -> bool:
+        """Whether this node does."""
+        return name in self._comparisons and not self._comparisons[name].ready()
+
+    def _take_lease(self, name: str, ttl_ms: int = _LEASE_MS) -> bool:
+        """Whether no other node compares. `ttl_ms`: 0 gives the lease up."""
+        return self._store.lease_take(_REPORTS + name, self._parts.holder, self._parts.sources.now_ms(), ttl_ms)
+
+    def report(self, name: str) -> Mapping[str, Any]:
+        """The last comparison. Raises NoSuchEntity without one."""
+        try:
+            found: dict[str, Any] = json.loads(self._store.note_get(_REPORTS + name))
+        except Missing:
+            raise CommandRefused(
+                "NoSuchEntity", f"{name} has not been verified. Run: zapfs admin migrate verify"
+            ) from None
+        if not found["ended_ms"] and not self._is_comparing(name) and self._take_lease(name, 0):
+            found["ended_ms"] = self._parts.sources.now_ms()
+            found["problem"] = f"the node that ran the comparison was stopped. Run: zapfs admin migrate verify {name}"
+            self._store.note_put(_REPORTS + name, json.dumps(found).encode())
+        return found
+
+    def _compare(self, migration: Migration) -> None:
+        begun_ms, found = self._parts.sources.now_ms(), [BucketComparison(name) for name in migration.buckets]
+        problems: list[str] = []
+        unmigrated: list[str] = []
+
+        def save(ended_ms: int = 0) -> None:
+            rows = [asdict(each) for each in found]
+            head = {
+                "migration": migration.name,
+                "remote": migration.remote,
+                "problem": "; ".join(problems[:_NAMED_MAX]),
+            }
+            note = {**head, "begun_ms": begun_ms, "ended_ms": ended_ms, "buckets": rows, "unmigrated": unmigrated}
+            self._store.note_put(_REPORTS + migration.name, json.dumps(note).encode())
+
+        def go_on() -> None:
+            while not compared.wait(_SAVE_SECONDS) and self._take_lease(migration.name):
+                save()
+
+        save()
+        compared = Event()
+        saving = gevent.spawn(go_on)
+        try:
+            for comparison in found:
+                try:
+                    self._compare_bucket(migration, comparison)
+                except Exception as error:  # noqa: BLE001 -- the other buckets are still compared
+                    comparison.unchecked += 1
+                    comparison.differences.append(f"the comparison stopped early: {describe_error(error)}")
+                    problems.append(f"{comparison.bucket}: {describe_error(error)}")
+            unmigrated += self._unmigrated(migration)
+        except Exception as error:  # noqa: BLE001 -- the report must end, and say why
+            problems.append(f"the buckets of the source cannot be listed: {describe_error(error)}")
+        finally:
+            compared.set()
+            saving.join()
+        save(self._parts.sources.now_ms())
+        self._take_lease(migration.name, 0)
+
+    def _compare_bucket(self, migration: Migration, found: BucketComparison) -> None:
+        remote, bucket = self._parts.remotes.get(migration.remote), self._store.bucket_get(found.bucket)
+        moving = moving_bucket(bucket) or MovingBucket("", "", bucket.name, bucket.created_ms, source_versioned=False)
+        adopted = self._parts.adopter.adopt(remote, moving.source)
+        settings = self._compare_settings(migration, bucket, adopted)
+        found.different_settings, found.unchecked = len(settings.different), len(settings.unchecked)
+        found.differences += [*settings.different, *settings.unchecked]
+        found.notes += [remark for remark in adopted.remarks if remark not in settings.unchecked]
+        found.notes += [_HIDDEN_KEYS] if adopted.is_minio else []
+        versioned = (
+            moving.lists_versions if "versioning" in adopted.unread else adopted.versioning is not Versioning.OFF
+        )
+        source = SourceBucket(remote, moving.source, versioned=versioned)
+        self._parts.comparer.compare(
+            replace(bucket, object_lock=adopted.object_lock or bucket.object_lock), moving, source, found
+        )
+        if found.different and moving.migration:
+            self._store.note_put(recheck_note(migration.name, bucket.name), b"")
+
+
+def _list_buckets(remote: RemoteStore) -> set[str]:
+    """Raises RemoteRefusal, Unavailable."""
+    try:  # AWS rejects a request without MaxBuckets from accounts that may have more than 10,000
+        answer = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX)
+    except RemoteRefusal as refusal:
+        if refusal.status != 400 and not refusal.is_unsupported:
+            raise
+        answer = remote.call("list_buckets")
+    names, tokens = {bucket["Name"] for bucket in answer.get("Buckets", ())}, set()
+    while token := answer.get("ContinuationToken"):
+        if token in tokens:
+            raise Unavailable(f"{remote.remote.url} keeps returning the same page of buckets")
+        tokens.add(token)
+        answer = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX, ContinuationToken=token)
+        names |= {bucket["Name"] for bucket in answer.get("Buckets", ())}
+    return names
+
+
+def _bucket_refused(remote: RemoteStore, name: str, refusal: RemoteRefusal) -> CommandRefused:
+    if refusal.is_missing:
+        return CommandRefused("NoSuchEntity", f"The remote has no bucket {name}: {refusal}")
+    if is_redirect(refusal):
+        where = f"in the region {refusal.region}" if refusal.region else "in another region"
+        text = f"The bucket {name} is {where}, not in {remote.remote.region}. Add a remote for each region, with its "
+        return CommandRefused("RemoteRefused", f"{text}endpoint and --region, and choose its buckets with --bucket.")
+    return CommandRefused(
+        "RemoteRefused", f"The bucket {name} cannot be listed with the remote's access key: {refusal}"
+    )
+
+
+def _refuse_any(reasons: Sequence[str], advice: str) -> None:
+    if reasons:
+        more = [f"and {len(reasons) - _NAMED_MAX} more"] if len(reasons) > _NAMED_MAX else []
+        raise CommandRefused("InvalidInput", "".join(f"{each}. " for each in (*reasons[:_NAMED_MAX], *more)) + advice)

@@ -1,0 +1,392 @@
+"""Copies the versions of a bucket that is being migrated: each once, in its original order, with all its attributes."""
+
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from app.core import checksums, limits
+from app.core.checksums import NOTHING_DECLARED, DeclaredChecksums
+from app.core.errors import Conflict, Missing, PlaceTaken, S3Error
+from app.core.model import (
+    NO_LOCK,
+    NULL_VERSION,
+    Attributes,
+    Bucket,
+    Checksum,
+    ObjectLock,
+    Part,
+    Upload,
+    Version,
+    VersionOrigin,
+    VersionRef,
+)
+from app.core.s3.encryption import SSE_HEADER, SSE_S3, EncryptionRequest
+from app.core.s3.headers import WriteOptions
+from app.core.s3.inheritance import MIGRATE
+from app.core.s3.migration import (
+    MovingBucket,
+    SourceVersion,
+    attributes_of,
+    changed_attributes,
+    checksum_of,
+    listed_version,
+    missing_versions,
+    null_removal_note,
+    removal_note,
+)
+from app.core.s3.multipart import COMPOSITE, completed_checksum, completed_etag
+from app.core.s3.replication import change_tasks
+from app.core.s3.versions import version_ref_of
+from app.ports.metadata import Announce, Completion, MetadataStore
+from app.services.bucket_migration.source import (
+    SourceBucket,
+    SourceChanged,
+    SourceFault,
+    SourceObject,
+    is_md5,
+    part_count,
+)
+from app.services.context import SYSTEM, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
+from app.services.events import write_tasks
+from app.services.s3.multipart import MultipartUploads, UploadTarget
+from app.services.s3.objects import NewObjectBuilder, Objects, removal_check
+
+_ATTEMPTS_MAX: Final = 4  # without progress, for a key that other processes copy or that changes at the source
+_ENCRYPT: Final = EncryptionRequest({SSE_HEADER: SSE_S3})
+_INITIATOR: Final = "migration"
+
+
+class Copied(NamedTuple):
+    """What was copied of a key."""
+
+    versions: int = 0
+    size: int = 0
+
+
+class Writers(NamedTuple):
+    """What a copy is written with. `is_class`: whether a storage class exists here."""
+
+    objects: Objects
+    uploads: MultipartUploads
+    new_objects: NewObjectBuilder
+    is_class: Callable[[str], bool]
+
+
+class VersionCopier:
+    """Copies and describes versions. Raises SourceFault for a version that the source does not give, Unavailable, and
+    what the stores raise. A copy is visible when it is complete, the newest of a key first."""
+
+    def __init__(self, store: MetadataStore, writers: Writers, sources: ClockAndIds) -> None:
+        self._store = store
+        self._writers = writers
+        self._sources = sources
+
+    def versions_here(self, bucket: Bucket, key: bytes) -> list[Version]:
+        """All versions of a key, newest first."""
+        found: list[Version] = []
+        after = None
+        stop = key + b"\0"
+        while page := self._store.versions_scan(bucket.bucket_id, key, after, stop, limits.LIST_KEYS_MAX):
+            found += page
+            after = page[-1].seq
+            if len(page) < limits.LIST_KEYS_MAX:
+                break
+        return found
+
+    def copy_key(
+        self,
+        bucket: Bucket,
+        moving: MovingBucket,
+        source: SourceBucket,
+        listed: Sequence[SourceVersion],
+        wanted: VersionRef | None = None,
+        *,
+        newest_only: bool = False,
+    ) -> Copied:
+        """Copy the versions of one key that are not here. `listed`: as `missing_versions` takes them. `wanted`: stop
+        behind this one; `newest_only`: behind the first."""
+        done, attempts, known = Copied(), 0, -1
+        while listed:
+            here = self.versions_here(bucket, listed[0].key)
+            attempts, known = 1 if len(here) > known else attempts + 1, len(here)
+            try:
+                for version, seq in missing_versions(moving, listed, here):
+                    if self.was_removed(bucket, version):
+                        continue
+                    done = Copied(done.versions + 1, done.size + self._copy(bucket, source, version, seq))
+                    if newest_only or (wanted is not None and version.stored_id == wanted.version_id):
+                        break
+                break
+            except (PlaceTaken, SourceChanged) as error:  # another process copied it, or the source has changed
+                if attempts == _ATTEMPTS_MAX:
+                    raise SourceFault(f"the source lists it, but {_ATTEMPTS_MAX} attempts failed: {error}") from error
+                listed = source.versions_of(listed[0].key)
+        return done
+
+    def was_removed(self, bucket: Bucket, version: SourceVersion) -> bool:
+        """Whether a client permanently deleted a version of the source."""
+        if version.stored_id == NULL_VERSION and self.has_note(null_removal_note(bucket.bucket_id, version.key)):
+            return True
+        return self.has_note(removal_note(bucket.bucket_id, version.key, version.stored_id, version.modified_ms))
+
+    def has_note(self, name: str) -> bool:
+        """Whether a note exists."""
+        try:
+            self._store.note_get(name)
+        except Missing:
+            return False
+        return True
+
+    def _copy(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int) -> int:
+        """Copy a version, and remove it again if a client removed it for good meanwhile. Returns its size."""
+        if version.marker:
+            self._store.place_marker(listed_version(bucket, version, seq), self._tasks(bucket))
+        else:
+            origin = VersionOrigin(version.stored_id, seq, version.modified_ms, version.etag)
+            try:
+                if part_count(version.etag) or version.size > limits.PUT_BYTES_MAX:
+                    self._copy_parts(bucket, source, version, origin)
+                else:
+                    self._copy_whole(bucket, source, version, origin)
+            except S3Error as error:
+                if error.code in ("SlowDown", "ServiceUnavailable", "NoSuchBucket"):
+                    raise
+                if error.code == "NoSuchUpload":
+                    raise PlaceTaken("another process is copying the same version") from error
+                raise SourceFault(_reason(error)) from error
+        if self.was_removed(bucket, version):
+            with suppress(Conflict):
+                self.remove(bucket, version.key, VersionRef(seq, version.stored_id), self.now_ms())
+        return version.size
+
+    def remove(self, bucket: Bucket, key: bytes, copy: VersionRef, now_ms: int) -> None:
+        """Delete a copy. Raises AccessDenied if it is locked, and Conflict if it is gone or was replaced: the id of a
+        null version also names the object that a client has written over it."""
+        unlocked = removal_check(RequestContext(SYSTEM, "", now_ms, RequestTrace()))
+
+        def check(found: Version | None) -> None:
+            if found is None or found.seq != copy.seq:
+                raise Conflict("the version was replaced locally")
+            unlocked(found)
+
+        self._store.delete_version(bucket.bucket_id, key, copy, check)
+
+    def _copy_whole(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, origin: VersionOrigin) -> None:
+        with closing(source.open(version)) as body:
+            found = source.describe(version, body.answer, locks=bucket.object_lock)
+            declared = _declared(version, found)
+            target, options = ObjectRef(bucket.name, version.key), self._options(bucket, found, origin)
+            self._writers.objects.put(self._call(), target, options, UploadBody(body, declared))
+
+    def _copy_parts(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, origin: VersionOrigin) -> None:
+        """Copy a version part by part. What an interrupted copy has received stays, and is not asked for again."""
+        found = source.describe(version, source.head(version), locks=bucket.object_lock)
+        options = self._options(bucket, found, origin)
+        upload = self._resumed_upload(bucket, version, found, origin) or self._begin_upload(
+            bucket, version, found, origin
+        )
+        target = UploadTarget(ObjectRef(bucket.name, version.key), upload.upload_id.hex())
+        try:
+            received = {part.number: part.size for part in self._parts(upload)}
+            sizes, is_exact = source.part_sizes(version)
+            start = 0
+            for number, length in enumerate(sizes, 1):
+                if received.get(number) != length:
+                    with closing(source.open(version, start, length)) as body:
+                        self._writers.uploads.upload_part(
+                            self._call(), target, number, UploadBody(body, NOTHING_DECLARED)
+                        )
+                start += length
+            parts = self._parts(upload)[: len(sizes)]
+            if [part.size for part in parts] != sizes:
+                raise Conflict("the parts were changed")
+            checksum = self._verified_checksum(upload, version, found, parts, is_exact)
+            attributes = replace(upload.attributes, tags=found.tags, lock=options.lock)  # may have changed meanwhile
+            self._complete(bucket, replace(upload, attributes=attributes), parts, origin._replace(checksum=checksum))
+        except (PlaceTaken, SourceChanged):
+            self._abort(upload)
+            raise
+        except (Missing, Conflict) as error:
+            raise PlaceTaken("another process is copying the same version") from error
+
+    def _verified_checksum(
+        self, upload: Upload, version: SourceVersion, found: SourceObject, parts: Sequence[Part], is_exact: bool
+    ) -> Checksum | None:
+        """The checksum to store, after comparing the parts with the source's ETag and checksum as far as these allow.
+        `is_exact`: the parts are those of the source. Aborts the upload and raises SourceFault for a mismatch."""
+        sealed, theirs = upload.attributes.encryption, checksum_of(found.headers)
+        has_md5 = is_exact and found.has_md5_etags and (sealed is None or sealed.scheme == SSE_S3)
+        has_md5 &= is_md5(version.etag.partition("-")[0])
+        if has_md5 and completed_etag(parts) != version.etag:
+            self._abort(upload)
+            raise SourceFault(f"the received data does not match its ETag {version.etag}")
+        if theirs is None:
+            return completed_checksum("", "", parts)
+        kinds = (COMPOSITE, "FULL_OBJECT") if theirs.algorithm in checksums.COMBINABLE else (COMPOSITE,)
+        for kind in kinds:  # Garage does not say which kind it is
+            ours = completed_checksum(theirs.algorithm, kind, parts)
+            if ours is not None and ours.value.partition("-")[0] == theirs.value.partition("-")[0]:
+                return ours
+        if is_exact and not has_md5 and theirs.kind in kinds:
+            self._abort(upload)
+            raise SourceFault(f"the data does not match its {theirs.algorithm} checksum {theirs.value}")
+        return theirs
+
+    def _complete(self, bucket: Bucket, upload: Upload, received: Sequence[Part], origin: VersionOrigin) -> None:
+        parts, start = [], 0
+        for part in received:
+            parts.append(replace(part, start=start))
+            start += part.size
+        made = Version(
+            upload.bucket_id,
+            upload.key,
+            origin.version_id,
+            origin.seq,
+            upload.upload_id,
+            start,
+            origin.etag or completed_etag(parts),
+            origin.modified_ms,
+            upload.owner,
+            upload.attributes,
+            origin.checksum,
+            len(parts),
+        )
+        unlocked = removal_check(self._call())
+        self._store.complete_upload(Completion(made, parts, None, unlocked, self._tasks(bucket), placed=True))
+
+    def _tasks(self, bucket: Bucket) -> Announce | None:
+        """By the bucket's present replication rules, which may be newer than the pass."""
+        return write_tasks(self._call(), self._store.bucket_get(bucket.name), MIGRATE)
+
+    def _abort(self, upload: Upload) -> None:
+        with suppress(Missing):
+            self._store.upload_abort(upload.upload_id)
+
+    def _parts(self, upload: Upload) -> list[Part]:
+        found: list[Part] = []
+        while page := self._store.parts_scan(upload.upload_id, found[-1].number if found else 0, limits.LIST_KEYS_MAX):
+            found += page
+        return found
+
+    def _resumed_upload(
+        self, bucket: Bucket, version: SourceVersion, found: SourceObject, origin: VersionOrigin
+    ) -> Upload | None:
+        """The upload of an interrupted attempt, unless it lacks the encryption or the checksum of the source."""
+        scanned = self._store.uploads_scan(
+            bucket.bucket_id, version.key, b"", version.key + b"\0", limits.LIST_KEYS_MAX
+        )
+        upload = next((each for each in scanned if each.initiator == _initiator(bucket, origin)), None)
+        if upload is None:
+            return None
+        if upload.checksum_algorithm != _algorithm(found) or (found.is_encrypted and not upload.attributes.encryption):
+            self._abort(upload)
+            return None
+        return upload
+
+    def _begin_upload(
+        self, bucket: Bucket, version: SourceVersion, found: SourceObject, origin: VersionOrigin
+    ) -> Upload:
+        call, options = self._call(), self._options(bucket, found, origin)
+        new = self._writers.new_objects.build(call, bucket, version.key, options)
+        upload = Upload(
+            self._sources.new_id(),
+            bucket.bucket_id,
+            version.key,
+            new.owner,
+            call.now_ms,
+            new.attributes,
+            checksum_algorithm=_algorithm(found),
+            initiator=_initiator(bucket, origin),
+        )
+        self._store.upload_create(upload)
+        return upload
+
+    def describe(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int) -> Version:
+        """A version that is still at the source, with all that HEAD tells."""
+        if version.marker:
+            return listed_version(bucket, version, seq)
+        found = source.describe(version, source.head(version), locks=bucket.object_lock)
+        sealed = self._writers.new_objects.sealing.for_new_object(self._call(), bucket, version.key, _encryption(found))
+        attributes = replace(self.attributes(found), encryption=None if sealed is None else sealed.encryption)
+        described = listed_version(bucket, version, seq, attributes)
+        return described._replace(checksum=checksum_of(found.headers), part_count=part_count(version.etag))
+
+    def attributes(self, found: SourceObject) -> Attributes:
+        """The attributes that a copy gets, except for its encryption."""
+        return replace(attributes_of(found.headers, found.tags, self._writers.is_class), lock=found.lock)
+
+    def amend(self, bucket: Bucket, copy: Version, changed: Attributes) -> Version:
+        """Give a copy the tags and the lock of `changed`. Raises Conflict if they were changed since `copy` was read,
+        and Missing."""
+
+        def apply(found: Version) -> Attributes:
+            if found.seq != copy.seq or changed_attributes(found.attributes, copy.attributes):
+                raise Conflict("the version changed concurrently")
+            return replace(found.attributes, tags=changed.tags, lock=changed.lock)
+
+        replicate = change_tasks(bucket, "ObjectLock:Put", self.now_ms(), MIGRATE.name)  # sends whatever has changed
+        return self._store.version_amend(bucket.bucket_id, copy.key, version_ref_of(copy), apply, replicate)
+
+    def now_ms(self) -> int:
+        """The time that decides whether a retention is in force."""
+        return self._sources.now_ms()
+
+    def _options(self, bucket: Bucket, found: SourceObject, origin: VersionOrigin) -> WriteOptions:
+        attributes = attributes_of(found.headers, found.tags, self._writers.is_class)
+        return WriteOptions(attributes, lock=self._lock(bucket, found), encryption=_encryption(found), origin=origin)
+
+    def _lock(self, bucket: Bucket, found: SourceObject) -> ObjectLock:
+        """Raises SourceFault if the copy would lose its protection."""
+        if bucket.object_lock:
+            return found.lock
+        if found.lock.legal_hold or found.lock.until_ms > self._sources.now_ms():
+            raise SourceFault(
+                "it is locked at the source, but the local bucket has no Object Lock; enable Object Lock, or grant the "
+                "remote's access key s3:GetBucketObjectLockConfiguration"
+            )
+        return NO_LOCK
+
+    def _call(self) -> RequestContext:
+        return RequestContext(SYSTEM, "", self._sources.now_ms(), RequestTrace())
+
+
+def is_copy(upload: Upload) -> bool:
+    """Whether an upload is one of a copy, which clients do not see."""
+    return f" {_INITIATOR}/" in upload.initiator
+
+
+def _initiator(bucket: Bucket, origin: VersionOrigin) -> str:
+    return f"{bucket.owner} {_INITIATOR}/{origin.version_id.hex()}/{origin.seq}/{origin.etag}"
+
+
+def _encryption(found: SourceObject) -> EncryptionRequest | None:
+    """SSE-S3 for every encrypted object, because the keys of the source's KMS are not available."""
+    return _ENCRYPT if found.is_encrypted else None
+
+
+def _algorithm(found: SourceObject) -> str:
+    checksum = checksum_of(found.headers)
+    return "" if checksum is None else checksum.algorithm
+
+
+def _declared(version: SourceVersion, found: SourceObject) -> DeclaredChecksums:
+    """The digests that the body of a single-part object must have. The copy keeps the checksum."""
+    declared = DeclaredChecksums(bytes.fromhex(version.etag) if is_md5(version.etag) and found.has_md5_etags else None)
+    checksum = checksum_of(found.headers)
+    if checksum is None or checksum.kind == COMPOSITE:
+        return declared
+    try:
+        return replace(
+            declared, algorithm=checksum.algorithm, value=checksums.decode(checksum.algorithm, checksum.value)
+        )
+    except ValueError as error:
+        raise SourceFault(f"the source reports an invalid {checksum.algorithm} checksum: {error}") from error
+
+
+def _reason(error: S3Error) -> str:
+    if error.code == "BadDigest" and "ExpectedDigest" in error.fields:
+        return "the received data does not match its ETag"
+    if error.code == "BadDigest":
+        return "the data does not match the checksum that the source reports"
+    return f"{error.code}: {error.reason or error.message}"

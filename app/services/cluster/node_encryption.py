@@ -1,0 +1,33 @@
+"""Reports whether traffic to file hosts is encrypted, from the heartbeats of the running nodes."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from app.core.blob_protocol import TLS_OFF, TLS_PREFER, TLS_REQUIRE
+from app.core.placement.cluster_map import OUT, NodeHealth, Placement
+
+_UNKNOWN: Final = "unknown"
+
+
+def node_tls_status(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[str, Any]:
+    """`nodes`: the node_tls of each running node, and "unknown" for a file host in service that is not up.
+    `enforced`: every one of them is known to refuse plaintext."""
+    hosts = {device.node_id for device in placement.devices.values() if device.state != OUT}
+    modes = dict.fromkeys(hosts, _UNKNOWN)
+    for node_id, one in health.items():
+        if one.up and one.report is not None:
+            # Nodes of release 0.2.0 do not send the field, and its managers do not pass it on.
+            modes[node_id] = one.report.node_tls or _UNKNOWN
+    return {"enforced": bool(hosts) and set(modes.values()) == {TLS_REQUIRE}, "nodes": dict(sorted(modes.items()))}
+
+
+def node_tls_warning(status: Mapping[str, Any]) -> str:
+    """A warning if some nodes cannot exchange data because of their node_tls, otherwise ""."""
+    modes = status["nodes"]
+    plain = [node_id for node_id, mode in modes.items() if mode == TLS_OFF]
+    if not plain or TLS_REQUIRE not in modes.values():
+        return ""
+    return (
+        f"node_tls is off on {', '.join(plain)}, but other nodes require TLS and cannot exchange data with them: "
+        f"set node_tls to {TLS_PREFER} there"
+    )

@@ -1,0 +1,281 @@
+"""The consistency check: reads all data, and reports what is missing, corrupt, orphaned or inconsistent. Changes
+nothing.
+
+Every chunk must be readable, its id must be the hash of its bytes, and each of its fragments must be intact.
+Every version must have its size; inline bytes must match their checksum or ETag. Encrypted objects are checked without
+their keys: length and hash of the encrypted bytes. See docs/internals/storage.md.
+"""
+
+from collections.abc import Callable, Container, Iterator
+from dataclasses import dataclass, field
+
+from app.core import limits
+from app.core.checksums import hasher
+from app.core.content_checks import verify_inline
+from app.core.encryption import stored_size
+from app.core.errors import Corrupt, Missing, Unavailable
+from app.core.model import BlobId, Bucket, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
+from app.core.placement.cluster_map import chunk_id_for, profile_number_of
+from app.core.s3.versions import version_ref_of, version_text
+from app.ports.metadata import MetadataStore
+from app.ports.storage import ChunkStore
+from app.services.background.fragment_check import FragmentCheck
+from app.services.context import ClockAndIds
+from app.services.tiering.check import TierCheck
+
+_USAGE_TRIES = 3  # for a bucket that is written to meanwhile
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A problem. `kind`: missing, corrupt, unreachable, orphaned or inconsistent. `what`: the object, chunk, blob or
+    bucket. `why`: the details."""
+
+    kind: str
+    what: str
+    why: str
+
+
+@dataclass(slots=True)
+class CheckReport:
+    """The result. `unreadable`: objects that cannot be read completely. `orphaned`: blobs that nothing refers to,
+    which only take space until garbage collection deletes them. `bad_fragments`: copies or fragments of readable chunks
+    that are damaged, missing or unreachable."""
+
+    objects: int = 0
+    object_bytes: int = 0
+    chunks: int = 0
+    chunk_bytes: int = 0
+    unreadable: int = 0
+    orphaned: int = 0
+    findings: list[Finding] = field(default_factory=list)
+    findings_dropped: int = 0
+    bad_fragments: int = 0
+
+
+def stored_bytes(size: int, encrypted: bool) -> int:
+    """The stored length of a content with `size` bytes of plaintext; encryption adds a tag to each frame."""
+    return stored_size(size) if encrypted else size
+
+
+class ConsistencyCheck:
+    """One check of everything. `progress` is called with a line after each stage. `tiers`: None leaves out what other
+    S3 servers have. `destroyed_keys`: the ARNs of the KMS keys whose material is destroyed."""
+
+    def __init__(
+        self,
+        store: MetadataStore,
+        chunks: ChunkStore,
+        sources: ClockAndIds,
+        progress: Callable[[str], None],
+        tiers: TierCheck | None = None,
+        destroyed_keys: Container[str] = (),
+    ) -> None:
+        self._store = store
+        self._chunks = chunks
+        self._sources = sources
+        self._progress = progress
+        self._tiers = tiers or TierCheck(store, {}, None)
+        self._destroyed_keys = destroyed_keys
+        self._report = CheckReport()
+        self._bucket_names: dict[BucketId, str] = {}
+        self._bad: dict[ChunkId, str] = {}
+        self._fragments = FragmentCheck(chunks)
+        self._degraded: list[ReferencedBlob] = []  # checked again at the end: writes complete in the background
+        self._blobs: set[BlobId] = set()
+
+    def run(self) -> CheckReport:
+        """Verify every live chunk once, then every version against them, then look for orphans."""
+        after: ChunkId = b""
+        while page := self._store.chunks_walk(after, limits.SWEEP_ROWS):
+            for row in page:
+                self._check_chunk(row)
+            after = page[-1].chunk_id
+        self._progress(f"{self._report.chunks} chunks read")
+        self._check_versions()
+        self._progress(f"{self._report.objects} objects checked")
+        self._report.unreadable += self._tiers.run(self._add_finding)
+        for row in self._degraded:
+            self._report_fragments(row)
+        self._fragments.report_devices(self._add_finding)
+        self._check_usage()
+        self._find_orphans()
+        return self._report
+
+    def _add_finding(self, kind: str, what: str, why: str) -> None:
+        if len(self._report.findings) < limits.FINDINGS_MAX:
+            self._report.findings.append(Finding(kind, what, why))
+        else:
+            self._report.findings_dropped += 1
+
+    def _check_chunk(self, row: ReferencedBlob) -> None:
+        self._report.chunks += 1
+        self._report.chunk_bytes += row.length
+        self._blobs.add(row.blob_id)
+        try:
+            problem = self._read_chunk(row)
+        except Missing:
+            problem = "missing"
+        except Corrupt as error:
+            problem = f"corrupt: {error}"
+        except Unavailable as error:
+            problem = f"unreachable: {error}"
+        if problem:
+            self._bad[row.chunk_id] = problem
+            kind, _, why = problem.partition(": ")
+            self._add_finding(
+                kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why or "its blob does not exist"
+            )
+        elif self._fragments.problems(row):
+            if len(self._degraded) < limits.FINDINGS_MAX:
+                self._degraded.append(row)
+            else:
+                self._report_fragments(row)
+
+    def _report_fragments(self, row: ReferencedBlob) -> None:
+        problems = self._fragments.problems(row)
+        if not problems or not self._is_referenced_now(row.chunk_id, row.blob_id):
+            return
+        self._report.bad_fragments += len(problems)
+        for kind, why in problems:
+            if kind:
+                self._add_finding(kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why)
+
+    def _read_chunk(self, row: ReferencedBlob) -> str:
+        hashing = hasher("BLAKE3")
+        with self._chunks.open(row.blob_id, row.length) as reader:
+            if reader.length != row.length:
+                return f"corrupt: {reader.length} bytes instead of {row.length}"
+            for start in range(0, row.length, limits.SLICE_BYTES):
+                hashing.update(reader.read(start, min(limits.SLICE_BYTES, row.length - start)))
+        digest = hashing.digest()
+        is_intact = row.chunk_id in (digest, chunk_id_for(profile_number_of(row.blob_id), digest))
+        return "" if is_intact else "corrupt: checksum mismatch"
+
+    def _check_versions(self) -> None:
+        after: tuple[bytes, bytes, int] | None = None
+        while page := self._store.versions_walk(after, limits.SWEEP_ROWS):
+            for version in page:
+                self._check_version(version)
+            last = page[-1]
+            after = (last.bucket_id, last.key, last.seq)
+
+    def _check_usage(self) -> None:
+        """Compare the counted usage of each bucket with the sum of its versions. Writes on a running server may
+        change one between the two reads, so each bucket has several tries."""
+        for bucket in self._buckets():
+            if not any(self._usage_fits(bucket.bucket_id) for _ in range(_USAGE_TRIES)):
+                self._add_finding(
+                    "inconsistent", f"bucket {bucket.name}", "its recorded usage differs from the sum of its versions"
+                )
+
+    def _usage_fits(self, bucket_id: BucketId) -> bool:
+        return self._store.bucket_usage(bucket_id) == self._store.bucket_recount(bucket_id)
+
+    def _check_version(self, version: Version) -> None:
+        if version.delete_marker:
+            return
+        self._report.objects += 1
+        self._report.object_bytes += version.size
+        try:
+            problem = self._version_problem(version)
+        except Missing as error:
+            problem = f"missing: its content does not exist ({error})"
+        if problem and not self._is_gone(version):
+            self._report.unreadable += 1
+            kind, _, why = problem.partition(": ")
+            self._add_finding(kind, self._name_of(version), why)
+
+    def _name_of(self, version: Version) -> str:
+        """As a client would name it. The key is quoted, since it may contain any character."""
+        if version.bucket_id not in self._bucket_names:
+            self._bucket_names = {version.bucket_id: version.bucket_id.hex(), **self._bucket_names}
+            self._bucket_names |= {bucket.bucket_id: bucket.name for bucket in self._buckets()}
+        key = version.key.decode("utf-8", "backslashreplace")
+        return f"object {key!r} in bucket {self._bucket_names[version.bucket_id]}, version {version_text(version)}"
+
+    def _buckets(self) -> Iterator[Bucket]:
+        after = ""
+        while page := self._store.buckets_scan("", "", after, limits.SWEEP_ROWS):
+            yield from page
+            after = page[-1].name
+
+    def _is_gone(self, version: Version) -> bool:
+        """Whether a version was replaced, deleted or appended to since its row was read, as on a running server."""
+        try:
+            now = self._store.version(version.bucket_id, version.key, version_ref_of(version))
+        except Missing:
+            return True
+        return (now.ref_id, now.size) != (version.ref_id, version.size)
+
+    def _version_problem(self, version: Version) -> str:
+        problem, encryption = self._tiers.problem(version), version.attributes.encryption
+        if encryption is not None and encryption.key_id in self._destroyed_keys:
+            return f"missing: its KMS key {encryption.key_id} was deleted"
+        if problem or not version.attributes.is_here:
+            return problem
+        encrypted = encryption is not None
+        if version.part_count:
+            size, problem = self._parts_problem(version, encrypted)
+            expected = version.size
+        else:
+            size, problem = self._content_problem(version, encrypted)
+            expected = stored_bytes(version.size, encrypted)
+        return problem or ("" if size == expected else f"corrupt: its content has {size} bytes instead of {expected}")
+
+    def _parts_problem(self, version: Version, encrypted: bool) -> tuple[int, str]:
+        """The sum of the parts' sizes, and the first problem. Parts beyond the version's `part_count` were appended
+        since its row was read."""
+        size = count = number = 0
+        while page := self._store.parts_scan(version.ref_id, number, limits.LIST_KEYS_MAX):
+            for part in page[: version.part_count - count]:
+                stored, problem = self._content_problem(part, encrypted)
+                if problem or stored != stored_bytes(part.size, encrypted) or part.start != size:
+                    return size, problem or f"corrupt: part {part.number} has the wrong size or offset"
+                size += part.size
+            count += len(page)
+            number = page[-1].number
+        return size, ""
+
+    def _content_problem(self, owner: Version | Part, encrypted: bool) -> tuple[int, str]:
+        """The stored length of the content of a version or part, and the first problem."""
+        size = index = 0
+        while True:
+            page: ContentPage = self._store.content_page(owner.ref_id, index)
+            if page.inline is not None:
+                digests = (None, "") if encrypted else (owner.checksum, owner.etag)
+                try:
+                    verify_inline(page.inline, len(page.inline), *digests)
+                except Corrupt as error:
+                    return len(page.inline), f"corrupt: {error}"
+                return len(page.inline), ""
+            if page.start != size:
+                return size, f"corrupt: page {index} of its chunk list starts at byte {page.start} instead of {size}"
+            for entry in page.chunks:
+                size += entry.length
+                if entry.chunk_id in self._bad:
+                    return size, f"{self._bad[entry.chunk_id].partition(': ')[0]}: chunk {entry.chunk_id.hex()}"
+                if entry.blob_id not in self._blobs and not self._is_live(entry.chunk_id):
+                    return size, f"missing: no live row for chunk {entry.chunk_id.hex()}"
+            if not page.more:
+                return size, ""
+            index += 1
+
+    def _is_live(self, chunk_id: ChunkId) -> bool:
+        """Whether the chunk has a live row. The blob in a content's list may be outdated: that of the row counts."""
+        return chunk_id in self._store.chunks_live([chunk_id])
+
+    def _is_referenced_now(self, chunk_id: ChunkId, blob_id: BlobId) -> bool:
+        """Whether a blob belongs to a chunk that was written after the check had passed its id."""
+        return self._store.chunks_live([chunk_id]).get(chunk_id) == blob_id
+
+    def _find_orphans(self) -> None:
+        newest_ms = self._sources.now_ms() - limits.ORPHAN_SECONDS_MIN * 1000
+        for name in self._chunks.names():
+            if name.blob_id in self._blobs or id_time_ms(name.ref_id) > newest_ms:
+                continue
+            if not self._is_referenced_now(name.chunk_id, name.blob_id):
+                self._report.orphaned += 1
+                self._add_finding(
+                    "orphaned", f"blob {name.blob_id.hex()}", "no chunk refers to it; garbage collection quarantines it"
+                )

@@ -1,0 +1,1 @@
+"""Replication: bucket rules, the worker that sends versions, and the receiving side."""

@@ -1,0 +1,123 @@
+"""Replication status and resynchronization, for operators."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from app.core import limits
+from app.core.errors import CommandRefused, Missing, S3Error, Unavailable
+from app.core.model import Bucket
+from app.core.s3.buckets import REPLICATION
+from app.core.s3.replication import ACTIVE_CONFIG, active_rules, queue_name
+from app.ports.metadata import MetadataStore
+from app.ports.remotes import RemoteRefusal, RemoteStore
+from app.services.context import ClockAndIds
+from app.services.replication.config import RESYNCS, ROUTES, Resync, Route, start_resync
+from app.services.replication.routes import STANDINGS, Standing, routes
+
+
+class Backlog(NamedTuple):
+    """What all buckets have waiting. `versions`: of each route, counted up to a limit. `lag_s`: since the oldest was
+    written or changed."""
+
+    versions: int = 0
+    lag_s: float = 0.0
+
+
+class RouteStatus(NamedTuple):
+    """How the replication of a bucket to one destination does. `waiting`: versions, counted up to a limit. `lag_s`:
+    since the oldest of them was written or changed. `resyncing`: older versions are being queued. `error`: the last
+    one, at `error_ms`. `active`: a rule sends there now."""
+
+    bucket: str
+    destination: str
+    active: bool
+    waiting: int
+    lag_s: int
+    completed: int
+    failed: int
+    resyncing: bool
+    error: str
+    error_ms: int
+
+
+class ReplicationStatus:
+    """`own_store()`: this store as a remote."""
+
+    def __init__(self, store: MetadataStore, sources: ClockAndIds, own_store: Callable[[], RemoteStore]) -> None:
+        self._store = store
+        self._sources = sources
+        self._own_store = own_store
+        self.backlog = Backlog()
+
+    def measure(self) -> None:
+        """Find out the backlog, for the metrics, and forget the routes of deleted buckets."""
+        now_ms, versions, oldest_ms = self._sources.now_ms(), 0, self._sources.now_ms()
+        for route in list(routes(self._store)):
+            queue = queue_name(route.bucket_id, route.destination)
+            if self._source(route) is None and not self._store.tasks_count(queue, 1):
+                for note in (route.note, STANDINGS + route.note.removeprefix(ROUTES)):
+                    self._store.note_put(note, None)
+            for oldest in self._store.tasks_due(queue, now_ms, 1):
+                versions += self._store.tasks_count(queue, limits.REPLICATION_COUNT_MAX)
+                oldest_ms = min(oldest_ms, oldest.due_ms)
+        self.backlog = Backlog(versions, (now_ms - oldest_ms) / 1000)
+
+    def _source(self, route: Route) -> Bucket | None:
+        """The bucket that a route begins at, None once it was deleted."""
+        try:
+            bucket = self._store.bucket_get(route.bucket)
+        except Missing:
+            return None
+        return bucket if bucket.bucket_id == route.bucket_id else None
+
+    def status(self, bucket: str = "") -> list[RouteStatus]:
+        """Every route, or those of one bucket."""
+        now_ms, store, found = self._sources.now_ms(), self._store, []
+        resyncing = {name.removeprefix(RESYNCS) for name, _ in store.notes_scan(RESYNCS, "", limits.BUCKETS_PAGE)}
+        for route in routes(store):
+            if bucket and route.bucket != bucket:
+                continue
+            source = self._source(route)
+            if source is None:
+                continue
+            queue = queue_name(route.bucket_id, route.destination)
+            standing, oldest = Standing.read(store, route), store.tasks_due(queue, now_ms, 1)
+            found.append(
+                RouteStatus(
+                    bucket=route.bucket,
+                    destination=route.destination.arn,
+                    active=any(rule.destination == route.destination for rule in active_rules(source)),
+                    waiting=store.tasks_count(queue, limits.REPLICATION_COUNT_MAX),
+                    lag_s=max(0, now_ms - oldest[0].due_ms) // 1000 if oldest else 0,
+                    completed=standing.completed,
+                    failed=standing.failed,
+                    resyncing=route.bucket_id.hex() in resyncing,
+                    error=standing.error,
+                    error_ms=standing.error_ms,
+                )
+            )
+        return found
+
+    def resync(self, name: str, *, only_failed: bool) -> None:
+        """Queue every version that the rules of a bucket copy and a destination lacks, or only those that one refused.
+        A configuration that an earlier release stored begins to act. Raises CommandRefused."""
+        try:
+            bucket = self._store.bucket_get(name)
+        except Missing:
+            raise CommandRefused("NoSuchEntity", f"There is no bucket named {name}.") from None
+        if REPLICATION.name not in bucket.configs:
+            raise CommandRefused("InvalidInput", f"The bucket {name} has no replication configuration.")
+        if ACTIVE_CONFIG not in bucket.configs:
+            self._put_again(name)
+        start_resync(self._store, bucket.bucket_id, Resync(only_failed, self._sources.now_ms()))
+
+    def _put_again(self, name: str) -> None:
+        """Putting a configuration checks its destinations."""
+        try:
+            own = self._own_store()
+            configuration = own.call("get_bucket_replication", Bucket=name)["ReplicationConfiguration"]
+            own.call("put_bucket_replication", Bucket=name, ReplicationConfiguration=configuration)
+        except (RemoteRefusal, Unavailable, S3Error) as error:
+            raise CommandRefused(
+                "InvalidInput", f"The replication configuration of {name} cannot be started: {error}"
+            ) from error

@@ -1,0 +1,1 @@
+"""Tiering: moves object data to other S3 servers, restores it, and checks both sides."""
