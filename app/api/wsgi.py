@@ -27,6 +27,7 @@ UNKNOWN_LENGTH: Final = -1
 PROBE_AGENT: Final = "zapfs-probe"
 """The User-Agent of ZapFS's own processes when they send `GET /` to the S3 port to see whether it responds."""
 
+_OF_CONSOLE: Final = "zapfs.console"
 _STATUS: Final = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
 
 
@@ -34,7 +35,8 @@ class Request(NamedTuple):
     """An HTTP request.
 
     `target`: as received, as latin-1 text. `headers`: lower-case names, latin-1 values, repeated ones joined by ",".
-    `remote`: the peer's address. `spans`: whether the worker can send FileSpans itself. `encrypted`: the peer uses TLS.
+    `remote`: the client's address. `spans`: whether the worker can send FileSpans itself. `encrypted`: the client uses
+    TLS. `of_console`: the web console sent it for the client.
     """
 
     method: str
@@ -44,6 +46,7 @@ class Request(NamedTuple):
     remote: str
     spans: bool
     encrypted: bool = False
+    of_console: bool = False
 
 
 @dataclass(slots=True)
@@ -129,6 +132,7 @@ def read_request(environ: Environ) -> Request:
         environ.get("REMOTE_ADDR", ""),
         "zapfs.spans" in environ,
         environ.get("wsgi.url_scheme") == "https",
+        _OF_CONSOLE in environ,
     )
 
 
@@ -198,26 +202,41 @@ _Address = IPv4Address | IPv6Address
 
 
 class TrustedProxies:
-    """`trusted`: networks of the proxies, in CIDR notation. `viewers` reads whom the web console asks for."""
+    """Finds the client's address and scheme, for every listener.
+
+    `trusted`: networks of the proxies, in CIDR notation. `viewers` reads for whom the web console sends a request.
+    """
 
     def __init__(self, trusted: Sequence[str] = (), viewers: ViewerSeal | None = None) -> None:
         self._viewers = viewers
         self._trusted: Sequence[IPv4Network | IPv6Network] = [ip_network(network) for network in trusted]
 
-    def origin(self, request: Request) -> tuple[str, bool]:
+    def resolve(self, environ: Environ) -> None:
+        """Replace REMOTE_ADDR and wsgi.url_scheme, which describe the connection, by the client's."""
+        headers = environ.get("zapfs.headers")
+        if headers is None:
+            headers = _headers(environ)
+        client: tuple[str, bool] | None = None
+        if self._viewers is not None and HEADER in headers:
+            client = self._viewers.read(headers[HEADER])
+        if client is not None:
+            environ[_OF_CONSOLE] = True
+        elif self._trusted:
+            client = self._forwarded(environ.get("REMOTE_ADDR", ""), headers, environ.get("wsgi.url_scheme") == "https")
+        else:
+            return
+        environ["REMOTE_ADDR"], environ["wsgi.url_scheme"] = client[0], "https" if client[1] else "http"
+
+    def _forwarded(self, peer: str, headers: Mapping[str, str], encrypted: bool) -> tuple[str, bool]:
         """(client's address, whether the client used TLS).
 
         In X-Forwarded-For the last address that is not a trusted proxy's is the client's. Those before it are ignored:
         the client may have invented them. Without X-Forwarded-Proto, a proxy has passed on the client's own connection.
         """
-        if self._viewers is not None and HEADER in request.headers:
-            viewer = self._viewers.read(request.headers[HEADER])
-            if viewer is not None:
-                return viewer
-        if not self._trusted or not self._is_trusted(_address(request.remote)):
-            return request.remote, request.encrypted
-        client = request.remote
-        forwarded = request.headers.get("x-forwarded-for", "").split(",")[-limits.PROXIES_MAX :]
+        if not self._is_trusted(_address(peer)):
+            return peer, encrypted
+        client = peer
+        forwarded = headers.get("x-forwarded-for", "").split(",")[-limits.PROXIES_MAX :]
         for text in reversed(forwarded):
             address = _address(text.strip())
             if address is None:
@@ -225,19 +244,21 @@ class TrustedProxies:
             client = str(address)
             if not self._is_trusted(address):
                 break
-        protocol = request.headers.get("x-forwarded-proto", "").rpartition(",")[2].strip().lower()
-        return client, protocol == "https" if protocol else request.encrypted
+        protocol = headers.get("x-forwarded-proto", "").rpartition(",")[2].strip().lower()
+        return client, protocol == "https" if protocol else encrypted
 
     def _is_trusted(self, address: _Address | None) -> bool:
         return address is not None and any(address in network for network in self._trusted)
 
 
 def _address(text: str) -> _Address | None:
+    """Some load balancers append the client's port: 192.0.2.1:4711, [2001:db8::1]:4711."""
+    if text.startswith("["):
+        text = text[1:].partition("]")[0]
+    elif text.count(":") == 1:
+        text = text.partition(":")[0]
     try:
         address = ip_address(text)
     except ValueError:
         return None
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
-
-
-NO_PROXY: Final = TrustedProxies()

@@ -9,7 +9,6 @@ import hmac
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
@@ -30,10 +29,10 @@ from app.api.admin.endpoints import (
 from app.core.auth import sigv4
 from app.core.errors import CommandRefused, Conflict, Full, Missing, S3Error, StoreError
 from app.core.limits import ADMIN_BODY_BYTES_MAX
+from app.core.typed_text import decode_text, parse_json
 from app.ports.cluster import Cluster
 from app.services.auth.authentication import BEARER_PREFIX, BearerTokens, CredentialStore, LoginThrottle
 from app.services.auth.authorization import AuthorizationRequest, evaluate, require_allowed, with_entity_keys
-from app.services.auth.viewers import HEADER, ViewerSeal
 from app.services.context import Caller, ClockAndIds, RequestContext, RequestFacts, RequestTrace
 
 SIGNING_SERVICE: Final = "zapfs"
@@ -44,7 +43,7 @@ _FAILED_LOGIN_CODES: Final = frozenset(
 )
 _BEARER: Final = "bearer "
 _BEARER_THROTTLE_KEY: Final = "bearer tokens"  # all bearer tokens share one throttle; no access key has this name
-_OPERATORS_ONLY: Final = "Only the operator's account may do this."
+_OPERATORS_ONLY: Final = "This operation requires the operator's account."
 
 
 class AdminCallRecord(NamedTuple):
@@ -104,10 +103,8 @@ class AdminAuthenticator:
     def handle(self, endpoint: Endpoint, path_parameters: Mapping[str, str]) -> Response:
         """One call from authentication to response. Exceptions are recorded, then raised: the application's error
         handlers turn them into responses."""
-        context = RequestContext(
-            UNAUTHENTICATED, self._sources.new_id()[-8:].hex().upper(), self._sources.now_ms(), RequestTrace()
-        )
-        resource, status, error = "", 500, "InternalError"
+        context = self._new_context()
+        action, resource, status, error = endpoint.action, "", 500, "InternalError"
         try:
             self._check_large_body(endpoint)
             content = read_body(endpoint.body_bytes_max)
@@ -115,6 +112,8 @@ class AdminAuthenticator:
             account, account_id = self._target_account(endpoint, context.caller)
             body = _parse_body(endpoint, content)
             resource = endpoint.arn(account_id, path_parameters, body)
+            if getattr(body, "dry_run", False):
+                action = f"DryRun{action}"
             target = AuthorizationRequest("", resource, account_id)
             for permission in _authorization_requests(endpoint, target, path_parameters, body):
                 require_allowed(context, permission)
@@ -125,24 +124,31 @@ class AdminAuthenticator:
             status, error = getattr(raised, "status", 500), getattr(raised, "code", type(raised).__name__)
             raise
         finally:
-            identity = context.caller.identity
-            self._record_call(
-                AdminCallRecord(
-                    context.request_id,
-                    context.now_ms,
-                    endpoint.action,
-                    resource,
-                    identity.arn,
-                    identity.account_id,
-                    context.caller.access_key_id,
-                    request.remote_addr or "",
-                    status,
-                    error,
-                    context.caller.long_term_key,
-                )
-            )
+            self._record(context, action, resource, status, error)
         response.headers["x-amz-request-id"] = context.request_id
         return response
+
+    def _new_context(self) -> RequestContext:
+        request_id = self._sources.new_id()[-8:].hex().upper()
+        return RequestContext(UNAUTHENTICATED, request_id, self._sources.now_ms(), RequestTrace())
+
+    def _record(self, context: RequestContext, action: str, resource: str, status: int, error: str) -> None:
+        identity = context.caller.identity
+        self._record_call(
+            AdminCallRecord(
+                context.request_id,
+                context.now_ms,
+                action,
+                resource,
+                identity.arn,
+                identity.account_id,
+                context.caller.access_key_id,
+                request.remote_addr or "",
+                status,
+                error,
+                context.caller.long_term_key,
+            )
+        )
 
     def _check_large_body(self, endpoint: Endpoint) -> None:
         """Before a large body is read, the caller must have signed the hash that the request declares for it.
@@ -185,13 +191,20 @@ class AdminAuthenticator:
         token = None if self._bearer_tokens is None else self._bearer_tokens.verify(text)
         found = None if token is None else self._credentials.lookup(token.access_key)
         if token is None or found is None or found.secret is None or not token.is_for_secret(found.secret):
-            raise S3Error("InvalidBearerToken", reason="the token's access key or its holder is deleted or disabled")
+            raise S3Error("InvalidBearerToken", reason="the token's access key or its owner is deleted or disabled")
         return found.caller
 
     def caller_with_secret(self, access_key: str, secret: str) -> Caller:
         """The holder of a long-term access key, who typed it with its secret. Raises S3Error for wrong ones,
-        TooManyFailures as `authenticate`."""
-        return self._throttle_guesses(access_key, lambda: self._verify_secret(access_key, secret))
+        TooManyFailures as `authenticate`. The attempt is recorded as the action SignIn."""
+        context = self._new_context()
+        try:
+            caller = self._throttle_guesses(access_key, lambda: self._verify_secret(access_key, secret))
+        except S3Error as error:
+            self._record(context, "SignIn", "", error.status, error.code)
+            raise
+        self._record(context._replace(caller=caller), "SignIn", "", 200, "")
+        return caller
 
     def _verify_secret(self, access_key: str, secret: str) -> Caller:
         found = self._credentials.lookup(access_key)
@@ -256,7 +269,7 @@ class AdminAuthenticator:
         content = read_body()
         caller = self.authenticate(content)
         if not caller.root or caller.session is not None:
-            raise S3Error("AccessDenied", "Only the root account may do this.")
+            raise S3Error("AccessDenied", "This operation requires the root account.")
         return content
 
 
@@ -290,7 +303,12 @@ def _parse_body(endpoint: Endpoint, content: bytes) -> Any:
     if endpoint.body is None:
         return None
     try:
-        return endpoint.body.model_validate_json(content or b"{}")
+        text = decode_text(content).strip() or "{}"
+        parse_json(text)  # pydantic accepts duplicate keys
+    except ValueError as error:
+        raise S3Error("InvalidRequest", f"The request body {error}.") from None
+    try:
+        return endpoint.body.model_validate_json(text)
     except ValidationError as error:
         first = error.errors(include_url=False, include_context=False, include_input=False)[0]
         field = ".".join(str(part) for part in first["loc"])
@@ -348,17 +366,13 @@ def admin_application(
     authenticator: AdminAuthenticator,
     api: AdminApi,
     report: Callable[[BaseException], None],
-    viewers: ViewerSeal | None = None,
 ) -> Flask:
-    """The WSGI application. Errors are answered as {"error", "message"}; `report` gets unexpected exceptions. `viewers`
-    reads for whom the managers' web console asks."""
+    """The WSGI application. Errors are answered as {"error", "message"}; `report` gets unexpected exceptions."""
     flask = Flask("zapfs-admin", static_folder=None)
     # No CORS preflight succeeds, so pages of other origins cannot use the admin API.
     flask.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
     flask.url_map.merge_slashes = False  # "//" in a path is answered with 404, not with a redirect
     flask.before_request(_refuse_double_slash)
-    if viewers is not None:
-        flask.before_request(partial(_take_viewer, viewers))
     blueprint = Blueprint("admin", __name__)
     _add_probe_routes(blueprint, authenticator, api.probed)
     if api.endpoints:
@@ -392,13 +406,6 @@ def _refuse_double_slash() -> Response | None:
     return _no_such_path() if str(request.environ["PATH_INFO"]).startswith("//") else None
 
 
-def _take_viewer(viewers: ViewerSeal) -> None:
-    """For policies, throttling and the audit log, a request of the console comes from the person's address."""
-    viewer = viewers.read(request.headers[HEADER]) if HEADER in request.headers else None
-    if viewer is not None:
-        request.remote_addr, request.scheme = viewer.address, "https" if viewer.secure else "http"
-
-
 def _no_such_path() -> Response:
     return error_response(404, "NoSuchPath", "The admin API has no such path.")
 
@@ -427,4 +434,4 @@ def _add_error_handlers(blueprint: Blueprint, report: Callable[[BaseException], 
             status = next((s for kind, s in _STORE_ERROR_STATUS.items() if isinstance(error, kind)), 503)
             return error_response(status, type(error).__name__, str(error))
         report(error)
-        return error_response(500, "InternalError", "This is a bug; the log has its traceback.")
+        return error_response(500, "InternalError", "Internal error. The server log has the traceback.")

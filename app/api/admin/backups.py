@@ -15,8 +15,8 @@ _CHECKPOINTS = "/checkpoints"
 
 
 class JobShape(Shape):
-    """A checkpoint, backup or prune. `state`: running, done or failed. `done_bytes`, `total_bytes`: of the current
-    `phase`; the total is 0 if unknown. `result`: what was created or deleted."""
+    """A checkpoint, backup or prune. `state`: running, done or failed. `done_bytes`, `total_bytes`: progress of the
+    current `phase`; the total is 0 if unknown. `result`: what was created or deleted."""
 
     job_id: str
     kind: str
@@ -32,8 +32,8 @@ class JobShape(Shape):
 
 
 class ScheduleShape(Shape):
-    """`destination`: of scheduled backups. `interval_s`: 0 without a schedule. `last_ms`: when the newest complete
-    backup or checkpoint began, 0 for none. `warning`: as in /ready. `jobs`: the latest ones, newest first."""
+    """`destination`: where scheduled backups are stored. `interval_s`: 0 without a schedule. `last_ms`: when the newest
+    complete backup or checkpoint began, 0 for none. `warning`: as in /ready. `jobs`: the latest jobs, newest first."""
 
     destination: str
     interval_s: int
@@ -124,7 +124,7 @@ def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
 
     def cancel(_: AdminRequest) -> None:
         if not backups.jobs.cancel(BACKUP_CANCEL_SECONDS):
-            raise Conflict("the job was told to stop but is still running; `zapfs backup status` shows when it ends")
+            raise Conflict("the job was asked to stop but is still running; `zapfs backup status` shows when it ends")
 
     def promote(_: AdminRequest) -> None:
         backups.promote()

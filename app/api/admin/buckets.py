@@ -72,7 +72,7 @@ def bucket_profile_endpoints(profiles: BucketProfiles) -> list[Endpoint]:
             "DELETE",
             _PROFILE,
             "DeleteBucketProfile",
-            "Store a bucket's new STANDARD objects as STANDARD again.",
+            "Reset the storage class of a bucket's new STANDARD objects to STANDARD.",
             delete,
             SYSTEM_SCOPE,
         ),
@@ -86,8 +86,8 @@ _Amount = Annotated[int, Field(ge=0, le=LIMIT_MAX)]
 
 
 class LimitsShape(Shape):
-    """Quotas and rate limits; 0 is no limit. `bytes`, `objects`: of all stored versions. `bytes_per_s`: of request
-    and response bodies together."""
+    """Quotas and rate limits; 0 means no limit. `bytes`, `objects`: quotas on all stored versions. `bytes_per_s`: the
+    combined rate of request and response bodies."""
 
     bytes: _Amount = 0
     objects: _Amount = 0
@@ -199,13 +199,10 @@ def _limit_endpoints_of_kind(settings: LimitSettings, kind: str) -> list[Endpoin
 
 
 class BucketShape(Shape):
-    """A bucket with its usage and limits.
-
-    `owner`: the account's name. `objects`: number of versions, delete markers included. `bytes`: of all versions.
-    `part_bytes`: of the parts of incomplete multipart uploads. `limits`: the bucket's own, without its account's.
-    `versioning`: "Enabled", "Suspended" or "". `public`: the policy or the ACL lets everybody in. `configurations`:
-    which ones the bucket has, such as "cors".
-    """
+    """A bucket with its usage and limits. `owner`: the account's name. `objects`: number of versions, including delete
+    markers. `bytes`: size of all versions. `part_bytes`: size of the parts of incomplete multipart uploads. `limits`:
+    the bucket's own limits, without its account's. `versioning`: "Enabled", "Suspended" or "". `public`: the policy or
+    the ACL allows public access. `configurations`: the configurations that the bucket has, such as "cors"."""
 
     name: str
     owner: str
@@ -241,8 +238,8 @@ def bucket_endpoints(overview: BucketSummaries) -> list[Endpoint]:
 
     query = {
         "limit": f"buckets per page, 1..{BUCKETS_PAGE_MAX}",
-        "after": "list buckets after this name: `next` of the page before",
-        "prefix": "only buckets whose names start with this",
+        "after": "list buckets after this name: `next` from the previous page",
+        "prefix": "only buckets whose names start with this prefix",
     }
     summary = "List buckets by name, with their usage and limits."
     return [
@@ -323,11 +320,9 @@ class LifecyclePreviewBody(Shape):
 
 
 class LifecycleEffectShape(Shape):
-    """What a rule would do now in one way.
-
-    `action`: expire (delete for good), hide (add a delete marker; the version stays), expire-noncurrent,
-    remove-marker, transition (to `storage_class`) or abort-upload. `examples`: some of the keys.
-    """
+    """One action that a rule would perform now. `action`: expire (delete permanently), hide (add a delete marker and
+    keep the version), expire-noncurrent, remove-marker, transition (to `storage_class`) or abort-upload. `examples`:
+    some of the affected keys."""
 
     rule: str
     action: str
@@ -338,8 +333,8 @@ class LifecycleEffectShape(Shape):
 
 
 class LifecyclePreviewShape(Shape):
-    """`checked`: versions and uploads that the rules were applied to. `complete`: these were all that the rules select;
-    otherwise every count is a lower bound."""
+    """`checked`: versions and uploads that the rules were applied to. `complete`: everything that the rules select was
+    checked; otherwise every count is a lower bound."""
 
     effects: list[LifecycleEffectShape]
     checked: int
@@ -364,18 +359,16 @@ class FaultShape(Shape):
 
 
 class ExtentShape(Shape):
-    """`kind`: all, none, only (keys of these patterns) or except (keys of these patterns)."""
+    """`kind`: all, none, only (keys that match the patterns) or except (keys that do not match them)."""
 
     kind: str
     patterns: list[str]
 
 
 class AccessShape(Shape):
-    """What a principal may do now and with the policy: list, read, write, delete.
-
-    `kind`: everybody, account, user or role. `own`: it is the caller. `elsewhere`: it also needs the permission of its
-    own account.
-    """
+    """Whether a principal may list, read, write and delete objects or their versions, under the current and the
+    proposed policy. `kind`: everybody, account, user or role. `own`: the principal is the caller. `elsewhere`: it also
+    needs permission from its own account."""
 
     kind: str
     name: str
@@ -387,12 +380,10 @@ class AccessShape(Shape):
 
 
 class AccessPreviewShape(Shape):
-    """Who may do what in a bucket, now and with another policy.
-
-    `fault`: why the policy is not valid; then nothing else is told. `locks_out`: the caller could not change the policy
-    again. `refused`: the policy is public, which the bucket's public access block refuses. `others`: principals of the
-    policies that are not weighed, such as sessions.
-    """
+    """Access to a bucket under the current and a proposed policy. `fault`: why the policy is invalid; nothing else is
+    reported in that case. `locks_out`: the caller could not change the policy again. `refused`: the policy is public,
+    and the bucket's public access block rejects it. `others`: principals in the policies that are not evaluated, such
+    as sessions."""
 
     fault: FaultShape | None
     locks_out: bool
@@ -437,7 +428,8 @@ def preview_endpoints(
             "POST",
             "/buckets/{bucket}/access-preview",
             "PreviewBucketAccess",
-            "Tell who may list, read, write and delete in a bucket, now and with another bucket policy.",
+            "Show which principals may list, read, write and delete in a bucket, under the current and a proposed "
+            "policy.",
             preview_access,
             body=AccessPreviewBody,
             response=AccessPreviewShape,
@@ -476,6 +468,6 @@ def redundancy_endpoints(redundancy: BucketRedundancyChecker) -> list[Endpoint]:
             get,
             SYSTEM_SCOPE,
             response=UntypedAnswer,
-            query={"bucket": "name of the bucket", "after": "continue here: `after` of the response before"},
+            query={"bucket": "name of the bucket", "after": "continuation marker: `after` from the previous response"},
         )
     ]

@@ -17,8 +17,8 @@ from app.services.cluster.rehearsal import Rehearsal
 
 
 class DevicesShape(Shape):
-    """Devices, chosen by number or node. `waiting`: only those that wait to be added, all of them if none is named.
-    `dry_run`: only answer what the change would mean for redundancy and space."""
+    """Devices, selected by number or node. `waiting`: only devices that are waiting to be added; all of them if none is
+    specified. `dry_run`: only report the effect on redundancy and space."""
 
     devices: list[int] = Field(default_factory=list)
     nodes: list[str] = Field(default_factory=list)
@@ -27,22 +27,20 @@ class DevicesShape(Shape):
 
 
 class RemovedDevicesShape(DevicesShape):
-    """Devices to remove. `lost`: remove them although their nodes are up, and give up the data on them."""
+    """Devices to remove. `lost`: remove them although their nodes are up, and discard the data on them."""
 
     lost: bool = False
 
 
 class ReplacedDevicesShape(DevicesShape):
-    """Devices to replace, and `by`: the numbers of those that take their place."""
+    """Devices to replace. `by`: the numbers of the replacement devices."""
 
     by: list[int] = Field(min_length=1)
 
 
 class ProfileShape(Shape):
-    """How objects of a storage class are stored: give either `copies`, or `data` and `parity` fragments.
-
-    `compression`: zstd or none (default). `inline_bytes`: objects up to this size are stored in the database.
-    """
+    """How objects of a storage class are stored: specify either `copies`, or `data` and `parity` fragments.
+    `compression`: zstd or none (default). `inline_bytes`: objects up to this size are stored in the database."""
 
     copies: int | None = None
     data: int | None = None
@@ -52,16 +50,16 @@ class ProfileShape(Shape):
 
 
 class HealingShape(Shape):
-    """`rate`: bytes per second on each file host, 0 for the host's own setting. `paused`: stop this work, or resume it.
-    Fields that are left out stay as they are."""
+    """`rate`: bytes per second on each file host, 0 for the host's own setting. `paused`: pause or resume this work.
+    Omitted fields are unchanged."""
 
     rate: int | None = None
     paused: bool | None = None
 
 
 class ScrubShape(HealingShape):
-    """`days`: every byte is read once in this many days. `now`: start a pass at once.
-    `rate`, `paused`: as for repair."""
+    """`days`: all data is read once in this many days. `now`: start a pass immediately. `rate`, `paused`: as for
+    repair."""
 
     days: int | None = None
     now: bool | None = None
@@ -103,7 +101,7 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
             "GET",
             "/cluster",
             "GetCluster",
-            "Get a summary: epoch, health and its obstacles, the current transition, healing work and ETA.",
+            "Get a summary: epoch, health and its problems, the current transition, pending healing and ETA.",
             lambda _: UntypedAnswer(status.summary()),
             SYSTEM_SCOPE,
             response=UntypedAnswer,
@@ -129,7 +127,7 @@ DeviceChange = Callable[[ClusterChanges, Any], Mapping[str, Any]]
 _DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[DevicesShape]], ...]] = (
     (
         "add",
-        "Add devices to the layout. They get their share of the data from the next epoch on.",
+        "Add devices to the layout. Data is rebalanced onto them, starting with the next epoch.",
         lambda changes, body: changes.add(_selected(body)),
         DevicesShape,
     ),
@@ -147,7 +145,7 @@ _DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[DevicesShape]], 
     ),
     (
         "replace",
-        "Use new devices in place of others, whose data moves or is made again.",
+        "Replace devices with new ones. The data of the old devices is moved or rebuilt.",
         lambda changes, body: changes.replace(_selected(body), tuple(body.by)),
         ReplacedDevicesShape,
     ),
@@ -202,14 +200,14 @@ def _healing_endpoints(changes: ClusterChanges) -> list[Endpoint]:
         )
 
     rows: tuple[tuple[str, str, type[Shape], str], ...] = (
-        ("repair", "Repair", HealingShape, "Set how fast missing copies and fragments are restored, or pause it."),
+        ("repair", "Repair", HealingShape, "Set the rate at which missing fragments are rebuilt, or pause repair."),
         (
             "rebalance",
             "Rebalance",
             HealingShape,
-            "Set how fast copies and fragments move to the devices of the layout, or pause it.",
+            "Set the rate at which copies and fragments move between devices, or pause rebalancing.",
         ),
-        ("scrub", "Scrub", ScrubShape, "Set how fast stored bytes are verified, or pause it."),
+        ("scrub", "Scrub", ScrubShape, "Set the rate at which stored data is verified, or pause scrubbing."),
     )
     return [
         Endpoint(
@@ -263,7 +261,7 @@ class ManagerShape(Shape):
 
 
 class ManagersShape(Shape):
-    """All managers, as the manager `told_by` sees them."""
+    """All managers, as reported by the manager `told_by`."""
 
     managers: list[ManagerShape]
     leader: str

@@ -5,7 +5,7 @@ from app.services.cluster.database_binding import DatabaseBinding
 
 
 class DatabaseAcceptanceShape(Shape):
-    """`accepted`: false when the database was the right one already. `message`: what to do next."""
+    """`accepted`: false if the database was already the right one. `message`: the next step."""
 
     accepted: bool
     database_id: str
@@ -14,8 +14,8 @@ class DatabaseAcceptanceShape(Shape):
 
 
 _ACCEPTED = (
-    "Garbage collection and lifecycle rules are paused. Run `zapfs fsck`, and `zapfs admin gc resume` when no newer "
-    "database will come back."
+    "Garbage collection and lifecycle rules are paused. Run `zapfs fsck`. Run `zapfs admin gc resume` once you are "
+    "sure that no newer database will be restored."
 )
 
 

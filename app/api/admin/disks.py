@@ -1,4 +1,4 @@
-"""Endpoints of a single machine for its disks. They serve the operator's account only."""
+"""Disk endpoints of a single server. They require the operator's account."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
@@ -21,25 +21,25 @@ class ChangedDisks(NamedTuple):
 
 
 class DiskChangeShape(Shape):
-    """`dry_run`: only answer what the change would mean for redundancy and space."""
+    """`dry_run`: only report the effect on redundancy and space."""
 
     dry_run: bool = False
 
 
 class NewDisksShape(DiskChangeShape):
-    """`paths`: directories of the server's machine, each on a disk of its own."""
+    """`paths`: directories on the server, each on a separate disk."""
 
     paths: list[str] = Field(min_length=1)
 
 
 class DiskShape(DiskChangeShape):
-    """`path`: the directory of a disk, as the list of disks has it."""
+    """`path`: the directory of a disk, as shown in the list of disks."""
 
     path: str
 
 
 class RemovedDiskShape(DiskShape):
-    """`lost`: do not move anything off the disk first; what is on it is made again from the others."""
+    """`lost`: do not move data off the disk first; rebuild it from the other disks."""
 
     lost: bool = False
 
@@ -48,14 +48,14 @@ _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object],
     (
         "add",
         "AddDisks",
-        "Take new disks into use. They get their share of the data.",
+        "Add new disks. Data is rebalanced onto them.",
         lambda disks, body: disks.add(body.paths),
         NewDisksShape,
     ),
     (
         "replace",
         "ReplaceDisk",
-        "Take the new disk at a path into use. What was on the old one is made again from the others.",
+        "Use the new disk that is mounted at a path. The data of the old disk is rebuilt from the other disks.",
         lambda disks, body: disks.replace(body.path),
         DiskShape,
     ),
@@ -78,8 +78,8 @@ def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoin
             if disks is None:
                 raise CommandRefused(
                     "InvalidInput",
-                    "this server keeps objects in its data directory only: start it with `devices`, one directory for "
-                    "each disk, and it moves them there",
+                    "this server stores objects only in its data directory. Start it with `devices`, one directory "
+                    "for each disk; it then moves the objects to those disks",
                 )
             if request.body.dry_run:
                 return UntypedAnswer(dict(disks.rehearse(lambda copy: change(copy, request.body))))
@@ -90,7 +90,7 @@ def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoin
 
     text = "List the disks with their state, the redundancy of all objects, and how many disks may fail."
     shown = Endpoint("GET", "/disks", "ListDisks", text, _answer(summary), SYSTEM_SCOPE, response=UntypedAnswer)
-    text = "List mounted file systems that could become disks, with what speaks against it."
+    text = "List mounted file systems that could become disks, with any reasons not to use them."
     found = Endpoint(
         "GET",
         "/disks/candidates",

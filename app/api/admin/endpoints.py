@@ -1,4 +1,4 @@
-"""Endpoints of the admin API as values, and what is made of them: routes, permissions and the OpenAPI document.
+"""Endpoints of the admin API as values, and the routes, permissions and OpenAPI document derived from them.
 
 An endpoint is declared once, as an `Endpoint`. A call needs the permission `admin:` followed by the endpoint's action;
 routes lead to `AdminAuthenticator.handle` (app.py), which asks for it, never to the endpoint's function itself.
@@ -25,7 +25,7 @@ SYSTEM_SCOPE: Final = "system"
 
 
 class Shape(BaseModel):
-    """A JSON object in a request or a response. Unknown fields and strings in place of numbers are refused."""
+    """A JSON object in a request or a response. Unknown fields, and strings in place of numbers, are rejected."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
 
@@ -235,7 +235,10 @@ def openapi_document(endpoints: Sequence[Endpoint]) -> dict[str, Any]:
             "schemas": definitions["$defs"],
             "securitySchemes": _SECURITY,
             "responses": {
-                "error": {"description": "The request failed. The body says why.", "content": _openapi_error_content()},
+                "error": {
+                    "description": "The request failed. The body gives the cause.",
+                    "content": _openapi_error_content(),
+                },
                 "unauthorized": {
                     "description": "The bearer token is invalid or expired, or its key or user is deleted or disabled.",
                     "headers": {"WWW-Authenticate": {"required": True, "schema": {"type": "string"}}},
@@ -250,7 +253,7 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
     callers = (
         "Only the operator's account may call this."
         if endpoint.scope == SYSTEM_SCOPE
-        else "Each account may call this for itself, the operator's account for any account."
+        else "Any account may call this for itself. The operator's account may call it for any account."
     )
     operation: dict[str, Any] = {
         "operationId": endpoint.operation or endpoint.action,
@@ -277,7 +280,7 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
 
 def _success(endpoint: Endpoint) -> dict[str, Any]:
     if endpoint.response is None:
-        return {"204": {"description": "Done. The response has no body."}}
+        return {"204": {"description": "Success. The response has no body."}}
     if isinstance(endpoint.response, str):
         return {str(endpoint.status): {"description": "Success.", "content": {endpoint.response: {}}}}
     return {

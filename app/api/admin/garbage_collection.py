@@ -19,7 +19,7 @@ class CollectionPauseShape(Shape):
 
 
 class CollectionResumeShape(Shape):
-    """`orphans`: confirm that the quarantined blobs are garbage. `clock`: confirm that the date is right."""
+    """`orphans`: confirm that the quarantined blobs are garbage. `clock`: confirm that the date is correct."""
 
     orphans: bool = False
     clock: bool = False
@@ -42,9 +42,9 @@ def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., Gc
         gc.resume(orphans=request.body.orphans, clock=request.body.clock)
         return status(request)
 
-    shown = "Get what is waiting for garbage collection, why it is paused, and the result of the last run."
+    shown = "Get the garbage collection backlog, the reason for any pause, and the result of the last run."
     paused = "Pause garbage collection: nothing is deleted until it is resumed."
-    resumed = "Resume garbage collection. 409 when it remains paused for a reason that was not confirmed."
+    resumed = "Resume garbage collection. Returns 409 if it remains paused for a reason that was not confirmed."
     return build_endpoints(
         SYSTEM_FIELDS,
         ("GET", "/gc", "GetCollection", shown, status, None, UntypedAnswer),

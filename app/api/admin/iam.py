@@ -46,7 +46,7 @@ from app.services.iam.iam import Accounts, CreatedKey, EntityFields, Iam, NewAcc
 
 
 class NewAccountShape(Shape):
-    """A new account with one access key. Keys and ids that are left out are generated."""
+    """A new account with one access key. Omitted keys and ids are generated."""
 
     name: str
     access_key: str = ""
@@ -72,7 +72,7 @@ class CreatedKeyShape(KeyShape):
 
 
 class NewKeyShape(Shape):
-    """A new access key. What is left out is generated."""
+    """A new access key. Omitted fields are generated."""
 
     access_key: str = ""
     secret_key: str = ""
@@ -118,7 +118,7 @@ class AccountsShape(Shape):
 
 
 class AccountChangeShape(Shape):
-    """`disabled`: refuse every access key and session of the account and its users and roles."""
+    """`disabled`: reject every access key and session of the account and of its users and roles."""
 
     disabled: bool
 
@@ -148,7 +148,7 @@ def account_endpoints(control: Accounts, iam: Iam) -> list[Endpoint]:
     def delete(request: AdminRequest) -> None:
         control.delete(request.path_parameters["name"])
 
-    deletion = "Delete an account with its users, groups, roles and policies. Its buckets stay."
+    deletion = "Delete an account with its users, groups, roles and policies. Its buckets are kept."
     accounts = build_endpoints(
         SYSTEM_FIELDS,
         ("GET", _ACCOUNTS, "ListAccounts", "List accounts.", listed, None, AccountsShape),
@@ -190,7 +190,9 @@ def _account_key_endpoints(control: Accounts, iam: Iam) -> list[Endpoint]:
     def holder(request: AdminRequest) -> Holder:
         """Only the operator's root may change its keys: a caller who could make one would get every permission."""
         if iam.account(request.path_parameters["name"]).root and not request.call.caller.root:
-            raise S3Error("AccessDenied", "Only the operator's root may change its access keys.")
+            raise S3Error(
+                "AccessDenied", "Only the root user of the operator's account may change its own access keys."
+            )
         return Holder(request.path_parameters["name"])
 
     def listed(request: AdminRequest) -> KeysShape:
@@ -199,12 +201,12 @@ def _account_key_endpoints(control: Accounts, iam: Iam) -> list[Endpoint]:
     keys = _KeyChanges(control, holder)
     return build_endpoints(
         SYSTEM_FIELDS,
-        ("GET", _KEYS, "ListAccountKeys", "List the access keys of an account's root.", listed, None, KeysShape),
+        ("GET", _KEYS, "ListAccountKeys", "List the access keys of an account's root user.", listed, None, KeysShape),
         (
             "POST",
             _KEYS,
             "CreateAccountKey",
-            "Create an access key for an account's root.",
+            "Create an access key for an account's root user.",
             keys.create,
             NewKeyShape,
             CreatedKeyShape,
@@ -215,7 +217,7 @@ def _account_key_endpoints(control: Accounts, iam: Iam) -> list[Endpoint]:
 
 
 class KeyUseShape(Shape):
-    """Access key -> when it was last used, as far as this node knows. Keys without a known use are missing."""
+    """Maps each access key to the time of its last use on this node. Keys without a recorded use are omitted."""
 
     last_used: dict[str, str]
 
@@ -226,7 +228,7 @@ def key_use_endpoint(last_used: Callable[[str], Mapping[str, str]]) -> Endpoint:
         "GET",
         "/iam/access-keys/last-used",
         "GetAccessKeyLastUsed",
-        "Show when the access keys of an account and its users were last used at this node.",
+        "Show when the access keys of an account and its users were last used on this node.",
         lambda request: KeyUseShape(last_used=dict(last_used(request.account))),
         query={"account": "name of another account; for the operator's account only"},
         response=KeyUseShape,
@@ -272,8 +274,8 @@ NAME_OF: Final[Mapping[str, str]] = {"user": "username"}
 """Kind of entity -> the field with its name, if it is not "name"."""
 PAGE_PARAMETERS: Final[Mapping[str, str]] = {
     "limit": f"entries per page, 1..{ADMIN_PAGE_MAX}, default {ADMIN_PAGE}",
-    "after": "list entries after this name: `next` of the page before",
-    "path_prefix": "only entries whose path starts with this",
+    "after": "list entries after this name: `next` from the previous page",
+    "path_prefix": "only entries whose path starts with this prefix",
     "account": "name of another account; for the operator's account only",
 }
 ACCOUNT_PARAMETER: Final[Mapping[str, str]] = {"account": PAGE_PARAMETERS["account"]}
@@ -545,7 +547,7 @@ def entity_shape(iam: Iam, account: Account, entity: Entity) -> Shape:
 
 
 class UserChangeShape(Shape):
-    """Changes of a user. What is left out stays."""
+    """Changes to a user. Omitted fields are unchanged."""
 
     disabled: bool | None = None
     new_username: str | None = None
@@ -553,7 +555,7 @@ class UserChangeShape(Shape):
 
 
 class GroupChangeShape(Shape):
-    """Changes of a group. What is left out stays."""
+    """Changes to a group. Omitted fields are unchanged."""
 
     new_name: str | None = None
     new_path: str | None = None
@@ -566,7 +568,7 @@ class RoleChangeShape(Shape):
 
 
 class OidcChangeShape(Shape):
-    """Audiences and thumbprints. They replace all that were there."""
+    """Audiences and thumbprints. They replace all existing ones."""
 
     client_ids: list[str]
     thumbprints: list[str] = Field(default_factory=list)

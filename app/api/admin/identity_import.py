@@ -16,13 +16,15 @@ _NEEDED: Final = (
 
 
 class ImportedShape(Shape):
-    """What an import did, or would do. `source`: the store that the file is of. `refused`: what could not be created,
-    and why. `remarks`: what is different here."""
+    """The result of an import or a dry run. `source`: the product that exported the file. `refused`: entities that
+    could not be created, with the reasons. `remarks`: differences from the source. `incomplete`: the remarks on items
+    that exist at the source but not on this server. The import is complete if `refused` and `incomplete` are empty."""
 
     source: str
     created: list[str]
     refused: list[str]
     remarks: list[str]
+    incomplete: list[str]
 
 
 def import_endpoints(identities: IdentityImport) -> list[Endpoint]:
@@ -30,14 +32,16 @@ def import_endpoints(identities: IdentityImport) -> list[Endpoint]:
 
     def run(request: AdminRequest) -> ImportedShape:
         dry_run = request.query.get("dry_run", "") not in ("", "false", "0")
-        return ImportedShape(**identities.run(request.account, request.content, dry_run=dry_run)._asdict())
+        root_user = request.query.get("root_user", "")
+        report = identities.run(request.account, request.content, dry_run=dry_run, root_user=root_user)
+        return ImportedShape(**report._asdict())
 
     def permissions(account_id: str, _: Mapping[str, str], __: Any) -> list[ExtraPermission]:
         return [ExtraPermission(f"arn:aws:iam::{account_id}:*", action) for action in _NEEDED]
 
     summary = (
-        "Create the users, groups, roles, policies and keys in the body: a file that MinIO, SeaweedFS or AWS exported. "
-        "What exists stays as it is."
+        "Create the users, groups, roles, policies and keys in the body, which is an export from MinIO, SeaweedFS or "
+        "AWS. A repeated import applies the source's changes to imported users that were not changed locally."
     )
     return [
         Endpoint(
@@ -47,7 +51,10 @@ def import_endpoints(identities: IdentityImport) -> list[Endpoint]:
             summary,
             run,
             response=ImportedShape,
-            query={"dry_run": "true: only say what would be created."},
+            query={
+                "dry_run": "true: only report what would be created.",
+                "root_user": "The name of MinIO's root user, whose service accounts become administrators.",
+            },
             extra_permissions=permissions,
             body_bytes_max=IDENTITY_EXPORT_BYTES_MAX,
         )

@@ -1,4 +1,4 @@
-"""Endpoints for what goes on: history, recent requests, the audit log, and background work.
+"""Endpoints for current activity: history, recent requests, the audit log, and background work.
 
 Each node answers about itself. Answers of several nodes can be added up: they have counts, and latencies as counts by
 class. Manual: docs/monitoring.md
@@ -83,8 +83,8 @@ def _parse_flag(request: AdminRequest, name: str) -> bool:
 
 _DAYS_MAX: Final = HISTORY_SECONDS_MAX // _UNITS_S["d"]
 _LIMIT: Final = f"entries per page, 1..{ADMIN_PAGE_MAX}"
-_OLDER: Final = "continue here: `older` of the page before"
-_STATUS_TEXT: Final = "404, 5xx, or error for all of 400 and above"
+_OLDER: Final = "continuation marker: `older` from the previous page"
+_STATUS_TEXT: Final = "404, 5xx, or error for every status from 400 up"
 _TIME_TEXT: Final = "a time such as 2026-01-31T08:00:00Z, or milliseconds since 1970"
 
 
@@ -92,8 +92,8 @@ _TIME_TEXT: Final = "a time such as 2026-01-31T08:00:00Z, or milliseconds since 
 
 
 class ActivityShape(Shape):
-    """Requests of one kind of operation: a number for each step of the history. `refused`: answered 4xx. `failed`: 5xx.
-    `seconds`: duration of all together. `latencies`: how many requests were in each latency class."""
+    """Requests of one kind of operation, with one number for each step of the history. `refused`: 4xx responses.
+    `failed`: 5xx responses. `seconds`: total duration. `latencies`: the number of requests in each latency class."""
 
     requests: list[int]
     refused: list[int]
@@ -105,12 +105,10 @@ class ActivityShape(Shape):
 
 
 class HistoryShape(Shape):
-    """What a node did, in steps of `step_s` seconds, oldest first; a step without any record is left out.
-
-    `times`: when each step began, in seconds since 1970. `covered_s`: how many seconds of it were counted, fewer in the
-    newest. `free_bytes`: disk space at its end. `latency_bounds_s`: upper bound of each latency class in seconds; one
-    more class has what took longer. `operations`: by kind: read, write, list, delete, other.
-    """
+    """The activity of a node in steps of `step_s` seconds, oldest first. Steps without records are omitted. `times`:
+    the start of each step, in seconds since 1970. `covered_s`: the seconds counted in each step, fewer in the newest.
+    `free_bytes`: free disk space at the end of the step. `latency_bounds_s`: the upper bound of each latency class in
+    seconds; one more class counts slower requests. `operations`: by kind: read, write, list, delete, other."""
 
     node: str
     step_s: int
@@ -122,7 +120,7 @@ class HistoryShape(Shape):
 
 
 class UsageStepShape(Shape):
-    """What was stored at the end of a step, with all versions and parts. `time`: when the step began."""
+    """Usage at the end of a step, including all versions and parts. `time`: the start of the step."""
 
     time: str
     objects: int
@@ -130,7 +128,7 @@ class UsageStepShape(Shape):
 
 
 class UsageShape(Shape):
-    """What was stored over time, in steps of `step_s` seconds, oldest first."""
+    """Usage over time, in steps of `step_s` seconds, oldest first."""
 
     step_s: int
     steps: list[UsageStepShape]
@@ -158,9 +156,7 @@ def history_endpoints(node: str, activity: ReadHistory, usage: ReadUsage, bucket
         now = Step(request.call.now_ms // 1000 // step_s * step_s, held)
         return _usage_shape(step_s, [*(step for step in steps if step.at_s < now.at_s), now])
 
-    reach = {
-        "last": f"how far to look back: seconds, or 5m, 24h, 7d, up to {_DAYS_MAX}d. Long times have coarser steps"
-    }
+    reach = {"last": f"period: seconds, or 5m, 24h, 7d, up to {_DAYS_MAX}d. Longer periods have a lower resolution"}
     return [
         Endpoint(
             "GET",
@@ -176,7 +172,7 @@ def history_endpoints(node: str, activity: ReadHistory, usage: ReadUsage, bucket
             "GET",
             "/usage",
             "GetUsage",
-            "Get the objects and bytes of all buckets together over time.",
+            "Get the total objects and bytes of all buckets over time.",
             get_usage,
             SYSTEM_SCOPE,
             response=UsageShape,
@@ -234,8 +230,8 @@ def _usage_shape(step_s: int, steps: Sequence[Step]) -> UsageShape:
 
 
 class RequestsShape(Shape):
-    """Requests that match, newest or slowest first. `older`: the value of `older` for the next page, "" when there is
-    none. `searched_since`: all requests since then were looked at, "" when there were none."""
+    """Matching requests, newest or slowest first. `older`: the value of `older` for the next page, "" if there is none.
+    `searched_since`: all requests since this time were searched, "" if there were none."""
 
     requests: list[RequestShape]
     older: str
@@ -274,18 +270,18 @@ def request_list_endpoint(requests: RequestTraces) -> Endpoint:
         "GET",
         "/requests",
         "ListRequests",
-        "List recent requests to this node with the time of their stages.",
+        "List recent requests to this node, with the duration of each stage.",
         list_requests,
         response=RequestsShape,
         query={
             "bucket": "name of the bucket",
-            "prefix": "beginning of the object's key",
+            "prefix": "prefix of the object key",
             "operation": "such as GetObject",
             "status": _STATUS_TEXT,
-            "caller": "a part of the caller's ARN, or the access key",
-            "slower": "only requests that took at least so many seconds, such as 0.5",
+            "caller": "a substring of the caller's ARN, or the access key",
+            "slower": "only requests that took at least this many seconds, such as 0.5",
             "before": _TIME_TEXT,
-            "order": "newest (default), or slowest of those that were looked at",
+            "order": "newest (default), or slowest among the requests that were searched",
             "limit": _LIMIT,
             "older": _OLDER,
         },
@@ -303,13 +299,10 @@ def _parse_seconds(request: AdminRequest) -> float:
 
 
 class AuditShape(Shape):
-    """Lines of the audit log, newest first, with the fields of docs/monitoring.md.
-
-    `kept`: file for everything, or changes: without the setting audit_file a server keeps the newest changes only.
-    `older`: the value of `older` for the next page, "" when there is none; a page can be empty and have a next one.
-    Those of several nodes can be joined by commas and sent to each of them. `searched_since`: time of the oldest line
-    that was looked at.
-    """
+    """Audit log entries, newest first, with the fields listed in docs/monitoring.md. `kept`: file (all entries) or
+    changes (only the newest changes, without the setting audit_file). `older`: the value of `older` for the next page,
+    "" if there is none; an empty page can have a next page. The values from several nodes can be joined with commas and
+    sent to each node. `searched_since`: the time of the oldest entry that was searched."""
 
     kept: str
     lines: list[dict[str, Any]]
@@ -344,7 +337,7 @@ def audit_endpoint(source: AuditSource) -> Endpoint:
         count, older = _parse_count(request, "limit", ADMIN_PAGE, ADMIN_PAGE_MAX), query.get("older", "")
         places = dict(_PLACE.findall(older))
         if older and not places:
-            raise S3Error("InvalidRequest", "older must be the value that the page before gave.")
+            raise S3Error("InvalidRequest", "older must be the value that the previous page returned.")
         if older and source.node not in places:  # other nodes have older lines, this one has none
             return AuditShape(kept=source.kept, lines=[], older="", searched_since="")
         try:
@@ -368,11 +361,11 @@ def audit_endpoint(source: AuditSource) -> Endpoint:
         SYSTEM_SCOPE,
         response=AuditShape,
         query={
-            "caller": "a part of the ARN, account id, access key or address",
-            "action": "a part of the action, such as CreateUser",
-            "resource": "a part of the resource's ARN",
+            "caller": "a substring of the ARN, account id, access key or address",
+            "action": "a substring of the action, such as CreateUser",
+            "resource": "a substring of the resource's ARN",
             "status": _STATUS_TEXT,
-            "changes": "true for actions that change something, without those that only read",
+            "changes": "true to omit read-only actions",
             "since": _TIME_TEXT,
             "before": _TIME_TEXT,
             "limit": _LIMIT,
@@ -385,12 +378,10 @@ def audit_endpoint(source: AuditSource) -> Endpoint:
 
 
 class TaskShape(Shape):
-    """A task that a node repeats every `interval_s` seconds.
-
-    `about`: what it does. `runs`, `failures`: since the start. `last`: beginning of the newest run, "" before the
-    first. `seconds`: how long it took. `error`: why it failed, "" if it did not. `failed`: time of the last failure, ""
-    for none. `counts`: what waits for it and what it did.
-    """
+    """A task that a node repeats every `interval_s` seconds. `about`: its description. `runs`, `failures`: counts since
+    startup. `last`: the start of the latest run, "" before the first. `seconds`: its duration. `error`: why it failed,
+    "" if it succeeded. `failed`: the time of the last failure, "" for none. `last_error`: the reason for that failure.
+    Failures of individual buckets or targets count too. `counts`: pending and completed work."""
 
     name: str
     about: str
@@ -402,12 +393,13 @@ class TaskShape(Shape):
     seconds: float
     error: str
     failed: str
+    last_error: str
     counts: dict[str, float]
 
 
 class WorkShape(Shape):
-    """The background work of a node's own process, in order of name. S3 workers have tasks of their own, whose failures
-    are in the log and the metrics."""
+    """The background tasks of a node's own process, sorted by name. S3 workers run separate tasks, whose failures
+    appear in the log and the metrics."""
 
     node: str
     tasks: list[TaskShape]
@@ -437,7 +429,7 @@ def work_endpoint(node: str, source: WorkSource) -> Endpoint:
         "GET",
         "/work",
         "ListWork",
-        "List background work: what each task did last, whether it fails, and what waits for it.",
+        "List background tasks, with the last result, failures and backlog of each.",
         list_work,
         SYSTEM_SCOPE,
         response=WorkShape,
@@ -456,5 +448,6 @@ def _task_shape(task: TaskRecord, about: str, counts: Mapping[str, float]) -> Ta
         seconds=task.seconds,
         error=task.error,
         failed=iso_time_or_empty(task.failed_ms),
+        last_error=task.last_error,
         counts=dict(counts),
     )

@@ -1,19 +1,22 @@
-"""Endpoints of migrations: buckets of other stores that move in."""
+"""Endpoints of bucket migrations from other S3 servers."""
 
 from collections.abc import Callable
+from dataclasses import asdict
 from typing import Any
 
 from pydantic import Field
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, build_endpoints
 from app.core.model import iso_time_or_empty
-from app.services.background.migrations import MigrationRequest, Migrations, MigrationView
+from app.services.bucket_migration.admin import MigrationRequest, Migrations, MigrationView
+from app.services.bucket_migration.verify import BucketComparison
 
 
 class NewMigrationShape(Shape):
-    """A migration to start. `remote`: the other store. `buckets`: those to copy, all of them if none is named.
-    `account`: name of the account that gets them, the operator's if not given. `paused`: copy only what clients ask
-    for, until it is resumed. `dry_run`: only say what cannot come along."""
+    """A bucket migration to start. `remote`: the source. `buckets`: the buckets to copy; all of them if none is
+    specified. `account`: the name of the account that will own them, by default the operator's. `paused`: copy only
+    objects that clients request, until the migration is resumed. `dry_run`: only report settings that cannot be
+    migrated. `force`: start although settings that protect data cannot be read or translated."""
 
     name: str
     remote: str
@@ -21,10 +24,11 @@ class NewMigrationShape(Shape):
     account: str = ""
     paused: bool = False
     dry_run: bool = False
+    force: bool = False
 
 
 class FinishShape(Shape):
-    """`force`: finish although some versions cannot be copied."""
+    """`force`: finish although versions or settings differ from the source, or cannot be checked."""
 
     force: bool = False
 
@@ -38,10 +42,10 @@ class FailureShape(Shape):
 
 
 class MovingBucketShape(Shape):
-    """How far a bucket is. `passes`: how often all of it was compared with the source. `at`: the key that the pass
-    under way has reached. `versions`, `bytes`: what the source listed in the last pass. `copied`, `copied_bytes`: what
-    was copied in all passes. `removed`: what was deleted there after it had been copied. `failed`: keys that could not
-    be copied in the last pass; `failures` names the first. `problem`: why the bucket does not go on."""
+    """The progress of one bucket. `passes`: completed comparisons with the source. `at`: the key that the current pass
+    has reached. `versions`, `bytes`: totals that the source listed in the last pass. `copied`, `copied_bytes`: totals
+    copied in all passes. `removed`: versions deleted at the source after they were copied. `failed`: keys that could
+    not be copied in the last pass; `failures` lists the first ones. `problem`: why the bucket makes no progress."""
 
     bucket: str
     passes: int
@@ -59,8 +63,8 @@ class MovingBucketShape(Shape):
 
 
 class MigrationShape(Shape):
-    """A migration. `state`: starting, running, paused, finishing, finished, cancelling or cancelled. `remarks` of its
-    buckets: what did not come along."""
+    """A bucket migration. `state`: starting, running, paused, finishing, finished, cancelling or cancelled. The
+    `remarks` of each bucket list settings that were not migrated."""
 
     name: str
     remote: str
@@ -76,10 +80,12 @@ class MigrationsShape(Shape):
 
 
 class ComparedBucketShape(Shape):
-    """What a comparison found in a bucket. `listed`: versions and delete markers at the source. `same`: those that are
-    here alike. `changed_here`: those that clients removed or replaced here. `written_here`: versions made here.
-    `different`, `missing`, `gone`: copies that differ, that are not here, and that the source does not have any more;
-    `differences` names the first. `digest`: SHA-256 over key, id, size and ETag of all that is alike."""
+    """The result of comparing one bucket. `listed`: versions and delete markers at the source. `same`: those with an
+    identical local copy. `changed_here`: those that clients removed or replaced locally. `written_here`: versions
+    written locally. `different`, `missing`, `gone`: copies that differ, are missing locally, or no longer exist at the
+    source. `different_settings`: bucket settings that differ. `unchecked`: versions and settings that could not be read
+    at the source. `differences` lists the first of all these. `notes`: known limitations. `digest`: SHA-256 over the
+    key, id, size and ETag of all identical versions."""
 
     bucket: str
     listed: int
@@ -93,10 +99,15 @@ class ComparedBucketShape(Shape):
     gone: int
     differences: list[str]
     digest: str
+    different_settings: int
+    unchecked: int
+    notes: list[str]
 
 
 class MigrationReportShape(Shape):
-    """A comparison of everything with the source. `ended`: "" while it goes on. `problem`: why it ended early."""
+    """A full comparison with the source. `ended`: "" while it runs. `problem`: why it ended early.
+    `unmigrated_buckets`: buckets created at the source after a migration of all buckets started. `complete`: the
+    comparison has ended, checked everything and found no difference."""
 
     migration: str
     remote: str
@@ -104,6 +115,8 @@ class MigrationReportShape(Shape):
     ended: str
     problem: str
     buckets: list[ComparedBucketShape]
+    unmigrated_buckets: list[str]
+    complete: bool
 
 
 _ALL = "/migrations"
@@ -118,7 +131,8 @@ def migration_endpoints(migrations: Migrations) -> list[Endpoint]:
 
     def start(request: AdminRequest) -> MigrationShape:
         body = request.body
-        wanted = MigrationRequest(body.name, body.remote, body.account or request.account, body.buckets, body.paused)
+        account = body.account or request.account
+        wanted = MigrationRequest(body.name, body.remote, account, body.buckets, body.paused, body.force)
         return _shape(migrations.start(wanted, dry_run=body.dry_run))
 
     def change(act: Callable[[str], MigrationView]) -> Callable[[AdminRequest], MigrationShape]:
@@ -134,18 +148,18 @@ def migration_endpoints(migrations: Migrations) -> list[Endpoint]:
         return _report(migrations.report(request.path_parameters["name"]))
 
     one, compared = MigrationShape, MigrationReportShape
-    starting = "Start to move buckets of another store in. They answer here at once."
-    ending = "Copy the last changes, and ask the source no more. Nobody may write there any more."
-    comparing = "Compare everything with the source. A comparison that takes longer than the answer goes on."
+    starting = "Start migrating buckets from another S3 server. They can be used on this server immediately."
+    ending = "Copy the last changes and stop reading from the source. Stop all writes to the source first."
+    comparing = "Compare all data with the source. A long comparison continues after the response."
     return build_endpoints(
         SYSTEM_FIELDS,
-        ("GET", _ALL, "ListMigrations", "List migrations.", list_all, None, MigrationsShape),
+        ("GET", _ALL, "ListMigrations", "List bucket migrations.", list_all, None, MigrationsShape),
         ("POST", _ALL, "CreateMigration", starting, start, NewMigrationShape, one),
-        ("GET", _ONE, "GetMigration", "Get a migration.", change(migrations.find), None, one),
-        ("POST", _ONE + "/pause", "PauseMigration", "Copy nothing more for now.", change(migrations.pause), None, one),
-        ("POST", _ONE + "/resume", "ResumeMigration", "Go on at once.", change(migrations.resume), None, one),
+        ("GET", _ONE, "GetMigration", "Get a bucket migration.", change(migrations.find), None, one),
+        ("POST", _ONE + "/pause", "PauseMigration", "Pause a migration.", change(migrations.pause), None, one),
+        ("POST", _ONE + "/resume", "ResumeMigration", "Resume a migration.", change(migrations.resume), None, one),
         ("POST", _ONE + "/finish", "FinishMigration", ending, finish, FinishShape, one),
-        ("POST", _ONE + "/cancel", "CancelMigration", "End it as it is.", change(migrations.cancel), None, one),
+        ("POST", _ONE + "/cancel", "CancelMigration", "Cancel a migration.", change(migrations.cancel), None, one),
         ("POST", _ONE + "/verify", "VerifyMigration", comparing, verify, None, compared),
         ("GET", _ONE + "/report", "GetMigrationReport", "Get the last comparison.", report, None, compared),
     )
@@ -182,11 +196,15 @@ def _shape(view: MigrationView) -> MigrationShape:
 
 
 def _report(found: Any) -> MigrationReportShape:
+    buckets, unmigrated = [BucketComparison(**bucket) for bucket in found["buckets"]], found.get("unmigrated", [])
+    has_ended = bool(found["ended_ms"]) and not found["problem"]
     return MigrationReportShape(
         migration=found["migration"],
         remote=found["remote"],
         begun=iso_time_or_empty(found["begun_ms"]),
         ended=iso_time_or_empty(found["ended_ms"]),
         problem=found["problem"],
-        buckets=[ComparedBucketShape(**bucket) for bucket in found["buckets"]],
+        buckets=[ComparedBucketShape(**asdict(bucket)) for bucket in buckets],
+        unmigrated_buckets=unmigrated,
+        complete=has_ended and not unmigrated and all(bucket.is_complete for bucket in buckets),
     )

@@ -34,7 +34,7 @@ class DocumentShape(Shape):
 
 
 class NewVersionShape(DocumentShape):
-    """A new version of a managed policy. `default`: make it the version in force."""
+    """A new version of a managed policy. `default`: make it the default version."""
 
     default: bool = False
 
@@ -68,25 +68,25 @@ class VersionsShape(Shape):
 
 
 class DefaultShape(Shape):
-    """`version`: the version to put in force, such as "v2"."""
+    """`version`: the new default version, such as "v2"."""
 
     version: str
 
 
 class BoundaryShape(Shape):
-    """`arn`: of a managed policy, the account's own or a built-in one."""
+    """`arn`: the ARN of a managed policy, either the account's own or a built-in one."""
 
     arn: str
 
 
 class TagsShape(Shape):
-    """Tags. They replace all tags that were there."""
+    """Tags. They replace all existing tags."""
 
     tags: dict[str, str]
 
 
 class TrustShape(Shape):
-    """A role's trust policy, and the longest session in seconds."""
+    """A role's trust policy, and its maximum session duration in seconds."""
 
     document: Document
     session_seconds_max: int = ROLE_SESSION_SECONDS
@@ -256,7 +256,7 @@ def _trust_endpoint(iam: Iam) -> Endpoint:
         "PUT",
         entity_path("role") + "/trust",
         "UpdateAssumeRolePolicy",
-        "Set the trust policy and the longest session of a role.",
+        "Set the trust policy and the maximum session duration of a role.",
         put,
         body=TrustShape,
         response=RoleShape,
@@ -306,8 +306,8 @@ def _version_endpoints(iam: Iam) -> list[Endpoint]:
             VersionShape,
         ),
         ("GET", path, "GetPolicyVersion", "Get a version of a policy.", get, None, VersionShape),
-        ("DELETE", path, "DeletePolicyVersion", "Delete a version that is not in force.", delete, None, None),
-        ("PUT", default_path, "SetDefaultPolicyVersion", "Set the version in force.", put_default, DefaultShape, None),
+        ("DELETE", path, "DeletePolicyVersion", "Delete a non-default version.", delete, None, None),
+        ("PUT", default_path, "SetDefaultPolicyVersion", "Set the default version.", put_default, DefaultShape, None),
     )
 
 

@@ -20,9 +20,10 @@ class RateShape(Shape):
 
 
 class RemoteChangeShape(Shape):
-    """Everything about a remote but its name. `secret_key`: "" keeps the present one. `authorities`: certificate
-    authorities to trust besides the system's, as PEM. `rates`: the first one for the present time counts. `requests`:
-    how many are under way at once. `untried`: set it without asking the remote."""
+    """All settings of a remote except its name. `secret_key`: "" keeps the current one. `authorities`: certificate
+    authorities to trust in addition to the system's, in PEM format. `rates`: the first entry that covers the current
+    time applies. `requests`: the number of concurrent requests. `untried`: store the settings without testing the
+    remote."""
 
     url: str
     access_key: str
@@ -60,8 +61,8 @@ class RemotesShape(Shape):
 
 
 class RemoteCheckShape(Shape):
-    """What a remote answered. `buckets`: their number, null when its access key may not list them. `clock_ahead_s`:
-    seconds by which its clock is ahead of this server's."""
+    """The result of testing a remote. `buckets`: the number of buckets, null if the access key may not list them.
+    `clock_ahead_s`: seconds by which the remote's clock is ahead of this server's."""
 
     buckets: int | None
     clock_ahead_s: int
@@ -94,15 +95,25 @@ def remote_endpoints(remotes: RemoteSettings) -> list[Endpoint]:
         found: RemoteCheck = remotes.check(remotes.find(request.path_parameters["name"]))
         return RemoteCheckShape(**found._asdict())
 
-    adding = "Add a remote: another S3 server to copy from or to. It is asked for its buckets first."
+    adding = (
+        "Add a remote: another S3 server to copy from or to. The connection is tested first by listing its buckets."
+    )
     return build_endpoints(
         SYSTEM_FIELDS,
         ("GET", _REMOTES, "ListRemotes", "List remotes.", list_remotes, None, RemotesShape),
         ("POST", _REMOTES, "CreateRemote", adding, create, NewRemoteShape, RemoteShape),
         ("GET", _REMOTE, "GetRemote", "Get a remote.", get, None, RemoteShape),
         ("PUT", _REMOTE, "UpdateRemote", "Replace a remote.", change, RemoteChangeShape, RemoteShape),
-        ("DELETE", _REMOTE, "DeleteRemote", "Remove a remote that nothing uses.", delete, None, None),
-        ("POST", _REMOTE + "/test", "TestRemote", "Ask a remote for its buckets.", check, None, RemoteCheckShape),
+        ("DELETE", _REMOTE, "DeleteRemote", "Remove an unused remote.", delete, None, None),
+        (
+            "POST",
+            _REMOTE + "/test",
+            "TestRemote",
+            "Test a remote by listing its buckets.",
+            check,
+            None,
+            RemoteCheckShape,
+        ),
     )
 
 

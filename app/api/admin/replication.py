@@ -1,17 +1,14 @@
-"""Endpoints of replication: how each bucket does, and a new start."""
+"""Endpoints of replication: the status of each bucket, and resynchronization."""
 
 from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape
 from app.core.model import iso_time_or_empty
-from app.services.background.replication_status import ReplicationStatus, RouteStatus
+from app.services.replication.admin import ReplicationStatus, RouteStatus
 
 
 class RouteShape(Shape):
-    """The replication of a bucket to one destination.
-
-    `active`: a rule sends there now. `waiting`: versions not sent yet, at most 100,000. `lag_s`: seconds since the
-    oldest of them was written. `completed`, `failed`: versions so far. `resyncing`: older versions are being queued.
-    `error`: the last one.
-    """
+    """The replication of a bucket to one destination. `active`: a rule currently replicates to it. `waiting`: versions
+    not sent yet, counted up to 100,000. `lag_s`: seconds since the oldest of them was written. `completed`, `failed`:
+    total versions. `resyncing`: existing versions are being queued. `error`: the last error."""
 
     bucket: str
     destination: str
@@ -26,13 +23,13 @@ class RouteShape(Shape):
 
 
 class ReplicationShape(Shape):
-    """By bucket and destination."""
+    """Replication status by bucket and destination."""
 
     routes: list[RouteShape]
 
 
 class ResyncShape(Shape):
-    """`failed`: only versions that a destination refused."""
+    """`failed`: only versions that a destination rejected."""
 
     failed: bool = False
 
@@ -52,7 +49,7 @@ def replication_endpoints(replication: ReplicationStatus) -> list[Endpoint]:
             "GET",
             "/replication",
             "GetReplicationStatus",
-            "List where buckets replicate to, what waits, and the last error of each.",
+            "List replication destinations, with the backlog and last error of each.",
             status,
             SYSTEM_SCOPE,
             response=ReplicationShape,
@@ -62,7 +59,7 @@ def replication_endpoints(replication: ReplicationStatus) -> list[Endpoint]:
             "POST",
             "/replication/{bucket}/resync",
             "ResyncReplication",
-            "Replicate the versions that a bucket has already.",
+            "Replicate the existing versions of a bucket.",
             resync,
             SYSTEM_SCOPE,
             body=ResyncShape,

@@ -1,6 +1,6 @@
 """Endpoints of the system: KMS and master keys, backups, configuration, traces, simulation.
 
-No response contains key material or secrets. Manual: docs/internals/encryption.md, docs/administration.md
+No response contains key material or secrets. Manual: docs/internals/encryption.md, docs/encryption-keys.md
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -21,6 +21,7 @@ from app.api.admin.endpoints import (
 )
 from app.api.admin.iam import Document, document_text
 from app.core.cluster import KmsKey
+from app.core.cluster.state import PENDING_DELETION, PENDING_DESTRUCTION
 from app.core.errors import CommandRefused
 from app.core.limits import BACKUP_BYTES_MAX, KMS_DELETION_DAYS_MAX, SIMULATED_CONTEXT_MAX, SIMULATED_POLICIES_MAX
 from app.core.model import iso_time, iso_time_or_empty
@@ -32,8 +33,8 @@ from app.services.kms import Holder, KmsKeys, MasterKeyRotation, holder_of
 
 
 class NewKmsKeyShape(Shape):
-    """A new KMS key. `key_id`: "" for a random one. `alias`: "alias/NAME", or "" for none. `service`, `service_key`: a
-    key service of the setting kms_services and its key, which hold the material; "" for the master key."""
+    """A new KMS key. `key_id`: "" for a random one. `alias`: "alias/NAME", or "" for none. `service`, `service_key`:
+    the key service (from the setting kms_services) and its key that protect the material; "" for the master key."""
 
     key_id: str = ""
     alias: str = ""
@@ -43,15 +44,16 @@ class NewKmsKeyShape(Shape):
 
 
 class KmsKeyHolderShape(Shape):
-    """Who holds new key material: a key service and its key, or with "" the master key."""
+    """The key service and key that protect new key material; "" for the master key."""
 
     service: str = ""
     service_key: str = ""
 
 
 class KmsKeyShape(Shape):
-    """A KMS key. `state`: Enabled, Disabled or PendingDeletion. `deletion`: when a key that is pending deletion may be
-    deleted, else "". `versions`: how many versions of key material it has. `service`, `service_key`: which key service
+    """A KMS key. `state`: Enabled, Disabled, PendingDeletion or Deleted. `deletion`: the end of the waiting period of
+    a deletion, else "". `awaits_confirmation`: the material is not destroyed unless the deletion is scheduled again.
+    `versions`: how many versions of key material it has. `service`, `service_key`: which key service
     and which of its keys hold the newest, "" for the master key."""
 
     key_id: str
@@ -64,6 +66,7 @@ class KmsKeyShape(Shape):
     versions: int
     service: str = ""
     service_key: str = ""
+    awaits_confirmation: bool = False
 
 
 class KmsKeysShape(Shape):
@@ -79,7 +82,7 @@ class KmsKeyChangeShape(Shape):
 
 
 class DeletionShape(Shape):
-    """`days`: the key may be deleted after this many days."""
+    """`days`: the key's material is destroyed after this many days."""
 
     days: int = KMS_DELETION_DAYS_MAX
 
@@ -125,8 +128,8 @@ def kms_endpoints(keys: KmsKeys) -> list[Endpoint]:
         return get(request)
 
     deletion = "Disable a key and schedule its deletion."
-    rotation = "Rotate a key: new material encrypts from now on, older material still decrypts."
-    moving = "Rotate a key, and have its new material held by a key service or by the master key."
+    rotation = "Rotate a key. New data is encrypted with the new material; older material is kept for decryption."
+    moving = "Rotate a key, and protect its new material with a key service or the master key."
     endpoints = build_endpoints(
         SYSTEM_FIELDS,
         ("GET", _KMS_KEYS, "ListKmsKeys", "List KMS keys.", listed, None, KmsKeysShape),
@@ -146,7 +149,8 @@ def _kms_key_shape(key: KmsKey) -> KmsKeyShape:
         arn=key.arn,
         aliases=list(key.aliases),
         description=key.description,
-        state=key.state,
+        state=PENDING_DELETION if key.state == PENDING_DESTRUCTION else key.state,
+        awaits_confirmation=key.state == PENDING_DELETION,
         created=iso_time_or_empty(key.created_ms),
         deletion=iso_time_or_empty(key.deletion_ms),
         versions=len(key.versions),
@@ -178,7 +182,7 @@ class MasterKeysShape(Shape):
 
 
 class ResealedShape(Shape):
-    """What this call has encrypted again. `left`: how much is left for further calls, 0 when done."""
+    """The items that this call re-encrypted. `left`: the number that remain for further calls, 0 when done."""
 
     secrets: int
     materials: int
@@ -206,7 +210,7 @@ def master_key_endpoints(master_key: MasterKeyRotation) -> list[Endpoint]:
             "POST",
             "/master-key/reseal",
             "ResealSecrets",
-            "Encrypt secrets again under the newest master key. Repeat until `left` is 0.",
+            "Re-encrypt secrets with the newest master key. Repeat until `left` is 0.",
             reseal,
             SYSTEM_SCOPE,
             response=ResealedShape,
@@ -233,7 +237,7 @@ class RestoredShape(Shape):
 
 
 class KeptShape(Shape):
-    """A stored backup. `made_ms`: when, in milliseconds since 1970."""
+    """A stored backup. `made_ms`: its creation time, in milliseconds since 1970."""
 
     name: str
     bytes: int
@@ -338,13 +342,10 @@ def configuration_endpoints(settings: Mapping[str, Any]) -> list[Endpoint]:
 
 
 class RequestShape(Shape):
-    """A recent request to the S3 port.
-
-    `arn`: the caller's, "" for an anonymous one. `decision`: allow, explicit deny or implicit deny, "" if the request
-    failed before authorization. `why`: the policy or rule that decided. `stages`: seconds spent in each stage.
-    `chunks`: how many were read, readahead included, or written. `action`: the one refused. `policy_kind`, `policy`,
-    `statement`, `missing`: what decided, as of a simulation.
-    """
+    """A recent request to the S3 port. `arn`: the caller's ARN, "" for an anonymous caller. `decision`: allow, explicit
+    deny or implicit deny; "" if the request failed before authorization. `why`: the policy or rule that decided.
+    `stages`: seconds spent in each stage. `chunks`: the number read (including readahead) or written. `action`: the
+    denied action. `policy_kind`, `policy`, `statement`, `missing`: the basis of the decision, as in a simulation."""
 
     request_id: str
     time: str
@@ -387,7 +388,8 @@ def request_endpoints(requests: RequestTraces) -> list[Endpoint]:
             "GET",
             "/requests/{request_id}",
             "GetRequest",
-            "Get the trace of a recent request to this node. Only its own account and the operator's may see it.",
+            "Get the trace of a recent request to this node. Only the requesting account and the operator's account "
+            "may see it.",
             get,
             response=RequestShape,
         )
@@ -469,7 +471,7 @@ def simulation_endpoints(simulator: PolicySimulator) -> list[Endpoint]:
             "POST",
             "/iam/simulate",
             "SimulatePrincipalPolicy",
-            "Simulate a request: the decision, and the statement that decided or the permission that is missing.",
+            "Simulate a request. Returns the decision, with the deciding statement or the missing permission.",
             simulate,
             body=QuestionShape,
             response=ForetoldShape,

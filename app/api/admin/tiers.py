@@ -1,17 +1,17 @@
-"""Endpoints of tiers: storage classes whose bytes lie at remotes."""
+"""Endpoints of tiers: storage classes whose data is stored at remotes."""
 
 from dataclasses import asdict
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, build_endpoints
 from app.core.model import iso_time_or_empty
-from app.services.tiers import TierOptions, TierSettings, TierUse
+from app.services.tiering.admin import TierOptions, TierSettings, TierUse
 
 
 class NewTierShape(Shape):
-    """A new tier. `storage_class`: its name. `bucket`: at the remote; "{bucket}" in it stands for the name of the one
-    here. `archive`: an object must be restored before it can be read. `remote_class`: of the objects there.
-    `keeps_names`: objects have their names there, in a bucket with versioning. `hides_size`: HEAD tells a size of 0
-    while the bytes are away. `untried`: add it without writing to the bucket."""
+    """A new tier. `storage_class`: its name. `bucket`: the bucket at the remote; "{bucket}" in it stands for the name
+    of the local bucket. `archive`: an object must be restored before it can be read. `remote_class`: the storage class
+    at the remote. `keeps_names`: objects keep their names at the remote, in a versioned bucket. `hides_size`: HEAD
+    reports a size of 0 while the data is only at the remote. `untried`: add the tier without a test write."""
 
     storage_class: str
     remote: str
@@ -25,8 +25,9 @@ class NewTierShape(Shape):
 
 
 class TierShape(Shape):
-    """A tier. `objects`: that lie there; `waiting`: that will be moved there. Both are counted up to 100,000.
-    `emptying`: the objects are being brought back."""
+    """A tier. `objects`: versions stored in it. `waiting`: versions to be moved to it. `unused`: remote objects that
+    are being uploaded or await deletion. All are counted up to 100,000. `emptying`: the objects are being moved back to
+    local storage. `error`: the last failure, at `error_at`."""
 
     storage_class: str
     remote: str
@@ -40,6 +41,9 @@ class TierShape(Shape):
     objects: int
     waiting: int
     emptying: bool
+    unused: int
+    error: str
+    error_at: str
 
 
 class TiersShape(Shape):
@@ -74,14 +78,23 @@ def tier_endpoints(tiers: TierSettings) -> list[Endpoint]:
     return build_endpoints(
         SYSTEM_FIELDS,
         ("GET", _TIERS, "ListTiers", "List tiers.", list_tiers, None, TiersShape),
-        ("POST", _TIERS, "CreateTier", "Let a storage class lie at a remote.", create, NewTierShape, TierShape),
+        (
+            "POST",
+            _TIERS,
+            "CreateTier",
+            "Create a tier: a storage class whose data is stored at a remote.",
+            create,
+            NewTierShape,
+            TierShape,
+        ),
         ("GET", _TIER, "GetTier", "Get a tier.", get, None, TierShape),
-        ("DELETE", _TIER, "DeleteTier", "Remove a tier at which no object lies.", delete, None, None),
-        ("POST", _TIER + "/empty", "EmptyTier", "Bring every object of a tier back.", empty, None, None),
+        ("DELETE", _TIER, "DeleteTier", "Remove an empty tier.", delete, None, None),
+        ("POST", _TIER + "/empty", "EmptyTier", "Move all objects of a tier back to local storage.", empty, None, None),
     )
 
 
 def _shape(use: TierUse) -> TierShape:
     fields = {**asdict(use.tier), "created": iso_time_or_empty(use.tier.created_ms)}
     del fields["created_ms"]
-    return TierShape(**fields, objects=use.objects, waiting=use.waiting, emptying=use.emptying)
+    status = {name: getattr(use, name) for name in ("objects", "waiting", "unused", "emptying", "error")}
+    return TierShape(**fields, **status, error_at=iso_time_or_empty(use.error_ms))

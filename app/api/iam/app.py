@@ -112,7 +112,7 @@ class QueryApplication:
             raise S3Error("MissingAuthenticationToken")
         if identity.signature_age_ms is not None and action not in service.presigned:
             # Presigned URLs live for up to a week and are made to be passed on.
-            raise S3Error("AccessDenied", "Sign this request in its header.")
+            raise S3Error("AccessDenied", "Sign this request with the Authorization header.")
         return identity
 
 

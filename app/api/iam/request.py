@@ -262,7 +262,7 @@ class IamRequest:
 
     def _require_list(self, name: str, read: Collection[str]) -> None:
         if has_unread_members(self.form, name, read):
-            raise CommandRefused("ValidationError", f"Number the members of {name} from 1 without gaps.")
+            raise CommandRefused("ValidationError", f"Number the members of {name} consecutively, starting at 1.")
 
     def tags(self) -> dict[str, str]:
         """`Tags.member.1.Key`, `Tags.member.1.Value` and so on. Keys must differ in more than case, as on AWS."""

@@ -138,7 +138,7 @@ def _list_members(form: QueryForm, name: str, *fields: str) -> list[dict[str, st
         members.append({field: form.get(parameter, "") for field, parameter in names.items()})
         read.update(names.values())
     if has_unread_members(form, name, read):
-        raise CommandRefused("ValidationError", f"Number the members of {name} from 1 without gaps.")
+        raise CommandRefused("ValidationError", f"Number the members of {name} consecutively, starting at 1.")
     return members
 
 

@@ -48,10 +48,15 @@ class RequestRejected(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PeerAuthentication:
-    """Verifies that requests come from the cluster. `key`: derived from its secret. `now_ms`: this node's clock."""
+    """Verifies that requests come from the cluster. `key`: derived from its secret. `now_ms`: this node's clock.
+
+    `secondary_key`: derived from the secondary secret, if there is one. `tls`: the setting node_tls.
+    """
 
     key: bytes = field(repr=False)
     now_ms: Callable[[], int]
+    secondary_key: bytes = field(default=b"", repr=False)
+    tls: str = blob_protocol.TLS_OFF
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,16 +90,19 @@ class BlobRequest:
 
 
 def authenticate(request: Request, authentication: PeerAuthentication) -> None:
-    """Check the protocol's version and the sender's proof. Raises RequestRejected."""
+    """Check the encryption, the protocol's version and the sender's proof. Raises RequestRejected."""
+    if authentication.tls == blob_protocol.TLS_REQUIRE and not request.encrypted:
+        raise RequestRejected(403, "this file host requires TLS: set node_tls to prefer or require on the calling node")
     headers = request.headers
     try:
         blob_protocol.check_protocol(headers.get(blob_protocol.PROTOCOL_HEADER, ""))
     except blob_protocol.PeerRefused as refused:
         raise RequestRejected(400, str(refused)) from None
     signed = (request.method, request.target, headers.get(blob_protocol.CHECKSUM_HEADER, ""))
+    proof = headers.get(blob_protocol.PROOF_HEADER, "")
     try:
         blob_protocol.verify_request(
-            authentication.key, headers.get(blob_protocol.PROOF_HEADER, ""), authentication.now_ms(), signed
+            authentication.key, proof, authentication.now_ms(), signed, authentication.secondary_key
         )
     except blob_protocol.PeerRefused as refused:
         raise RequestRejected(401, str(refused)) from None
@@ -283,7 +291,7 @@ class BlobHandlers:
         large = len(view) > 4 * limits.BLOCK_BYTES
         checksum = self._offload.call(transfer_checksum, view) if large else transfer_checksum(view)
         if checksum != request.headers.get(CHECKSUM_HEADER, ""):
-            raise RequestRejected(400, "the body was damaged on its way: its checksum differs")
+            raise RequestRejected(400, "checksum mismatch: the body was damaged in transit")
 
 
 def _receive_exactly(request: Request, view: memoryview) -> None:
@@ -386,7 +394,10 @@ class BlobApplication:
     def _probe(self, target: str) -> Response:
         reason = self._unready() if target == "/ready" else ""
         body = f"{reason or target[1:]}\n".encode()
-        return Response(503 if reason else 200, [("Content-Type", "text/plain")], (body,), len(body))
+        headers = [("Content-Type", "text/plain")]
+        if self._authentication.tls != blob_protocol.TLS_OFF:
+            headers.append((blob_protocol.TLS_HEADER, self._authentication.tls))
+        return Response(503 if reason else 200, headers, (body,), len(body))
 
 
 def _error_response(request: Request, status: int, line: str, kind: str = "") -> Response:

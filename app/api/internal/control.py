@@ -92,7 +92,7 @@ class ControlService:
             text = f"{request.header.node_id} reports for {request.report.node_id}: a node may report only for itself"
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, text)
         if request.HasField("report") and request.report.node_id in deps.book.state().managers:
-            text = f"{request.report.node_id} is a manager, so this node needs a node_id of its own"
+            text = f"{request.report.node_id} is a manager, so this node needs a different node_id"
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, text)
         if not deps.authority.is_leader(deps.node_id):
             await self._abort_with(context, NotLeader(deps.authority.status().leader))
@@ -156,25 +156,26 @@ class ControlService:
 
     async def _check_header(self, header: pb.Header, context: GrpcContext) -> None:
         """Refuses nodes with another protocol version, of another cluster, or too old for what the cluster writes."""
-        sender = header.node_id or "a node without a name"
+        sender = header.node_id or "the node has no name"
         own = self._deps.book.state().cluster_id
         if header.protocol != CONTROL_PROTOCOL:
-            text = f"{sender} speaks control protocol {header.protocol}, {self._deps.node_id} speaks {CONTROL_PROTOCOL}"
-            await context.abort(_INCOMPATIBLE_PEER, f"{text}: bring both to one release")
+            text = f"{sender} uses control protocol {header.protocol}, but {self._deps.node_id} uses {CONTROL_PROTOCOL}"
+            await context.abort(_INCOMPATIBLE_PEER, f"{text}: run the same release on both")
         if header.cluster_id and own and header.cluster_id != own:
             await context.abort(
-                _INCOMPATIBLE_PEER, f"{sender} belongs to cluster {header.cluster_id}, {self._deps.node_id} to {own}"
+                _INCOMPATIBLE_PEER,
+                f"{sender} belongs to cluster {header.cluster_id}, but {self._deps.node_id} belongs to {own}",
             )
         if header.formats < self._deps.book.state().formats:
             release = f"ZapFS {header.release}" if header.release else "a release before ZapFS 0.2.0"
-            text = f"{sender} runs {release}, which cannot read what this cluster writes since all its nodes were newer"
+            text = f"{sender} runs {release}, which cannot read the upgraded formats of this cluster"
             await context.abort(_INCOMPATIBLE_PEER, f"{text}: start it with the release of the other nodes")
 
     async def _run_blocking(self, context: GrpcContext, function: Callable[..., Any], *args: Any) -> Any:
         """Runs a use case in a thread. A StoreError becomes a gRPC status."""
         if self._waiting >= CONTROL_WAITING_MAX:
             await context.abort(
-                grpc.StatusCode.UNAVAILABLE, f"this manager has {CONTROL_WAITING_MAX} waiting calls already; try again"
+                grpc.StatusCode.UNAVAILABLE, f"this manager already has {CONTROL_WAITING_MAX} waiting calls; try again"
             )
         self._waiting += 1
         try:

@@ -1,4 +1,4 @@
-"""The S3 application, a WSGI callable, and the table that leads from each S3 operation to its handler.
+"""The S3 application, a WSGI callable, and the table that maps each S3 operation to its handler.
 
 Requests to website hosts and to the IAM and STS query API branch off first. For all others the operation is parsed, the
 signature verified, the rate limits checked and the handler called. Faults of the request itself are reported only after
@@ -7,7 +7,7 @@ All errors become XML responses here.
 """
 
 from binascii import b2a_base64
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from time import perf_counter
 from typing import Final, Protocol
@@ -41,27 +41,28 @@ from app.api.s3.request import (
 )
 from app.api.s3.restore import RestoreHandlers
 from app.api.s3.website import CorsHandler
-from app.api.wsgi import NO_PROXY, Environ, Request, Response, StartResponse, TrustedProxies
+from app.api.wsgi import Environ, Request, Response, StartResponse
 from app.core import limits
 from app.core.auth.sigv4 import SignedRequest
 from app.core.errors import Conflict, Full, S3Error, StoreError, Unavailable, s3_error_of
 from app.core.model import BodyPiece, FileSpan
 from app.core.s3 import control, operations
 from app.core.s3.operations import PREFLIGHTS, TAKES_CONTENT, Operation
+from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.xml import control_error_document, error_document
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
 from app.services.auth.authentication import ANONYMOUS_CALLER, AccountDirectory, Authenticator, VerifiedCaller
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, RequestContext, RequestFacts, RequestTrace
 from app.services.limits import RateCharge, RateLimiter
+from app.services.replication.config import ReplicationSettings
+from app.services.replication.receiver import Replicas
 from app.services.s3.buckets import BucketConfigs, Buckets, BucketTags, Listing
 from app.services.s3.copy import ObjectAppender, ObjectCopier, ObjectRenamer
 from app.services.s3.multipart import MultipartUploads
 from app.services.s3.objects import ObjectDeleter, Objects
-from app.services.s3.replicas import Replicas
-from app.services.s3.replication import ReplicationSettings
-from app.services.s3.restore import ObjectRestorer
 from app.services.s3.tags_and_locks import ObjectLocks, ObjectTags
+from app.services.tiering.restore import ObjectRestorer
 
 
 class Websites(Protocol):
@@ -78,14 +79,15 @@ class Websites(Protocol):
 class Middleware:
     """What handles requests before the S3 operations.
 
-    `domains`: in lower case; their sub-domains are buckets. `query`: IAM and STS. None leaves a part out.
+    `domains`: in lower case; their sub-domains are buckets. `query`: IAM and STS. `follow_state`: brings the control
+    state up to date. None leaves a part out.
     """
 
     domains: Sequence[str] = ()
-    peers: TrustedProxies = NO_PROXY
     websites: Websites | None = None
     query: QueryApplication | None = None
     rates: RateLimiter | None = None
+    follow_state: Callable[[], None] | None = None
 
 
 NO_MIDDLEWARE: Final = Middleware()
@@ -149,6 +151,8 @@ class S3Application:
         if request.target == "/" and request.headers.get("user-agent") == wsgi.PROBE_AGENT:
             wsgi.send_head(Response(204), start_response)  # ZapFS's own probe: neither logged nor counted
             return ()
+        if self._middleware.follow_state is not None:
+            self._middleware.follow_state()
         begun, new_id = perf_counter(), self._sources.new_id()
         host_id = b2a_base64(new_id, newline=False).decode("ascii")
         state = _RequestState(request, new_id[-8:].hex().upper(), host_id, begun, self._sources.now_ms())
@@ -182,7 +186,7 @@ class S3Application:
 
     def _handle(self, state: _RequestState) -> Response:
         request = state.request
-        state.remote, secure = self._middleware.peers.origin(request)
+        state.remote, secure = request.remote, request.encrypted
         if self._middleware.websites is not None:
             bucket = self._middleware.websites.bucket_of(request.headers.get("host", ""))
             if bucket:
@@ -210,6 +214,7 @@ class S3Application:
         self._check_rates(state, operation.bucket)
         if parse_error is not None:
             raise parse_error
+        effective = _with_checked_headers(effective)
         call = self._request_context(state, effective, secure)
         response = self._handler_table.handlers[operation.name](
             S3Request(effective, operation, call, state.identity, self._access)
@@ -293,6 +298,7 @@ class S3Application:
                 caller=state.identity.caller,
                 key=state.operation.key,
                 marks=state.stages,
+                of_console=request.of_console,
             )
         )
 
@@ -302,6 +308,15 @@ class S3Application:
             self._report(state.request_id, error)
             state.error = S3Error("InternalError", reason=f"interrupted while streaming: {type(error).__name__}")
         self._observe_end(state, response.status, sent)
+
+
+def _with_checked_headers(request: Request) -> Request:
+    """The request without optional headers that are empty. Raises NotImplemented for headers that a write must not
+    ignore."""
+    headers = without_empty_headers(request.headers)
+    if request.method not in ("GET", "HEAD"):
+        refuse_unimplemented(headers)
+    return request if headers is request.headers else request._replace(headers=headers)
 
 
 def _expected_body_bytes(request: Request) -> int:
@@ -407,14 +422,14 @@ def operation_handlers(use_cases: S3UseCases) -> dict[str, Handler]:
         "GetObject": objects.get_object,
         "GetObjectAttributes": objects.get_object_attributes,
         "GetObjectTagging": tagging.get_object_tagging,
-        "HeadBucket": buckets.head_bucket,
+        "HeadBucket": buckets.with_region(buckets.head_bucket),
         "HeadObject": objects.head_object,
         "ListBuckets": buckets.list_buckets,
         "ListMultipartUploads": listings.list_multipart_uploads,
         "ListObjectAnnotations": objects.list_object_annotations,
         "ListObjectVersions": listings.list_object_versions,
-        "ListObjects": listings.list_objects,
-        "ListObjectsV2": listings.list_objects_v2,
+        "ListObjects": buckets.with_region(listings.list_objects),
+        "ListObjectsV2": buckets.with_region(listings.list_objects_v2),
         "ListParts": multipart.list_parts,
         "OptionsBucket": use_cases.crossing.preflight,
         "OptionsObject": use_cases.crossing.preflight,

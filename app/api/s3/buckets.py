@@ -35,11 +35,18 @@ from app.core.s3.buckets import (
     parse_create_bucket,
 )
 from app.core.s3.listing import decode_token, encode_token
+from app.core.s3.object_lock import parse_lock_enabled
 from app.core.s3.versions import parse_versioning, versioning_document
 from app.core.s3.xml import DECLARATION, Writer, escape
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
 from app.services.background.lifecycle import MINIMUM_SIZE_CONFIG_KIND, MINIMUM_SIZE_VARIES
 from app.services.s3.buckets import BucketConfigs, Buckets, ConfigRequest, NewBucket, RuleConfigs
+
+_ARN_HEADER: Final = "x-amz-bucket-arn"
+
+
+def _arn(bucket: str) -> str:
+    return f"arn:aws:s3:::{bucket}"
 
 
 class BucketHandlers:
@@ -74,7 +81,8 @@ class BucketHandlers:
                 continue
             writer.raw(
                 f"<Bucket><Name>{escape(bucket.name)}</Name><CreationDate>{iso_time(bucket.created_ms)}</CreationDate>"
-                f"<BucketRegion>{escape(bucket_region)}</BucketRegion></Bucket>"
+                f"<BucketRegion>{escape(bucket_region)}</BucketRegion>"
+                f"<BucketArn>{escape(_arn(bucket.name))}</BucketArn></Bucket>"
             )
         writer.close("Buckets")
         if prefix:
@@ -94,7 +102,7 @@ class BucketHandlers:
         headers = request.headers
         ownership = headers.get("x-amz-object-ownership", "") and check_ownership(headers["x-amz-object-ownership"])
         acl = acl_rules.parse_acl_headers(headers)
-        locked = headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true"
+        locked = parse_lock_enabled(headers)
         body = parse_create_bucket(request.document(limits.XML_BYTES_MAX))
         region = self._location(request, body.location)
         try:
@@ -102,7 +110,32 @@ class BucketHandlers:
         except S3Error as error:
             if error.code != "BucketAlreadyOwnedByYou" or region or body.tags or self._region != DEFAULT_REGION:
                 raise
-        return Response(200, [("Location", f"/{name}")])
+            existing = self._buckets.own(request.call, name)
+            if (
+                existing is None
+                or (locked and not existing.object_lock)
+                or ownership not in ("", ownership_of(existing))
+            ):
+                raise  # success would promise a protection that the bucket does not have
+        return Response(200, [("Location", f"/{name}"), (_ARN_HEADER, _arn(name))])
+
+    def with_region(self, handler: Handler) -> Handler:
+        """The handler with `x-amz-bucket-region`, also in refusals: clients find a bucket's region by it."""
+
+        def handle(request: S3Request) -> Response:
+            try:
+                response = handler(request)
+            except S3Error as error:
+                error.headers.update(self._region_header(request))
+                raise
+            response.headers += self._region_header(request)
+            return response
+
+        return handle
+
+    def _region_header(self, request: S3Request) -> Headers:
+        bucket = request.call.stages.bucket
+        return [] if bucket is None else [("x-amz-bucket-region", self._region_of(bucket))]
 
     def _region_of(self, bucket: Bucket) -> str:
         return canonical_region(bucket.region) or self._region
@@ -114,14 +147,14 @@ class BucketHandlers:
             return check_location(constraint, self._regions)
         except S3Error:
             name = request.operation.bucket
-            if not self._buckets.is_own(request.call, name):
+            if self._buckets.own(request.call, name) is None:
                 raise
             raise S3Error("BucketAlreadyOwnedByYou", fields={"BucketName": name}) from None
 
     def head_bucket(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_HeadBucket.html"""
         bucket = self._find(request, "s3:ListBucket")
-        return Response(200, [("x-amz-bucket-region", self._region_of(bucket)), XML_CONTENT_TYPE])
+        return Response(200, [(_ARN_HEADER, _arn(bucket.name)), XML_CONTENT_TYPE])
 
     def delete_bucket(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_DeleteBucket.html"""
@@ -532,7 +565,8 @@ class LoggingHandlers:
             if rule.granted and ownership_of(target) == BUCKET_OWNER_ENFORCED:
                 raise S3Error(
                     "InvalidArgument",
-                    "TargetGrants needs a target bucket with ACLs, and its ownership is BucketOwnerEnforced.",
+                    "TargetGrants requires a target bucket with ACLs enabled, but its ownership is "
+                    "BucketOwnerEnforced.",
                 )
             return {"logging": document}
 

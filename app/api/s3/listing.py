@@ -15,7 +15,7 @@ from app.api.s3.request import (
 from app.api.wsgi import Response
 from app.core import limits
 from app.core.errors import S3Error
-from app.core.model import ListedObject, RefId, Upload, Version, iso_time
+from app.core.model import ListedObject, RefId, TierState, Upload, Version, iso_time
 from app.core.s3.listing import ListingPage, ListingQuery, decode_token, encode_token
 from app.core.s3.multipart import upload_id_text
 from app.core.s3.versions import version_text
@@ -60,13 +60,12 @@ class ListingHandlers:
         shared = _parse_listing_parameters(request.parameters)
         marker = request.parameters.get("marker", "").encode()
         page = self._page(request, shared.query(marker))
-        # botocore decodes every encoded element of this listing but Prefix, so it is encoded only where it must be.
-        writer = _begin_document("ListBucketResult", request, shared, shared.url and not is_valid_in_xml(shared.prefix))
+        writer = _begin_document("ListBucketResult", request, shared, shared.url and _needs_encoding(shared.prefix))
         writer.key("Marker", marker, shared.url)
         if page.last is not None and shared.delimiter:
             writer.key("NextMarker", page.last, shared.url)
         writer.flag("IsTruncated", page.is_truncated)
-        _write_objects(writer, page, shared.url, self._name_of)
+        self._write_objects(writer, request, page, shared.url, with_owner=True)
         return xml_response(writer)
 
     def list_objects_v2(self, request: S3Request) -> Response:
@@ -86,7 +85,7 @@ class ListingHandlers:
             writer.text("NextContinuationToken", encode_token(page.last))
         writer.flag("IsTruncated", page.is_truncated)
         with_owner = parameters.get("fetch-owner", "").lower() == "true"
-        _write_objects(writer, page, shared.url, self._name_of if with_owner else None)
+        self._write_objects(writer, request, page, shared.url, with_owner=with_owner)
         return xml_response(writer)
 
     def list_object_versions(self, request: S3Request) -> Response:
@@ -112,6 +111,8 @@ class ListingHandlers:
         writer.flag("IsTruncated", page.is_truncated)
         take_turn(len(page.items))
         objects = _object_elements([ListedObject.of(version) for version in page.items], shared.url)
+        if _wants_restore_status(request):
+            objects = _with_restore_status(objects, [version.attributes.tier for version in page.items])
         for version, latest, elements in zip(page.items, found.latest, objects, strict=True):
             writer.raw(_version_element(version, latest, elements, shared.url, self._name_of))
         _write_prefixes(writer, page.prefixes, shared.url)
@@ -132,9 +133,10 @@ class ListingHandlers:
         writer.text("Bucket", operation.bucket)
         writer.key("KeyMarker", marker, shared.url)
         writer.text("UploadIdMarker", id_marker)
-        if page.last is not None:
-            writer.key("NextKeyMarker", page.last, shared.url)
-            ends_with_upload = bool(page.items) and page.items[-1].key == page.last
+        last = page.last or max((*page.prefixes[-1:], *(upload.key for upload in page.items[-1:])), default=None)
+        if last is not None:  # also on the last page, as on AWS
+            writer.key("NextKeyMarker", last, shared.url)
+            ends_with_upload = bool(page.items) and page.items[-1].key == last
             writer.text("NextUploadIdMarker", upload_id_text(page.items[-1].upload_id) if ends_with_upload else "")
         _write_parameters(writer, shared, "MaxUploads", shared.url)
         writer.flag("IsTruncated", page.is_truncated)
@@ -146,6 +148,40 @@ class ListingHandlers:
 
     def _page(self, request: S3Request, query: ListingQuery) -> ListingPage[ListedObject]:
         return self._listing.objects(request.call, request.operation.bucket, request.expected_owner, query)
+
+    def _write_objects(
+        self, writer: Writer, request: S3Request, page: ListingPage[ListedObject], url: bool, *, with_owner: bool
+    ) -> None:
+        take_turn(len(page.items))
+        objects = _object_elements(page.items, url)
+        if _wants_restore_status(request):
+            objects = _with_restore_status(objects, self._listing.tier_states(request.call, page.items))
+        for listed, elements in zip(page.items, objects, strict=True):
+            owner = _owner(listed.owner, self._name_of) if with_owner else ""
+            writer.raw(f"<Contents>{elements}{owner}</Contents>")
+        _write_prefixes(writer, page.prefixes, url)
+
+
+def _needs_encoding(prefix: bytes) -> bool:
+    """Whether the Prefix of ListObjects must be encoded. Some clients decode it and request the next page with the
+    result, while botocore does not decode it. A prefix that decoding does not change is right for both as it is."""
+    return b"%" in prefix or b"+" in prefix or not is_valid_in_xml(prefix)
+
+
+def _wants_restore_status(request: S3Request) -> bool:
+    return "RestoreStatus" in request.headers.get("x-amz-optional-object-attributes", "")
+
+
+def _with_restore_status(objects: Sequence[str], tiers: Sequence[TierState | None]) -> list[str]:
+    return [elements + _restore_status(tier) for elements, tier in zip(objects, tiers, strict=True)]
+
+
+def _restore_status(tier: TierState | None) -> str:
+    if tier is None or not (tier.restoring or tier.restored_ms):
+        return ""
+    expiry = f"<RestoreExpiryDate>{iso_time(tier.restored_ms)}</RestoreExpiryDate>" if tier.restored_ms else ""
+    in_progress = "false" if tier.restored_ms else "true"
+    return f"<RestoreStatus><IsRestoreInProgress>{in_progress}</IsRestoreInProgress>{expiry}</RestoreStatus>"
 
 
 def _begin_document(root: str, request: S3Request, shared: _ListingParameters, url_prefix: bool) -> Writer:
@@ -162,14 +198,6 @@ def _write_parameters(writer: Writer, shared: _ListingParameters, limit_tag: str
     writer.text(limit_tag, shared.limit)
     if shared.url:
         writer.text("EncodingType", "url")
-
-
-def _write_objects(writer: Writer, page: ListingPage[ListedObject], url: bool, name_of: DisplayNameOf | None) -> None:
-    take_turn(len(page.items))
-    for listed, elements in zip(page.items, _object_elements(page.items, url), strict=True):
-        owner = "" if name_of is None else _owner(listed.owner, name_of)
-        writer.raw(f"<Contents>{elements}{owner}</Contents>")
-    _write_prefixes(writer, page.prefixes, url)
 
 
 def _object_elements(objects: Sequence[ListedObject], url: bool) -> list[str]:

@@ -21,9 +21,9 @@ from app.api.s3.request import (
 from app.api.wsgi import Headers, Response
 from app.core import checksums, limits
 from app.core.model import Checksum, Part, iso_time
-from app.core.s3.conditions import parse_copy_range, write_check
+from app.core.s3.conditions import INITIATED_TIME_HEADER, check_initiated_time, parse_copy_range, write_check
 from app.core.s3.encryption import encryption_headers
-from app.core.s3.headers import parse_write_options, refuse_unimplemented
+from app.core.s3.headers import parse_write_options
 from app.core.s3.multipart import DeclaredObject, parse_part_number, upload_id_text
 from app.core.s3.xml import Writer
 from app.runtime.tasks import take_turn
@@ -57,7 +57,6 @@ class MultipartHandlers:
     def upload_part(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_UploadPart.html"""
         number = parse_part_number(request.parameters["partNumber"])
-        refuse_unimplemented(request.headers)
         part, encryption = self._multipart.upload_part(
             request.call, _upload_target(request), number, request.upload_body(self._guard)
         )
@@ -67,7 +66,6 @@ class MultipartHandlers:
     def upload_part_copy(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_UploadPartCopy.html"""
         number = parse_part_number(request.parameters["partNumber"])
-        refuse_unimplemented(request.headers)
         source = parse_copy_source(request)
         (part, encryption), read = self._multipart.copy_part(
             request.call, _upload_target(request), number, source, _part_selection(request)
@@ -82,7 +80,6 @@ class MultipartHandlers:
     def complete_multipart_upload(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_CompleteMultipartUpload.html"""
         headers = request.headers
-        refuse_unimplemented(headers)
         kind, size = headers.get("x-amz-checksum-type", "").upper(), headers.get("x-amz-mp-object-size", "")
         declared = DeclaredObject(checksums.parse_completion_checksum(headers), kind, size)
         check = write_check(headers)
@@ -105,7 +102,11 @@ class MultipartHandlers:
 
     def abort_multipart_upload(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_AbortMultipartUpload.html"""
-        self._multipart.abort(request.call, _upload_target(request))
+        target, initiated = _upload_target(request), request.headers.get(INITIATED_TIME_HEADER)
+        if initiated is not None:  # an upload's time never changes, so this needs no transaction
+            upload = self._multipart.find(request.call, target, "s3:AbortMultipartUpload")
+            check_initiated_time(initiated, upload.initiated_ms)
+        self._multipart.abort(request.call, target)
         return no_content()
 
     def list_parts(self, request: S3Request) -> Response:

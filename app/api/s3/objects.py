@@ -28,6 +28,7 @@ from app.core.errors import S3Error
 from app.core.model import NO_LOCK, Checksum, Part, Version, http_date, iso_time
 from app.core.s3 import headers as header_rules
 from app.core.s3 import object_lock
+from app.core.s3.attribute_summary import summary_header
 from app.core.s3.conditions import (
     RENAME_SOURCE_PREFIX,
     VersionCheck,
@@ -45,7 +46,7 @@ from app.core.s3.headers import WriteOptions, parse_write_options
 from app.core.s3.multipart import parse_part_number
 from app.core.s3.operations import decode_key
 from app.core.s3.tiers import is_size_hidden, restore_headers
-from app.core.s3.versions import version_ref_of, version_ref_text, version_text
+from app.core.s3.versions import response_version_id, version_ref_of, version_ref_text, version_text
 from app.core.s3.xml import DeleteEntry, Writer, parse_delete_document
 from app.services.auth.authorization import Authorizer
 from app.services.context import ObjectRef, UploadBody
@@ -128,7 +129,7 @@ class ObjectHandlers:
         read = self._objects.head(request.call, request.target(), _read_selection(request))
         response = _read_response(request, read)
         response.headers += version_expiration_headers(self._guard, request, read.version)
-        if is_size_hidden(read.version.attributes):
+        if is_size_hidden(read.version.attributes) and not request.http.of_console:
             response.length = 0
         return response
 
@@ -147,6 +148,8 @@ class ObjectHandlers:
             algorithm=checksums.parse_copy_algorithm(headers),
         )
         version, version_id, source_version_id = self._copying.copy(request.call, copy)
+        if not version_id and copy.source[:2] == copy.target[:2]:  # AWS names the null version only in this case
+            version_id = response_version_id(version, self._guard.bucket_get_cached(copy.target.bucket).versioning)
         writer = Writer("CopyObjectResult")
         writer.text("LastModified", iso_time(version.modified_ms))
         writer.text("ETag", f'"{version.etag}"')
@@ -284,7 +287,9 @@ def _read_response(request: S3Request, read: ObjectRead) -> Response:
     if read.lock != NO_LOCK:
         headers += header_rules.lock_headers(read.lock)
     if attributes.encryption is not None:
-        headers += encryption_headers(attributes.encryption)
+        headers += encryption_headers(attributes.encryption, with_context=request.http.of_console)
+    if request.http.of_console:
+        headers.append(summary_header(attributes, request.call.now_ms))
     if attributes.tier is not None:
         headers += restore_headers(attributes.tier)
     if request.http.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
@@ -341,7 +346,14 @@ class RenameHandlers:
             source_check=rename_check(headers, request.call.now_ms, RENAME_SOURCE_PREFIX),
             token=token,
         )
-        stored = self._renaming.rename(request.call, rename)
+        try:
+            stored = self._renaming.rename(request.call, rename)
+        except S3Error as error:
+            # "bucket/key" is also a valid key. Guessing which is meant could move the wrong object.
+            if error.code != "NoSuchKey" or not rename.source_key.startswith(f"{rename.target.bucket}/".encode()):
+                raise
+            text = "The specified key does not exist. Write x-amz-rename-source as KEY or /BUCKET/KEY."
+            raise S3Error("NoSuchKey", text, fields=error.fields) from None
         return Response(200, version_header(stored.response_version_id))
 
 

@@ -22,6 +22,7 @@ from app.core.model import Body
 from app.core.s3 import post_object
 from app.core.s3.encryption import encryption_headers
 from app.core.s3.headers import TAGGING_HEADER, parse_object_tags, parse_write_options, write_tagging_header
+from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.post_object import PostedForm
 from app.core.s3.xml import Writer
 from app.services.auth.authentication import ANONYMOUS_CALLER
@@ -52,7 +53,8 @@ class PostHandlers:
         if not fields.get("key"):
             raise post_object.missing_field("key")
         call = _authenticate_form(request, form, fields)
-        headers = _headers(fields)
+        headers = dict(without_empty_headers(_headers(fields)))
+        refuse_unimplemented(headers)
         call = call._replace(facts=call.facts._replace(headers=_headers_for_policies(request.headers) | headers))
         key = fields["key"].encode()
         if len(key) > limits.KEY_BYTES_MAX:

@@ -1,5 +1,5 @@
-"""Handlers of requests by which another ZapFS replicates versions to this one. They are those of S3 with one header
-more (REPLICA_HEADER); without it the ordinary handlers answer."""
+"""Handlers of requests by which another ZapFS server replicates versions to this one. They are S3 requests with one
+additional header (REPLICA_HEADER); without it the ordinary handlers respond."""
 
 from collections.abc import Callable, Mapping
 
@@ -14,10 +14,10 @@ from app.core.s3.versions import version_text
 from app.core.s3.xml import Writer
 from app.services.auth.authorization import Authorizer
 from app.services.context import ObjectRef
+from app.services.replication.config import ReplicationSettings
+from app.services.replication.receiver import Replicas
 from app.services.s3.multipart import MultipartUploads, UploadTarget
 from app.services.s3.objects import Objects
-from app.services.s3.replicas import Replicas
-from app.services.s3.replication import ReplicationSettings
 
 ReplicaHandler = Callable[[S3Request, ObjectRef, ReplicaFacts], Response]
 

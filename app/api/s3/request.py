@@ -194,6 +194,7 @@ class RequestRecord(NamedTuple):
     caller: Caller
     key: bytes
     marks: RequestTrace
+    of_console: bool = False
 
 
 Observe = Callable[[RequestRecord], None]
@@ -312,8 +313,8 @@ def parse_copy_source(request: S3Request) -> ObjectRef:
     path, mark, version = header.partition("?versionId=")
     source = unquote_to_bytes(path.replace("+", " ").encode("latin-1")).removeprefix(b"/")
     if source.startswith(b"arn:"):
-        text = "The copy source is the ARN of an access point or an Outpost, which this server does not have. "
-        raise S3Error("NotImplemented", text + "Name the source as bucket/key.")
+        text = "The copy source is the ARN of an access point or an Outpost, which this server does not support. "
+        raise S3Error("NotImplemented", text + "Specify the source as bucket/key.")
     bucket, _, key = source.partition(b"/")
     try:
         name = bucket.decode()

@@ -4,7 +4,7 @@ from app.api.s3.request import S3Request, version_header
 from app.api.wsgi import Response
 from app.core import limits
 from app.core.s3.tiers import parse_restore_request
-from app.services.s3.restore import ObjectRestorer
+from app.services.tiering.restore import ObjectRestorer
 
 
 class RestoreHandlers:

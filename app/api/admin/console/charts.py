@@ -1,6 +1,6 @@
-"""Charts over time as SVG: where each point lies, and what its axis and legend say. `templates/charts.html` draws them.
+"""Computes the points, axes and legends of time series charts. `templates/charts.html` renders them as SVG.
 
-Colours and dashes of the lines are in `static/charts.css`.
+Line colours and dash patterns are defined in `static/charts.css`.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,4 +1,5 @@
-"""How the console writes sizes, numbers and times. Times are UTC here; a script shows them in the viewer's zone."""
+"""Formats sizes, numbers and times. Times are rendered in UTC, and a script converts them to the browser's time
+zone."""
 
 from collections.abc import Mapping
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""The section "Live": requests, errors, bytes and latencies over time; single requests; audit log; background work."""
+"""The Monitoring section: traffic charts, recent requests, the audit log, background tasks and storage usage."""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -38,6 +38,11 @@ class _Activity(NamedTuple):
     points: Mapping[int, _Point]
     total: Mapping[str, int]
     classes: Sequence[int]
+
+
+def is_visible(visit: Visit) -> bool:
+    """Whether the person may see a page of this section."""
+    return any(visit.may(action) for action in ("GetHistory", "ListRequests", "SearchAuditLog", "ListWork", "GetUsage"))
 
 
 def show_overview(visit: Visit) -> Any:

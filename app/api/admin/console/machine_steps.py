@@ -1,4 +1,4 @@
-"""Changes of disks and hosts in two steps: what one would mean for redundancy and space, then the change itself."""
+"""Changes to disks and hosts, in two steps: a preview of the effect on redundancy and capacity, then the change."""
 
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
@@ -7,7 +7,7 @@ from flask import request
 from werkzeug.datastructures import MultiDict
 from werkzeug.wrappers import Response
 
-from app.api.admin.console.machines import tabs
+from app.api.admin.console.machines import redundancy_level, tabs
 from app.api.admin.console.texts import say
 from app.api.admin.console.visit import ApiError, Visit
 
@@ -41,7 +41,7 @@ def show_step(visit: Visit) -> Response:
             if error.status == 403:
                 raise
             refusal = error.message or error.code
-    level = _level_now(visit) if told and step.what in _TAKING_AWAY else "full"
+    level = redundancy_level(visit) if told and step.what in _TAKING_AWAY else "full"
     return visit.page(
         "machines/step.html",
         tabs=tabs(visit),
@@ -54,12 +54,6 @@ def show_step(visit: Visit) -> Response:
         waiting=waiting,
         candidates=visit.admin("GET", "/v1/disks/candidates")["candidates"] if missing == "path" else [],
     )
-
-
-def _level_now(visit: Visit) -> str:
-    if visit.parts.cluster:
-        return str(visit.admin("GET", "/v1/cluster")["redundancy"]["level"])
-    return str(visit.admin("GET", "/v1/disks")["redundancy"])
 
 
 def make_step(visit: Visit) -> Response:

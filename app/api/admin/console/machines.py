@@ -1,20 +1,23 @@
-"""The section "Machines": how the disks, hosts and managers are, and how redundant the objects on them.
+"""The Nodes section: the status of disks, hosts and managers, and the redundancy of stored objects.
 
-A cluster shows zones, hosts and disks. A single machine shows its disks.
+For a cluster it shows zones, hosts and disks. For a single server it shows the disks.
 """
 
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from flask import request
 from werkzeug.wrappers import Response
 
+from app.api.admin.console import edits
 from app.api.admin.console.texts import say, texts_below
 from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import Unavailable
 from app.core.limits import MIB
+from app.core.sizes import parse_size
 
 Row = Mapping[str, Any]
 _HOME: Final = "/machines"
@@ -80,6 +83,8 @@ def _show_cluster(visit: Visit) -> Response:
     failing = any(one["unready"] or (one["up"] is False and one["heard_s_ago"] < _GONE_SECONDS) for one in gateways)
     if level == "full" and failing:
         level = "gateway"
+    if level == "full" and summary["metadata"].get("warnings"):
+        level = "database_warning"
     if level not in ("empty", "lost") and not summary["metadata"]["serving"]:
         level = "not_serving"
     zones = _zones(hosts, devices)
@@ -117,6 +122,23 @@ def _show_disks(visit: Visit) -> Response:
         several=several,
         summary=visit.admin("GET", "/v1/cluster") if several else None,
     )
+
+
+def redundancy_alert(visit: Visit) -> Verdict | None:
+    """For the start page: missing redundancy, if the person may see it. That page works without this answer."""
+    with suppress(ApiError, Unavailable):
+        if is_visible(visit):
+            level = redundancy_level(visit)
+            if level in ("reduced", "critical", "lost"):
+                return Verdict(_MOOD[level], say(f"machines.verdict.{level}"), "")
+    return None
+
+
+def redundancy_level(visit: Visit) -> str:
+    """The worst level of all objects."""
+    if visit.parts.cluster:
+        return str(visit.admin("GET", "/v1/cluster")["redundancy"]["level"])
+    return str(visit.admin("GET", "/v1/disks")["redundancy"])
 
 
 def verdict(level: str, unit: str, redundancy: Row) -> Verdict:
@@ -246,7 +268,14 @@ def _count(visit: Visit, bucket: str, after: str = "") -> Any:
 def show_work(visit: Visit) -> Response:
     """What moves, heals and is verified: how fast, until when."""
     summary = visit.admin("GET", "/v1/cluster")
-    return visit.page("machines/work.html", tabs=tabs(visit), summary=summary, mib=MIB)
+    edits.remember(_rates(summary))
+    return visit.page("machines/work.html", tabs=tabs(visit), summary=summary, rates=_rates(summary))
+
+
+def _rates(summary: Row) -> dict[str, str]:
+    """The limit of each kind of work, as `_rate` reads it back exactly."""
+    limits = {work["kind"]: work["limit_bytes_per_s"] or 0 for work in summary["work"]}
+    return {kind: f"{rate} B" if rate % MIB else str(rate // MIB or "") for kind, rate in limits.items()}
 
 
 def change_work(visit: Visit) -> Response:
@@ -261,19 +290,17 @@ def change_work(visit: Visit) -> Response:
     elif form.get("do") == "now":
         content["now"] = True
     else:
+        edits.require_unchanged(_rates(visit.admin("GET", "/v1/cluster")))
         content["rate"] = _rate(form.get("rate", ""))
     visit.admin("POST", f"/v1/cluster/{kind}", content)
     return visit.go("/console/machines/work", "machines_work")
 
 
 def _rate(text: str) -> int:
-    """Bytes per second of MiB per second; "" is 0, the setting of each host."""
-    try:
-        rate = float(text.replace(",", ".") or 0)
-        if 0 <= rate < MIB:
-            return round(rate * MIB)
-    except ValueError:
-        pass
+    """Bytes per second of a size, which is in MiB if it has no unit; "" is 0, the setting of each host."""
+    with suppress(ValueError):
+        if (rate := parse_size(text if text.strip()[-1:].isalpha() else f"{text.strip() or 0} MiB")) < MIB * MIB:
+            return rate
     raise ApiError(400, "InvalidInput", say("machines.wrong_rate"))
 
 

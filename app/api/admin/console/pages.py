@@ -3,29 +3,13 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from app.api.admin.console import (
-    access,
-    accounts,
-    bucket_access,
-    bucket_documents,
-    bucket_settings,
-    buckets,
-    changes,
-    contents,
-    details,
-    holders,
-    lifecycle,
-    live,
-    machine_steps,
-    machines,
-    managed_policies,
-    objects,
-    own_keys,
-    people,
-    policies,
-    policy_editor,
-    uploads,
-)
+from app.api.admin.console import live, machine_steps, machines
+from app.api.admin.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
+from app.api.admin.console.buckets import index as buckets
+from app.api.admin.console.objects import changes, contents, details, uploads
+from app.api.admin.console.objects import index as objects
+from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys
+from app.api.admin.console.people import index as people
 from app.api.admin.console.visit import Visit
 
 
@@ -146,5 +130,5 @@ MENU: Final[Sequence[Section]] = (
     Section("buckets", "/buckets"),
     Section("people", "/people", more=("/access",)),
     Section("machines", "/machines", machines.is_visible),
-    Section("live", "/live"),
+    Section("live", "/live", live.is_visible),
 )

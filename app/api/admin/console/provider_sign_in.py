@@ -1,7 +1,7 @@
-"""Signing in at an OIDC provider: the way there, and back with a code.
+"""OIDC sign-in: the redirect to the provider, and the callback with the authorization code.
 
-What belongs to the sign-in is kept in a cookie of its own, encrypted and for ten minutes. So a link to the way back is
-useless in another browser.
+The sign-in state is kept in a separate encrypted cookie for ten minutes, so the callback URL does not work in another
+browser.
 """
 
 import json

@@ -1,6 +1,6 @@
-"""The cookie that keeps a person signed in: the token of a session, encrypted once more.
+"""The session cookie, which contains the session token under a second layer of encryption.
 
-A token alone is no cookie: presigned URLs contain it, and are made to be passed on.
+A bare token is not accepted as a cookie, because presigned URLs contain the token and are meant to be shared.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode

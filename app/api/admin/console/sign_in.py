@@ -1,4 +1,4 @@
-"""Who signs in, and how: with an access key, as a user of the LDAP directory, or at an OIDC provider."""
+"""Starts a session from an access key, LDAP credentials or an OIDC token."""
 
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
@@ -85,5 +85,5 @@ class SignIn:
             raise s3_error(answer.status, document, answer.headers.get("x-amz-request-id", ""))
         token = ElementTree.fromstring(document).findtext(f".//{_STS}SessionToken")
         if not token:
-            raise ApiError(502, "BadAnswer", "STS answered without a session token.")
+            raise ApiError(502, "BadAnswer", "The STS response contains no session token.")
         return str(token)

@@ -1,12 +1,12 @@
-"""The site around the pages: routes, sign-in and sign-out, protection against foreign pages, error pages.
+"""Routing, sign-in and sign-out, protection against cross-site requests, and error pages.
 
-Foreign pages are a danger in two ways, and cookies do not separate the ports of a host, so a page in a public bucket at
-the S3 port of this host is foreign too:
+Cookies are not isolated by port, so even a page in a public bucket on this host's S3 port is untrusted. There are two
+threats from untrusted pages:
 
-- They may send requests with the person's cookie. Every request that changes something needs the value `csrf`, which
-  only pages of the console know, and must not come from another origin.
-- They may set a cookie of their own, so that the person works in somebody else's session. Two cookies of the name are
-  refused, and over HTTPS the name begins with "__Host-", which only this host can set.
+- Cross-site request forgery. Every request that changes state must carry the `csrf` value, which only console pages
+  contain, and must not come from another origin.
+- Session fixation through a planted cookie. A request with two session cookies is rejected. Over HTTPS, the cookie name
+  has the "__Host-" prefix, so only this host can set it.
 """
 
 import json
@@ -16,9 +16,9 @@ from hashlib import sha256
 from hmac import compare_digest
 from pathlib import Path
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
-from flask import Blueprint, Flask, Response, g, redirect, render_template, request, send_from_directory
+from flask import Blueprint, Flask, Response, current_app, g, redirect, render_template, request, send_from_directory
 from jinja2 import StrictUndefined
 from werkzeug.exceptions import HTTPException
 
@@ -32,6 +32,7 @@ from app.api.admin.console.visit import ApiError, ConsoleParts, SessionKey, Visi
 from app.core.errors import CommandRefused, S3Error, StoreError
 from app.core.limits import CONSOLE_FORM_BYTES_MAX, CONSOLE_SESSION_SECONDS
 from app.services.auth.viewers import Viewer
+from app.services.cluster.redundancy_history import has_stalled
 from app.services.context import Caller
 
 PREFIX: Final = "/console"
@@ -77,8 +78,10 @@ def add_console(flask: Flask, parts: ConsoleParts, doors: Doors, report: Callabl
         static=lambda name: f"{PREFIX}/static/{version}/{name}",
         done_text=done_text,
         menu=pages.MENU,
+        has_stalled=has_stalled,
     )
     blueprint.add_url_rule("/", "start", lambda: redirect(f"{PREFIX}/"))
+    blueprint.add_url_rule(PREFIX, "without-slash", lambda: redirect(f"{PREFIX}/"))  # Flask's own has the inner port
     blueprint.add_url_rule(f"{PREFIX}/static/<version>/<path:name>", "static", _send_static)
     blueprint.add_url_rule(f"{PREFIX}/sign-in", "sign-in", site.show_sign_in)
     blueprint.add_url_rule(f"{PREFIX}/sign-in", "signed-in", site.sign_in, methods=["POST"])
@@ -184,7 +187,7 @@ class _Site:
     def _to_sign_in(self, reason: str = "") -> Any:
         if wants_json():
             return _json_error(401, "SignedOut", say("site.signed_out"))
-        path = request.full_path.rstrip("?") if request.method == "GET" else f"{PREFIX}/"
+        path = request.full_path.rstrip("?") if request.method == "GET" else _page_of_form()
         return redirect(f"{PREFIX}/sign-in?next={quote(path, safe='')}{reason}", 303)
 
     def _sign_in_page(self, error: str = "") -> Response:
@@ -242,8 +245,19 @@ def _refuse_foreign_page() -> None:
         foreign = told != "same-origin"
     else:
         foreign = origin is not None and urlsplit(origin).netloc != request.host
+    if foreign and told is None and urlsplit(origin or "").hostname == urlsplit(f"//{request.host}").hostname:
+        raise ApiError(403, "AccessDenied", say("site.other_port", origin=origin, host=request.host))
     if foreign:
         raise ApiError(403, "AccessDenied", say("site.foreign_page"))
+
+
+def _page_of_form() -> str:
+    """The page from which a form was submitted. Editors restore their text when it is opened with #draft."""
+    page = urlsplit(request.referrer or "")
+    adapter = current_app.url_map.bind("")
+    if not page.path.startswith(f"{PREFIX}/") or adapter.match(unquote(page.path), "GET")[0].endswith(".unknown"):
+        return f"{PREFIX}/"  # also for a page that was itself the result of a form
+    return f"{page.path}{'?' if page.query else ''}{page.query}#draft"
 
 
 def wants_json() -> bool:

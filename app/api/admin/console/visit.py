@@ -1,4 +1,4 @@
-"""One request of a signed-in person, and how pages ask the admin API and S3 with that person's credentials."""
+"""One request of a signed-in user. Pages call the admin API and S3 through it, with that user's credentials."""
 
 import json
 from collections.abc import Callable, Iterable, Mapping
@@ -7,7 +7,7 @@ from io import BytesIO
 from typing import Any, Final, NamedTuple, Protocol
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-from flask import redirect, render_template
+from flask import g, redirect, render_template
 from werkzeug.wrappers import Response
 
 from app.api.admin.console.texts import say
@@ -47,7 +47,7 @@ class ConsoleParts:
     """What visits use. `admin`: the admin API of this process. `s3_client(address, access_key, secret, token)`: a boto3
     client. `secret_of(access_key)`: None for a key that does not exist or is disabled. `s3_url(host)`: where people
     reach S3, if they reached the console at this host name. `cluster`: the node belongs to a cluster of several
-    machines.
+    machines. `s3_url_guessed`: public_s3_url is not set.
     """
 
     admin: Wsgi
@@ -61,6 +61,7 @@ class ConsoleParts:
     now_ms: Callable[[], int]
     region: str
     cluster: bool = False
+    s3_url_guessed: bool = False
 
 
 class SessionKey(NamedTuple):
@@ -264,7 +265,8 @@ class Visit:
 
     def page(self, template: str, **values: object) -> Response:
         """A page made of a template."""
-        return Response(render_template(template, visit=self, **values), mimetype="text/html")
+        status = 409 if "conflict" in g else 200  # see edits.py
+        return Response(render_template(template, visit=self, **values), status, mimetype="text/html")
 
     def go(self, path: str, said: str = "") -> Response:
         """Send the browser to another page of the console, which tells what was done. `said`: key of a text in

@@ -27,6 +27,6 @@ export async function request(method, path, content) {
   });
   const text = await answer.text();
   const told = text && answer.headers.get("content-type")?.startsWith("application/json") ? JSON.parse(text) : null;
-  if (!answer.ok) throw new Refused(answer.status, told?.error ?? answer.statusText, told?.message);
+  if (!answer.ok) throw new Refused(answer.status, told?.error ?? `HTTP ${answer.status}`, told?.message);
   return told;
 }

@@ -13,7 +13,7 @@ async function look() {
     return;
   }
   done.textContent = (job.total ? texts.done_of : texts.done)
-    .replace("{done}", number.format(job.done)).replace("{total}", number.format(job.total));
+    .replace("{done}", number.format(job.done - job.failed)).replace("{total}", number.format(job.total));
   if (job.total) {
     bar.max = job.total;
     bar.value = Math.min(job.done, job.total);

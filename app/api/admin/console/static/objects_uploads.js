@@ -153,8 +153,9 @@ async function dropped(items) {
 async function collect(folder, path, files) {
   const reader = folder.createReader();
   const where = `${path}${folder.name}/`;
-  for (;;) {
+  for (let empty = true; ; empty = false) {
     const entries = await new Promise((resolve, reject) => { reader.readEntries(resolve, reject); }); // some at a time
+    if (empty && !entries.length) files.push({ path: where, file: new File([], "") }); // S3's marker for a folder
     if (!entries.length) return;
     for (const entry of entries) {
       if (entry.isDirectory) await collect(entry, where, files);

@@ -41,8 +41,9 @@ for (const editor of document.querySelectorAll(".policy-editor")) {
   area.addEventListener("input", () => {
     below.replaceChildren(area.value, "\n\n");
     clearTimeout(timer);
-    timer = setTimeout(check, PAUSE_MS);
+    timer = setTimeout(() => check().catch((error) => { said.textContent = error.message; }), PAUSE_MS);
   });
+  keepDraft(area);
   area.addEventListener("keydown", (event) => {
     if (event.key !== "Enter" || event.isComposing) return;
     const before = area.value.slice(0, area.selectionStart);
@@ -52,5 +53,20 @@ for (const editor of document.querySelectorAll(".policy-editor")) {
       area.setRangeText(`\n${indent}`, area.selectionStart, area.selectionEnd, "end");
       area.dispatchEvent(new Event("input"));
     }
+  });
+}
+
+/** When the session has ended, saving leads to the sign-in and from there back to this page, with #draft. */
+function keepDraft(area) {
+  const name = `draft ${location.pathname}${location.search}`;
+  const fields = () => [...area.form.querySelectorAll("textarea, input:not([name=csrf], [type=checkbox])")];
+  const draft = JSON.parse(sessionStorage.getItem(name));
+  sessionStorage.removeItem(name);
+  if (draft && location.hash === "#draft") {
+    for (const field of fields()) field.value = draft[field.name] ?? field.value; // with the revision that was edited
+    area.dispatchEvent(new Event("input"));
+  }
+  area.form.addEventListener("submit", () => {
+    sessionStorage.setItem(name, JSON.stringify(Object.fromEntries(fields().map((field) => [field.name, field.value]))));
   });
 }

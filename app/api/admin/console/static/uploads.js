@@ -133,7 +133,8 @@ export class Uploads {
         const piece = upload.file.slice((number - 1) * size, number * size);
         const query = new URLSearchParams({ key: upload.key, id: upload.id, number });
         try {
-          await this.#send(run, `${upload.bucket}/upload/part?${query}`, piece, (count) => { sent.set(number, count); tell(); });
+          const part = await this.#send(run, `${upload.bucket}/upload/part?${query}`, piece, (count) => { sent.set(number, count); tell(); });
+          upload.parts.set(number, part);
         } catch (error) {
           numbers.length = 0; // the others stop too
           throw error;
@@ -141,7 +142,8 @@ export class Uploads {
       }
     };
     await Promise.all(Array.from({ length: AT_ONCE }, sendSome));
-    await request("POST", `/buckets/${upload.bucket}/upload/complete`, { key: upload.key, id: upload.id, size: upload.size });
+    const parts = upload.parts.size === sent.size ? [...upload.parts.values()] : undefined; // else the server lists them
+    await request("POST", `/buckets/${upload.bucket}/upload/complete`, { key: upload.key, id: upload.id, size: upload.size, parts });
     await memory.forget(upload);
   }
 
@@ -155,9 +157,9 @@ export class Uploads {
       for (let attempt = 1; ; attempt++) {
         run.signal.throwIfAborted();
         try {
-          await post(`/console/buckets/${path}`, piece, headers, run.signal, (count) => { told(count); this.changed(); });
+          const answer = await post(`/console/buckets/${path}`, piece, headers, run.signal, (count) => { told(count); this.changed(); });
           told(piece.size);
-          return;
+          return answer;
         } catch (error) {
           told(0);
           const lasting = error.status >= 400 && error.status < 500 && error.status !== 429 && error.status !== 408;
@@ -178,11 +180,12 @@ function post(path, piece, headers, signal, told) {
     const stop = () => asked.abort();
     signal.addEventListener("abort", stop);
     asked.open("POST", path);
+    asked.responseType = "json";
     for (const [name, value] of Object.entries(headers)) asked.setRequestHeader(name, value);
     asked.upload.onprogress = (event) => told(event.loaded);
     asked.onloadend = () => {
       signal.removeEventListener("abort", stop);
-      if (asked.status === 200) resolve();
+      if (asked.status === 200) resolve(asked.response);
       else reject(refusal(asked));
     };
     asked.send(piece); // the browser reads the file again, without a copy in this page
@@ -200,15 +203,19 @@ function pass(milliseconds, signal) {
 async function findParts(upload) {
   const known = await memory.find(upload);
   if (known && memory.isOf(known, upload.file)) {
+    if (upload.id !== known.id) upload.parts = new Map();
     upload.id = known.id;
     try {
       return await request("GET", `/buckets/${upload.bucket}/upload/parts?${new URLSearchParams({ key: upload.key, id: known.id })}`);
     } catch (error) {
+      // Without permission to list them, the parts that this page did not send are sent again.
+      if (error.status === 403) return Object.fromEntries(upload.parts.values());
       if (error.status !== 404) throw error; // somebody discarded it
     }
   }
   const begun = await request("POST", `/buckets/${upload.bucket}/upload/begin`, { key: upload.key, type: upload.file.type });
   upload.id = begun.id;
+  upload.parts = new Map(); // number -> [number, bytes, ETag, CRC32]
   await memory.keep(upload);
   return {};
 }
@@ -221,10 +228,8 @@ export async function discard({ bucket, key, id }) {
 
 function refusal(asked) {
   if (!asked.status) return new Refused(0, "Unreachable", texts.unreachable);
-  try {
-    const told = JSON.parse(asked.responseText);
-    return new Refused(asked.status, told.error, told.message);
-  } catch {
-    return new Refused(asked.status, asked.statusText);
-  }
+  const told = asked.response;
+  if (told?.error) return new Refused(asked.status, told.error, told.message);
+  const text = asked.status === 413 ? texts.proxy_limit : texts.proxy_error; // not a response of the console
+  return new Refused(asked.status, "ProxyError", text.replace("{status}", asked.status));
 }

@@ -1,0 +1,1 @@
+"""Console pages for buckets and their settings."""

@@ -1,0 +1,204 @@
+"""The settings overview of a bucket, and the form page of each setting."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+from flask import request
+
+from app.api.admin.console import edits
+from app.api.admin.console.buckets.bucket_documents import WITHOUT_FORM
+from app.api.admin.console.buckets.bucket_fields import (
+    HELPERS,
+    Values,
+    WrongField,
+    are_same,
+    entered,
+    fit_fields,
+    of_bucket,
+)
+from app.api.admin.console.buckets.bucket_kinds import BY_NAME, GROUPS, SETTINGS, Setting, configured
+from app.api.admin.console.texts import say
+from app.api.admin.console.visit import ApiError, Visit
+
+_REFUSED = ("AccessDenied", "AccessForbidden")
+
+
+@of_bucket
+def show_settings(visit: Visit, bucket: str) -> Any:
+    """How the bucket is set, in a sentence for each setting."""
+    about = about_bucket(visit, bucket)
+    sentences = {one.name: _sentence(visit, bucket, one, about) for one in SETTINGS if one.visible(visit)}
+    groups = [(group, [one for one in SETTINGS if one.group == group and one.name in sentences]) for group in GROUPS]
+    return visit.page(
+        "buckets/settings.html",
+        bucket=bucket,
+        groups=groups,
+        sentences=sentences,
+        about=about,
+        anonymous=_anonymous_access(visit, bucket),
+        without_form=WITHOUT_FORM,
+        replication=_replication(visit, bucket, about),
+    )
+
+
+def _anonymous_access(visit: Visit, bucket: str) -> str:
+    """What the authorizer allows anonymous requests from the person's address; "" for people who may not ask it."""
+    try:
+        found = visit.admin("POST", f"/v1/buckets/{bucket}/access-preview", {})["access"]
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return ""
+    (extents,) = (one["now"] for one in found if one["kind"] == "everybody")
+    allowed = [
+        say(
+            f"buckets.anonymous.{extent['kind']}",
+            patterns=", ".join(extent["patterns"]),
+            action=say(f"buckets.access.{action}").lower(),
+        )
+        for action, extent in extents.items()
+        if extent["kind"] != "none"
+    ]
+    return say("buckets.anonymous.allowed", actions="; ".join(allowed)) if allowed else say("buckets.anonymous.denied")
+
+
+def _replication(visit: Visit, bucket: str, about: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
+    """How replication to each destination does, for people who may ask."""
+    if not about or "replication" not in about["configurations"]:
+        return []
+    try:
+        found: list[Mapping[str, Any]] = visit.admin("GET", f"/v1/replication?bucket={bucket}")["routes"]
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return []
+    return [route for route in found if route["active"] or route["waiting"]]
+
+
+def about_bucket(visit: Visit, bucket: str) -> Mapping[str, Any] | None:
+    """The bucket with its usage; None for people who may not ask the admin API about it."""
+    try:
+        found: Mapping[str, Any] = visit.admin("GET", f"/v1/buckets/{bucket}")
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return None
+    return found
+
+
+def _sentence(visit: Visit, bucket: str, setting: Setting, about: Mapping[str, Any] | None) -> str:
+    """An empty text for what the person may not see. Configurations that the bucket does not have are not asked for."""
+    if about and setting.stored and setting.stored not in about["configurations"]:
+        return setting.sentence({})
+    if about and setting.name == "limits":
+        return setting.sentence(about["limits"])
+    try:
+        return setting.sentence(setting.read(visit, bucket))
+    except (ClientError, ApiError) as error:
+        code = error.code if isinstance(error, ApiError) else error.response["Error"]["Code"]
+        if code not in _REFUSED:
+            raise
+        return ""
+
+
+@of_bucket
+def show_setting(visit: Visit, bucket: str, name: str) -> Any:
+    """The form of a setting."""
+    setting = _setting(name)
+    document = setting.read(visit, bucket)
+    edits.remember(document)
+    if not _fits(setting, document):
+        return _declined(visit, bucket, setting)
+    return _page(visit, bucket, setting, setting.values(document))
+
+
+@of_bucket
+def save_setting(visit: Visit, bucket: str, name: str) -> Any:
+    """Save a setting, or show the form again with the reason why not. A form that was not edited writes nothing."""
+    setting = _setting(name)
+    document = setting.read(visit, bucket)
+    if not _fits(setting, document):
+        return _declined(visit, bucket, setting)
+    remove = setting.remove if "remove" in request.form else None
+    try:
+        edits.require_unchanged(document)
+        values = {} if remove else entered(setting.fields)
+    except WrongField as wrong:
+        return _page(visit, bucket, setting, typed(setting), wrong)
+    except ApiError as conflict:
+        return _page(visit, bucket, setting, typed(setting), WrongField("", conflict.message))
+    edited = setting.entries is not None or not are_same(setting.fields, values, setting.values(document))
+    if remove is not None:
+        remove(visit, bucket, request.form["remove"])
+    elif edited and (refused := save_or_show(visit, bucket, setting, values)):
+        return refused
+    path = f"/console/buckets/{bucket}/settings"
+    return visit.go(path if setting.entries is None else f"{path}/{name}", "bucket_setting_saved")
+
+
+def _fits(setting: Setting, document: Any) -> bool:
+    return setting.fits(document) and fit_fields(setting.fields, setting.values(document))
+
+
+def _declined(visit: Visit, bucket: str, setting: Setting) -> Any:
+    return visit.page("buckets/declined.html", bucket=bucket, name=setting.name, subresource=setting.subresource)
+
+
+def save_or_show(visit: Visit, bucket: str, setting: Setting, values: Values) -> Any:
+    """Save a setting. Returns None, or the form with what was refused and why."""
+    assert setting.save is not None  # _setting has checked it, and those of new buckets have it
+    try:
+        setting.save(visit, bucket, values)
+    except WrongField as wrong:
+        return _page(visit, bucket, setting, values, wrong)
+    except ClientError as error:
+        return _page(visit, bucket, setting, values, WrongField("", error.response["Error"]["Message"]))
+    except (ApiError, BotoCoreError) as error:
+        return _page(visit, bucket, setting, values, WrongField("", str(getattr(error, "message", error))))
+    return None
+
+
+def typed(setting: Setting, prefix: str = "") -> dict[str, Any]:
+    """What was typed into the fields, for a form that comes back."""
+    lists = ("lines", "checks")
+    return {
+        field.name: request.form.getlist(prefix + field.name)
+        if field.kind in lists
+        else request.form.get(prefix + field.name, "")
+        for field in setting.fields
+    }
+
+
+def _setting(name: str) -> Setting:
+    setting = BY_NAME.get(name)
+    if setting is None or setting.save is None:
+        raise ApiError(404, "NoSuchPage", say("site.no_such_page", path=name[:200]))
+    return setting
+
+
+def _page(
+    visit: Visit, bucket: str, setting: Setting, values: Mapping[str, Any], wrong: WrongField | None = None
+) -> Any:
+    return visit.page(
+        "buckets/form.html",
+        bucket=bucket,
+        name=setting.name,
+        setting=setting,
+        values=values,
+        entries=setting.entries(setting.read(visit, bucket)) if setting.entries else None,
+        wrong=wrong,
+        refused=wrong.message if wrong and not wrong.name else "",
+        created=request.path == "/console/buckets",
+        address=_website_address(visit, bucket) if setting.name == "website" else "",
+        **HELPERS,
+    )
+
+
+def _website_address(visit: Visit, bucket: str) -> str:
+    """Where the bucket is served as a website, "" if the server has no domain for that, or the person may not know."""
+    domains = configured(visit, "website_domain")
+    if not domains:
+        return ""
+    scheme, _, rest = visit.parts.s3_url(f"{bucket}.{domains[0]}").partition("://")
+    return f"{scheme}://{rest}/"

@@ -1,0 +1,47 @@
+"""Finds the buckets named in a user's policies, for users who lack s3:ListAllMyBuckets."""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from app.api.admin.console.objects.listings import Place, list_objects
+from app.api.admin.console.visit import ApiError, Visit
+from app.core.errors import S3Error
+from app.core.policy.document import IDENTITY_POLICY, parse_policy
+
+_PLACES_MAX: Final = 50  # each costs a request
+_RESOURCE: Final = re.compile(r"arn:aws[a-z-]*:s3:::([A-Za-z0-9._-]+)(?:/([^*?$]*).*)?", re.DOTALL)
+
+
+def listable_places(visit: Visit) -> list[Place]:
+    """The named buckets that S3 lets the person list; of other named buckets, the folders that it does."""
+    found: list[Place] = []
+    for place in sorted(set(_named_places(visit)))[:_PLACES_MAX]:
+        covered = any(place.bucket == one.bucket and place.prefix.startswith(one.prefix) for one in found)
+        if not covered and _may_list(visit, place):
+            found.append(place)
+    return found
+
+
+def _named_places(visit: Visit) -> Iterator[Place]:
+    principal = visit.caller.identity
+    for attached in principal.identity:
+        try:
+            statements = parse_policy(attached.text, IDENTITY_POLICY).statements
+        except S3Error:
+            continue  # a policy that cannot be read allows nothing
+        for resource in (one for statement in statements if statement.allows for one in statement.resources or ()):
+            if named := _RESOURCE.fullmatch(resource.text.replace("${aws:username}", principal.name)):
+                start = named[2] or ""
+                yield Place(named[1], "", "/")
+                yield Place(named[1], start[: start.rfind("/") + 1], "/")
+
+
+def _may_list(visit: Visit, place: Place) -> bool:
+    try:
+        list_objects(visit, place, rows=1)
+    except ApiError as error:
+        if error.status >= 500:
+            raise
+        return False
+    return True

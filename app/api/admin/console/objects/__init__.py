@@ -1,0 +1,1 @@
+"""Console pages for objects: browsing, uploads, copies and deletion."""

@@ -1,0 +1,371 @@
+"""The object details page: preview, versions, metadata, tags, Object Lock and presigned links."""
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from difflib import SequenceMatcher
+from email.utils import parsedate_to_datetime
+from itertools import takewhile
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+from xml.sax.saxutils import escape
+
+from flask import request
+
+from app.api.admin.console import edits
+from app.api.admin.console.objects import names
+from app.api.admin.console.objects.contents import Look, look_at
+from app.api.admin.console.objects.copies import (
+    ask_s3,
+    content_headers,
+    copy_object,
+    delete_each,
+    header_text,
+    header_value,
+    headers_of,
+)
+from app.api.admin.console.objects.index import list_address, versioning
+from app.api.admin.console.objects.listings import Found, Place, hiding_markers, list_versions, target_of
+from app.api.admin.console.objects.selections import Selection
+from app.api.admin.console.texts import say
+from app.api.admin.console.visit import ApiError, Visit
+from app.core import checksums
+
+_VERSIONS: Final = 100
+_LINES_COMPARED_MAX: Final = 2_000
+_NULL: Final = "null"
+_META: Final = "x-amz-meta-"
+_STANDARD: Final = ("content-type", "cache-control", "content-disposition", "content-encoding", "content-language")
+_IDENTITY: Final = ("etag", "last-modified", "x-amz-version-id")
+_LOCK: Final = "x-amz-object-lock-"
+_HEADER_NAME: Final = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")  # RFC 9110, 5.6.2
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_LINK_SECONDS: Final = (300, 3_600, 86_400, 604_800)
+_KNOWN: Final = ("x-amz-storage-class", "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id")
+
+
+class Thing(NamedTuple):
+    """A version of an object, or its current one (`version` is "")."""
+
+    bucket: str
+    key: str
+    version: str = ""
+
+    @property
+    def target(self) -> str:
+        """Path and query at S3."""
+        return target_of(self.bucket, self.key, versionId=self.version)
+
+    @property
+    def folder(self) -> str:
+        """The folder that lists it."""
+        return self.key[: self.key.rfind("/", 0, -1) + 1]
+
+    def address(self, page: str = "object", version: str | None = None) -> str:
+        """Of a page about it."""
+        version = self.version if version is None else version
+        more = f"&version={version}" if version else ""
+        return f"/console/buckets/{self.bucket}/{page}?key={quote(self.key, safe='/')}{more}"
+
+    def part(self, name: str) -> str:
+        """The target of a part of it, such as "tagging"."""
+        return target_of(self.bucket, self.key, name, versionId=self.version)
+
+
+def show_object(visit: Visit, bucket: str) -> Any:
+    """The page of an object. `key` and `version` are in the address."""
+    return _page(visit, Thing(bucket, request.args.get("key", ""), request.args.get("version", "")))
+
+
+def _page(visit: Visit, thing: Thing, **more: Any) -> Any:
+    versions = _versions(visit, thing)
+    try:
+        headers = headers_of(visit, *thing)
+    except ApiError as error:
+        if error.status not in (404, 405) or not versions:
+            raise
+        headers = {}  # a delete marker
+    tags = _tags(visit, thing) if headers else None
+    edits.remember(_editable(headers, tags))
+    values = {
+        "thing": thing,
+        "headers": headers,
+        "look": look_at(visit, thing.target, thing.key, headers),
+        "facts": list(_facts(headers)),
+        "versions": versions,
+        "versioning": versioning(visit, thing.bucket),
+        "lockable": _optional(visit, target_of(thing.bucket, "", "object-lock")) is not None,
+        "metadata": _metadata(headers),
+        "tags": tags,
+        "refused": "",
+        "typed": {},
+        "link_choices": [seconds for seconds in _LINK_SECONDS if seconds <= visit.link_seconds_max]
+        or [visit.link_seconds_max],
+        "link": "",
+        "changed": parsedate_to_datetime(headers["last-modified"]) if headers else None,
+        "lock": {
+            "mode": headers.get("x-amz-object-lock-mode", ""),
+            "until": headers.get("x-amz-object-lock-retain-until-date", ""),
+            "hold": headers.get("x-amz-object-lock-legal-hold") == "ON",
+        },
+        "crumbs": _crumbs(thing),
+        "names": names,
+    }
+    return visit.page("objects/object.html", bucket=thing.bucket, **(values | more))
+
+
+def compare(visit: Visit, bucket: str) -> Any:
+    """A version beside the current one."""
+    thing = Thing(bucket, request.args.get("key", ""), request.args.get("version", ""))
+    both = [thing, thing._replace(version="")]
+    headers = [headers_of(visit, *each) for each in both]
+    looks = [look_at(visit, each.target, each.key, about) for each, about in zip(both, headers, strict=True)]
+    return visit.page(
+        "objects/compare.html",
+        bucket=bucket,
+        crumbs=_crumbs(thing),
+        thing=thing,
+        sides=[
+            (each, parsedate_to_datetime(about["last-modified"]), look, lines)
+            for each, about, look, lines in zip(both, headers, looks, _compared(looks), strict=True)
+        ],
+        names=names,
+    )
+
+
+def _compared(looks: Sequence[Look]) -> Sequence[Sequence[tuple[bool, str]]]:
+    """For each of two texts its lines, and whether the other text has them too."""
+    old, new = ([] if look.text is None else look.text.splitlines()[:_LINES_COMPARED_MAX] for look in looks)
+    same = SequenceMatcher(None, old, new).get_matching_blocks()
+    kept_old = {number for block in same for number in range(block.a, block.a + block.size)}
+    kept_new = {number for block in same for number in range(block.b, block.b + block.size)}
+    return [
+        [(number in kept, line) for number, line in enumerate(lines)]
+        for kept, lines in ((kept_old, old), (kept_new, new))
+    ]
+
+
+def _crumbs(thing: Thing) -> list[tuple[str, str]]:
+    return [
+        (f"/buckets/{thing.bucket}?prefix={quote(prefix, safe='/')}", names.shown(name.rstrip("/") or "/"))
+        for name, prefix in names.folders_of(thing.folder)
+    ]
+
+
+def _facts(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """(name of a text, value) of what S3 says about an object."""
+    for name in _KNOWN:
+        if name in headers:
+            yield name.removeprefix("x-amz-").replace("-", "_"), headers[name]
+    for name, value in headers.items():
+        if name.startswith("x-amz-checksum-") and name != "x-amz-checksum-type":
+            yield "checksum", f"{name.removeprefix('x-amz-checksum-').upper()} {value}"
+    yield "etag", headers.get("etag", "").strip('"')
+
+
+def _versions(visit: Visit, thing: Thing) -> Sequence[Found]:
+    try:
+        page = list_versions(visit, Place(thing.bucket, thing.key), rows=_VERSIONS)
+    except ApiError as error:
+        if error.status == 403:
+            return []
+        raise
+    return list(takewhile(lambda each: each.key == thing.key, page.found))
+
+
+def _optional(visit: Visit, target: str) -> Any:
+    """What S3 answers, None when there is nothing, or nothing for this person."""
+    try:
+        return ask_s3(visit, "GET", target)
+    except ApiError as error:
+        if error.status in (403, 404):
+            return None
+        raise
+
+
+def _tags(visit: Visit, thing: Thing) -> list[tuple[str, str]] | None:
+    root = _optional(visit, thing.part("tagging"))
+    if root is None:
+        return None
+    return [(each.findtext("Key") or "", each.findtext("Value") or "") for each in root.iterfind("TagSet/Tag")]
+
+
+def _metadata(headers: Mapping[str, str]) -> list[tuple[str, str]]:
+    """The rows of the form."""
+    return [
+        (_row_name(name), header_text(value))
+        for name, value in headers.items()
+        if name.startswith(_META) or name in _STANDARD
+    ]
+
+
+def _row_name(header: str) -> str:
+    """User metadata keeps its prefix where the short name would mean another header."""
+    short = header.removeprefix(_META)
+    return short if short and _header_name(short) == header else header
+
+
+def _header_name(row: str) -> str:
+    name = row.lower()
+    return name if name in _STANDARD or name.startswith(_META) else _META + name
+
+
+def _editable(headers: Mapping[str, str], tags: Sequence[tuple[str, str]] | None) -> dict[str, Any]:
+    """What the forms of the page depend on."""
+    shown = {name: value for name, value in headers.items() if name in _IDENTITY or name.startswith(_LOCK)}
+    return {**shown, "metadata": dict(_metadata(headers)), "tags": dict(tags or ())}
+
+
+# Changes. Each form carries `key` and `version`.
+
+
+def _named(bucket: str) -> Thing:
+    return Thing(bucket, names.received(request.form.get("key", "")), request.form.get("version", ""))
+
+
+def _pairs(stored: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
+    """The filled rows of a form with names and values. Typed text is stripped; a name or value that was not edited
+    stays exactly as in `stored`."""
+    rows = zip(request.form.getlist("name"), request.form.getlist("value"), strict=False)
+    exact_names = {_as_submitted(name): name for name, _ in stored}
+    values, pairs = dict(stored), []
+    for typed_name, typed in rows:
+        name = exact_names.get(typed_name, typed_name.strip())
+        if name:
+            unedited = name in values and _as_submitted(values[name]) == typed
+            pairs.append((name, values[name] if unedited else typed.strip()))
+    return pairs
+
+
+def _as_submitted(text: str) -> str:
+    """Browsers remove line breaks from the value of a field."""
+    return text.replace("\r", "").replace("\n", "")
+
+
+_Change = Callable[[Visit, Thing, Mapping[str, str]], Any]
+
+
+def _form(part: str) -> Callable[[_Change], Callable[[Visit, str], Any]]:
+    """Makes the handler of a form of the page. It checks for concurrent edits, passes the object's headers, and shows a
+    refusal on the page, with the rows that were typed."""
+
+    def decorate(change: _Change) -> Callable[[Visit, str], Any]:
+        def handle(visit: Visit, bucket: str) -> Any:
+            thing = _named(bucket)
+            headers = headers_of(visit, *thing)
+            try:
+                edits.require_unchanged(_editable(headers, _tags(visit, thing)))
+                return change(visit, thing, headers)
+            except ApiError as error:
+                page = _page(visit, thing, refused=error.message or error.code, typed={part: _pairs(())})
+                page.status_code = error.status
+                return page
+
+        return handle
+
+    return decorate
+
+
+def share(visit: Visit, bucket: str) -> Any:
+    """Show a link that anybody can use for the time chosen."""
+    thing = _named(bucket)
+    seconds = min(max(1, request.form.get("seconds", 0, int)), visit.link_seconds_max)
+    link = visit.presigned("GET", thing.target, seconds)
+    return _page(visit, thing, link=link, link_ends=datetime.now(UTC) + timedelta(seconds=seconds))
+
+
+@_form("metadata")
+def change_metadata(visit: Visit, thing: Thing, found: Mapping[str, str]) -> Any:
+    """Replace the metadata that the form shows. S3 does it by a copy in place."""
+    before = content_headers(found)
+    after = {name: value for name, value in before.items() if name not in _STANDARD and not name.startswith(_META)}
+    for row, text in _pairs(_metadata(found)):
+        name = _header_name(row)
+        if name in after:
+            raise ApiError(400, "InvalidArgument", say("objects.metadata.duplicate", name=row))
+        if not _HEADER_NAME.fullmatch(name) or _CONTROL.search(text):
+            raise ApiError(400, "InvalidArgument", say("objects.metadata.invalid", name=row))
+        after[name] = before[name] if name in before and header_text(before[name]) == text else header_value(text)
+    if after == before:
+        return visit.go(thing.address(), "object_metadata")
+    _require_versions_kept(visit, thing._replace(version=found.get("x-amz-version-id", "")))
+    conditions = {"x-amz-copy-source-if-match": found["etag"]} | ({} if thing.version else {"if-match": found["etag"]})
+    copy_object(visit, thing, thing[:2], {"x-amz-metadata-directive": "REPLACE", **after, **conditions})
+    return visit.go(thing.address(version=""), "object_metadata")
+
+
+@_form("tags")
+def change_tags(visit: Visit, thing: Thing, _: Mapping[str, str]) -> Any:
+    """Replace an object's tags."""
+    stored = _tags(visit, thing)
+    pairs = _pairs(stored or ())
+    if pairs != stored:
+        tags = "".join(f"<Tag><Key>{escape(key)}</Key><Value>{escape(value)}</Value></Tag>" for key, value in pairs)
+        _put_part(visit, thing, "tagging", f"<Tagging><TagSet>{tags}</TagSet></Tagging>")
+    return visit.go(thing.address(), "object_tags")
+
+
+@_form("lock")
+def change_lock(visit: Visit, thing: Thing, headers: Mapping[str, str]) -> Any:
+    """Set retention and legal hold, each only if it changes."""
+    hold = "ON" if "hold" in request.form else "OFF"
+    if hold != headers.get("x-amz-object-lock-legal-hold", "OFF"):
+        _put_part(visit, thing, "legal-hold", f"<LegalHold><Status>{hold}</Status></LegalHold>")
+    mode, until = request.form.get("mode", ""), request.form.get("until", "")
+    before = headers.get("x-amz-object-lock-mode", ""), headers.get("x-amz-object-lock-retain-until-date", "")[:10]
+    if (mode, until if mode else "") != before:
+        if mode and not until:
+            raise ApiError(400, "MissingDate", say("objects.lock.no_date"))
+        inner = (
+            f"<Mode>{escape(mode)}</Mode><RetainUntilDate>{escape(until)}T23:59:59Z</RetainUntilDate>" if mode else ""
+        )
+        bypass = {"x-amz-bypass-governance-retention": "true"} if "bypass" in request.form else {}
+        _put_part(visit, thing, "retention", f"<Retention>{inner}</Retention>", bypass)
+    return visit.go(thing.address(), "object_lock")
+
+
+def restore_version(visit: Visit, bucket: str) -> Any:
+    """Copy a version over the current one. The versions between stay."""
+    thing = _named(bucket)
+    _require_versions_kept(visit, thing)
+    copy_object(visit, thing, (bucket, thing.key))
+    return visit.go(thing.address(version=""), "object_restored")
+
+
+def _require_versions_kept(visit: Visit, source: Thing) -> None:
+    """Raises ApiError if a copy in place would destroy another version: the null version, while versioning is
+    suspended. For a person who may not read the bucket's versioning, a current null version is the evidence."""
+    if source.version in ("", _NULL):
+        return
+    state = versioning(visit, source.bucket)
+    if state == "Enabled":
+        return
+    try:
+        endangered = headers_of(visit, source.bucket, source.key, _NULL if state else "")
+    except ApiError as error:
+        if error.status in (404, 405):  # absent, or a delete marker
+            return
+        raise
+    if endangered.get("x-amz-version-id", _NULL) == _NULL:
+        raise ApiError(409, "VersioningSuspended", say("objects.versions.suspended"))
+
+
+def erase_version(visit: Visit, bucket: str) -> Any:
+    """Delete one version for good. For the current delete marker, delete all markers that hide the object."""
+    thing = _named(bucket)
+    doomed, said = [thing.version], "object_erased"
+    if "marker" in request.form:
+        pages = Selection(bucket, "", [thing.key], ()).pages_of_versions(visit)
+        for _, markers in hiding_markers(pages):
+            if markers[:1] == doomed:
+                doomed, said = markers, "object_undeleted"
+    for _, reason in delete_each(visit, bucket, [(thing.key, version) for version in doomed]):
+        raise ApiError(403, "AccessDenied", reason)
+    left = _versions(visit, thing)
+    return visit.go(thing.address(version="") if left else list_address(bucket, thing.folder), said)
+
+
+def _put_part(visit: Visit, thing: Thing, part: str, document: str, headers: Mapping[str, str] | None = None) -> None:
+    body = document.encode()
+    digest = {"x-amz-checksum-crc32": checksums.encode(checksums.digest("CRC32", body))}
+    ask_s3(visit, "PUT", thing.part(part), digest | dict(headers or {}), body)

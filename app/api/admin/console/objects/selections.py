@@ -1,0 +1,63 @@
+"""The objects and folders that a user selected in a list."""
+
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
+from typing import NamedTuple
+
+from flask import request
+
+from app.api.admin.console.objects import names
+from app.api.admin.console.objects.listings import Found, Place, all_pages, find_each
+from app.api.admin.console.visit import Visit
+
+
+class Selection(NamedTuple):
+    """`keys` and `folders` begin with `prefix`, the folder in which they were chosen."""
+
+    bucket: str
+    prefix: str
+    keys: Sequence[str]
+    folders: Sequence[str]
+
+    @classmethod
+    def of_form(cls, bucket: str) -> "Selection":
+        """The selection that the request's form carries."""
+        prefix = names.received(request.form.get("prefix", ""))
+        keys, folders = (
+            [prefix + names.received(name) for name in request.form.getlist(field)] for field in ("key", "folder")
+        )
+        return cls(bucket, prefix, keys, folders)
+
+    @property
+    def single(self) -> str:
+        """The key or folder if only one was chosen, otherwise ""."""
+        chosen = [*self.keys, *self.folders]
+        return chosen[0] if len(chosen) == 1 else ""
+
+    def fields(self) -> list[tuple[str, str]]:
+        """(name, value) of the form's fields that carry the selection on."""
+        begin = len(self.prefix)
+        return [
+            ("prefix", names.sent(self.prefix)),
+            *(("key", names.sent(key[begin:])) for key in self.keys),
+            *(("folder", names.sent(folder[begin:])) for folder in self.folders),
+        ]
+
+    def pages(self, visit: Visit) -> Iterator[Sequence[Found]]:
+        """Every object chosen, and every object below a chosen folder."""
+        if self.keys:
+            found = find_each(visit, Place(self.bucket, self.prefix, "/"), self.keys)
+            yield list(found.values())
+        for folder in self.folders:
+            yield from all_pages(visit, Place(self.bucket, folder))
+
+    def pages_of_versions(self, visit: Visit) -> Iterator[Sequence[Found]]:
+        """The same with all versions and delete markers."""
+        for key in self.keys:
+            for page in all_pages(visit, Place(self.bucket, key), versions=True):
+                own = list(takewhile(lambda each, key=key: each.key == key, page))  # type: ignore[misc]
+                yield own
+                if len(own) < len(page):
+                    break  # longer names follow
+        for folder in self.folders:
+            yield from all_pages(visit, Place(self.bucket, folder), versions=True)

@@ -1,0 +1,1 @@
+"""Console pages for accounts, users, groups, roles and policies."""
