@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 from app.core import limits
 from app.runtime import process
 from app.runtime.telemetry import log, metrics
-from roles import inherited_config, tls
+from roles.node import inherited_config, tls
 
 _config = inherited_config.read()
 _settings = _config.settings
@@ -26,7 +26,7 @@ bind = f"fd://{_config.listener}"  # the front process bound it, so nobody can t
 proc_name = f"zapfs-{_config.role}"
 workers = _settings.workers if _config.role in inherited_config.MULTI_WORKER_ROLES else 1
 worker_class = "app.runtime.http1.worker.LeanWorker" if _settings.worker_class == "lean" else "gevent"
-worker_connections = limits.CONNECTIONS_MAX
+worker_connections = process.connections_max(process.raise_open_file_limit())
 backlog = _settings.backlog
 reuse_port = False
 # The application is loaded after the fork, because databases and threads do not survive one. Its modules are loaded

@@ -6,7 +6,7 @@ It is imported after the fork and after gevent's patch, so it may open files, da
 from importlib import import_module
 
 from app.runtime.telemetry import log
-from roles import data_dir, inherited_config
+from roles.node import data_dir, inherited_config
 
 log.lock_logging_natively()
 _config = data_dir.change_working_directory(inherited_config.read())

@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Final
 
 from app.adapters.cluster.local import StateFileFollower
-from app.adapters.metadata.copy_check import describe_damage, verify_logs
-from app.adapters.metadata.log_files import DATABASE_FOLDER, LogFiles
-from app.adapters.metadata.page_scrub import PageScrub
-from app.adapters.server_copy import records
-from app.adapters.server_copy.files import FOLDERS, ROOT, SECRETS
-from app.adapters.server_copy.link import COMPLETE, StandbyLink, commits_stopped, read_link
+from app.adapters.standby import records
+from app.adapters.standby.copy_check import describe_damage, verify_logs
+from app.adapters.standby.files import FOLDERS, ROOT, SECRETS
+from app.adapters.standby.link import COMPLETE, StandbyLink, commits_stopped, read_link
+from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
+from app.adapters.standby.page_scrub import PageScrub
 from app.config.settings import Settings
 from app.core.errors import StoreError
 from app.core.limits import (
@@ -36,11 +36,12 @@ from app.runtime import process
 from app.runtime.side_thread import SideCall, SideThread
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.log import Log
-from roles import data_dir, inherited_config, standbys
-from roles.data_dir import DataDir
-from roles.inherited_config import InheritedConfig
-from roles.process import now_ms
-from roles.standbys import Target
+from roles.database import standbys
+from roles.database.standbys import Target
+from roles.node import data_dir, inherited_config
+from roles.node.data_dir import DataDir
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import now_ms
 
 _STEP_SECONDS: Final = 1.0
 _PLACEMENT_SECONDS: Final = 3.0  # between two checks of where the standbys belong
@@ -66,11 +67,13 @@ def prepare_standbys(settings: Settings, warn: Callable[[str], object], *, creat
             if kept := standbys.create_standby(settings, target, bool):
                 warn(_kept_notice(target, kept))
         except (OSError, StoreError) as error:
-            warn(f"warning: no standby could be created in {target.path}: {error}. The server tries again")
+            warn(f"warning: no standby could be created in {target.path}: {error}. The server will retry")
 
 
 def _kept_notice(target: Target, kept: Path) -> str:
-    return f"{target.path} had a database that is damaged or has other changes than this server's; it is kept in {kept}"
+    return (
+        f"{target.path} contained a database that is damaged or has diverged from this server's; it is kept in {kept}"
+    )
 
 
 class _Job:

@@ -15,10 +15,11 @@ from app.ports.storage import LocalDevice
 from app.runtime.buffers import BufferPool
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
-from roles import stores
-from roles.data_dir import DataDir
-from roles.inherited_config import InheritedConfig
-from roles.process import Application, WorkerProcess
+from roles.node.data_dir import DataDir
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import Application, WorkerProcess, now_ms
+from roles.storage import stores
+from roles.storage.node_credentials import signing_key, tls_context
 
 
 def build(config: InheritedConfig) -> Application:
@@ -29,19 +30,25 @@ def build(config: InheritedConfig) -> Application:
     state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(stores.open_devices(running, cluster_id)))
     state.step()
     running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step)
-    identity = stores.node_identity(settings)
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)
     buffers = BufferPool(limits.HOST_BUFFER_BYTES, spill_directory=aside)
     handlers = BlobHandlers(opened, stores.repair_queue(settings), buffers, running.offload, state.is_out)
     application = BlobApplication(
         handlers.handlers(),
-        PeerAuthentication(identity.key, identity.now_ms),
+        PeerAuthentication(
+            signing_key(settings.cluster_secret),
+            now_ms,
+            signing_key(settings.cluster_secret_secondary),
+            settings.node_tls,
+        ),
         state.unready,
         _observer(running),
         _reporter(running),
     )
-    return Application(application, running)
+    served = Application(application, running)
+    served.optional_tls = tls_context(settings, server=True)
+    return served
 
 
 class _ClusterStateWaiter:
@@ -81,7 +88,7 @@ class _ClusterStateWaiter:
 
     def unready(self) -> str:
         """Why this host cannot serve yet, "" when it can."""
-        return "" if self._follower is not None else "no manager has answered yet"
+        return "" if self._follower is not None else "no manager has responded yet"
 
 
 def _is_out(placement: Placement, device_id: str) -> bool:

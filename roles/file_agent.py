@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from app.adapters.cluster.client import RemoteCluster
@@ -14,11 +15,12 @@ from app.core.errors import StoreError, Unavailable
 from app.core.placement.cluster_map import NodeReport, Placement
 from app.services.auth.authentication import CredentialStore
 from app.services.healing.redundancy import ClusterDeps
-from roles import cluster_stores, node_metrics, stores
-from roles.cluster_client import follow_managers
-from roles.inherited_config import InheritedConfig
-from roles.node_devices import NodeDevices, is_up
-from roles.process import CLOCK_AND_IDS, Application, WorkerProcess, new_id, now_ms
+from roles.admin import node_metrics
+from roles.control.cluster_client import follow_managers
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, new_id, now_ms
+from roles.storage import cluster_stores, stores
+from roles.storage.node_devices import NodeDevices, is_up
 
 _THREADS: Final = 4
 _JOIN_SECONDS: Final = 0.5
@@ -75,7 +77,7 @@ class FileHost:
     def unready(self) -> str:
         """Why this host is not ready; "" when it is."""
         if not self._cluster.state().cluster_id:
-            return "no manager has answered yet"
+            return "no manager has responded yet"
         if not self._registered:
             return next((why for one in self._opened.values() if (why := one.health().why)), self._refused)
         return "" if self.devices.is_any_up() else "none of its devices is up"
@@ -103,7 +105,7 @@ class FileHost:
             self._cluster.send_heartbeat(self._report())
 
     def _report(self) -> NodeReport:
-        return self.devices.report(self._address())
+        return replace(self.devices.report(self._address()), node_tls=self._settings.node_tls)
 
     def _address(self) -> str:
         """The address of this host for other nodes."""

@@ -8,7 +8,7 @@ from functools import partial
 from time import monotonic
 from typing import Final
 
-from app.adapters.cluster.client import ManagerAccess, RemoteCluster
+from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
 from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, Probes, admin_application
@@ -26,21 +26,15 @@ from app.services.cluster.rehearsal import Rehearsal
 from app.services.cluster.rollout import Rollout
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
-from roles import (
-    admin_api,
-    cluster_client,
-    console,
-    credentials,
-    live,
-    node_metrics,
-    redundancy_file,
-)
-from roles.cluster_client import follow_managers
-from roles.console import ConsoleDeps, nodes_of_cluster
-from roles.inherited_config import InheritedConfig
-from roles.key_services import build_key_services
-from roles.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
-from roles.remotes import remote_clients
+from roles.admin import admin_api, console, live, node_metrics
+from roles.admin.console import ConsoleDeps, nodes_of_cluster
+from roles.control import cluster_client, credentials
+from roles.control.cluster_client import follow_managers, manager_access
+from roles.control.key_services import build_key_services
+from roles.jobs.remotes import remote_clients
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
+from roles.storage import redundancy_file
 
 _HAS_LEADER: Final = "1 while this manager has a leader."
 _THREADS: Final = 2  # one writes the control state to disk while the other answers
@@ -111,9 +105,7 @@ class _RaftStatusPoller:
 
     def __init__(self, settings: Settings) -> None:
         """`core`: a client of that core only, leader or not."""
-        self.core = RemoteCluster(
-            ManagerAccess((own_grpc_address(settings),), settings.node_id, settings.cluster_secret, ""), monotonic
-        )
+        self.core = RemoteCluster(manager_access(settings, [own_grpc_address(settings)]), monotonic)
         self._node_id = settings.node_id
         self._status: QuorumStatus | None = None
 
@@ -131,9 +123,12 @@ class _RaftStatusPoller:
             return {"zapfs_raft_has_leader": (_HAS_LEADER, 0.0)}
         return {
             "zapfs_raft_has_leader": (_HAS_LEADER, float(bool(status.leader))),
-            "zapfs_raft_is_leader": ("1 on the manager that leads.", float(status.leader == self._node_id)),
-            "zapfs_raft_members": ("Managers that vote.", float(sum(bool(one.raft_address) for one in status.seats))),
-            "zapfs_raft_entries_behind": ("Entries of the log not applied here yet.", float(status.behind)),
+            "zapfs_raft_is_leader": ("1 on the leader.", float(status.leader == self._node_id)),
+            "zapfs_raft_members": (
+                "Number of voting managers.",
+                float(sum(bool(one.raft_address) for one in status.seats)),
+            ),
+            "zapfs_raft_entries_behind": ("Log entries that this manager has not applied yet.", float(status.behind)),
         }
 
 
@@ -145,5 +140,5 @@ def own_grpc_address(settings: Settings) -> str:
 def unready(cluster: RemoteCluster) -> str:
     """Why this manager is not ready; "" when it is."""
     if not cluster.is_current():
-        return "no manager with a leader answers; reads work, changes are refused"
+        return "no manager with a leader is reachable; reads work, but changes are rejected"
     return "" if cluster.state().cluster_id else "the cluster is not bootstrapped yet"

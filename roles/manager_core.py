@@ -26,10 +26,11 @@ from app.ports.cluster import ReplicatedLog
 from app.runtime import process
 from app.runtime.telemetry.log import Log
 from app.services.cluster.control_plane import CommandCodec, ControlPlane, HeartbeatRegistry, SilentNodeMonitor
-from roles import data_dir, inherited_config, manager_bootstrap
-from roles.data_dir import CannotStart, InvalidSetting
-from roles.inherited_config import InheritedConfig
-from roles.process import new_id, now_ms
+from roles.control import manager_bootstrap
+from roles.node import data_dir, inherited_config
+from roles.node.data_dir import CannotStart, InvalidSetting
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import new_id, now_ms
 
 COMMAND_CODEC: Final = CommandCodec(state_file.encode_command, state_file.decode_command, state_machine.decode_result)
 _STOP_SECONDS: Final = 1.0  # clients resume streams at another manager; only running calls are waited for
@@ -60,7 +61,7 @@ class ManagerCore:
     def _opened(self) -> ReplicatedLog:
         raft_config = manager_bootstrap.raft_config(self.config.settings, self.member)
         try:
-            return RaftLog(RaftNode(raft_config, self.machine, os.urandom))
+            return RaftLog(RaftNode(raft_config, self.machine, os.urandom, self.machine.destroyed_keys))
         except (Corrupt, NotBootstrapped) as error:
             raise InvalidSetting(f"manager {self.member.node_id}: {error}") from error
         except RaftError as error:
@@ -72,7 +73,7 @@ class ManagerCore:
         deps = ControlServiceDeps(self.member.node_id, self.authority, self.heartbeats, self.machine)
         service = ControlService(deps)
         self.machine.watch(service.on_state_changed)
-        own = node_tls.create_identity(settings.cluster_secret, settings.node_id)
+        own = node_tls.create_identity(settings.cluster_secret, settings.node_id, settings.cluster_secret_secondary)
         try:
             server, _ = await start_server(service, str(settings.grpc_bind), node_tls.server_credentials(own))
         except RuntimeError as error:

@@ -4,9 +4,11 @@ It reads the control state that the agent process writes to disk, so it serves w
 """
 
 from app.core import limits
-from roles import cluster_stores, gateway_database, s3
-from roles.inherited_config import InheritedConfig
-from roles.process import Application, WorkerProcess
+from roles import s3
+from roles.database import gateway_database
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import Application, WorkerProcess
+from roles.storage import cluster_stores
 
 
 def build(config: InheritedConfig) -> Application:

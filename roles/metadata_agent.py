@@ -28,27 +28,20 @@ from app.services.background.garbage_collection import (
 from app.services.cluster.admin import ClusterStatus
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
-from roles import (
-    admin_api,
-    background,
-    cluster_client,
-    cluster_stores,
-    control_plane,
-    credentials,
-    gateway_database,
-    live,
-    node_metrics,
-    rate_limits,
-)
-from roles.admin_api import Readiness
-from roles.cluster_client import follow_managers
-from roles.data_dir import DataDir
-from roles.gateway_heartbeat import GatewayHeartbeat
-from roles.inherited_config import InheritedConfig
-from roles.key_services import background_encryption, build_key_services
-from roles.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
-from roles.replication import remotes_and_own_store
-from roles.transfers import BackgroundDeps
+from roles.admin import admin_api, live, node_metrics
+from roles.admin.admin_api import Readiness
+from roles.control import cluster_client, control_plane, credentials, rate_limits
+from roles.control.cluster_client import follow_managers
+from roles.control.key_services import background_encryption, build_key_services
+from roles.database import gateway_database
+from roles.jobs import background
+from roles.jobs.replication import remotes_and_own_store
+from roles.jobs.transfers import BackgroundDeps
+from roles.node.data_dir import DataDir
+from roles.node.gateway_heartbeat import GatewayHeartbeat
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
+from roles.storage import cluster_stores
 
 _THREADS: Final = 4  # garbage collection, writing the control state, and two that rewrite data
 
@@ -79,6 +72,7 @@ def build(config: InheritedConfig) -> Application:
     others = remotes_and_own_store(running, cluster, sealer)
     deps = BackgroundDeps(store, opened.chunks, cluster, encryption, *others, profiles)
     work = background.start(running, deps)
+    _start_database_backups(running, deps, sealer, heartbeat)
 
     unready = Readiness(
         config, store, lambda: _not_ready_reason(cluster.state(), sealer) or database.unbound_reason()
@@ -103,11 +97,35 @@ def build(config: InheritedConfig) -> Application:
     return _application(running, cluster, sealer, api)
 
 
+def _start_database_backups(
+    running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, heartbeat: GatewayHeartbeat
+) -> None:
+    settings, state = running.config.settings, deps.cluster.state
+    if not (settings.metadata_url and settings.database_backup_to):
+        return
+    from roles.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
+
+    remembered = gateway_database.RememberedMark(settings)
+    own = DatabaseBackupDeps(
+        deps.store, sealer, deps.remotes, running.offload.call, lambda: remembered.expected(state()), settings.node_id
+    )
+    backups = DatabaseBackups(settings, own)
+    heartbeat.watch_backups(backups.record)
+    schedule = DatabaseBackupSchedule(backups, settings, running.log)
+    look_s = min(settings.database_backup_interval_s, limits.DATABASE_BACKUP_LOOK_SECONDS)
+
+    def step() -> None:
+        if state().database_id:
+            schedule.step()
+
+    running.run_job("database backup", look_s, step)
+
+
 def _application(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, api: AdminApi) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     report = partial(running.log.failure, "operations request failed")
-    flask = admin_application(authenticator, api, report, credentials.viewer_seal(sealer))
-    return Application(flask.wsgi_app, running)
+    flask = admin_application(authenticator, api, report)
+    return Application(flask.wsgi_app, running, credentials.viewer_seal(sealer))
 
 
 def _gauges(gc: GarbageCollector, cluster: RemoteCluster) -> tuple[Callable[[], Readings], ...]:
@@ -134,13 +152,13 @@ def _readiness_warnings(cluster: RemoteCluster, gc: GarbageCollector) -> Callabl
 def _not_ready_reason(state: ClusterState, sealer: Sealer) -> str:
     """Why this gateway is not ready; "" when it is. The control state of an earlier run is enough without managers."""
     if not state.cluster_id:
-        return "the control state is not known yet: no manager has answered"
+        return "the control state is not known yet: no manager has responded"
     root = next((account for account in state.accounts.values() if account.root), None)
     try:
         for key in root.keys if root else ():
             sealer.unseal(key.access_key, key.sealed_secret)
     except Corrupt:
-        return "iam_master_key is not the one of the managers, so no signature can be checked"
+        return "iam_master_key differs from the managers' key, so signatures cannot be verified"
     if not state.placement.profiles:
         return "no device has been added to the cluster yet (zapfs admin cluster add-devices --waiting)"
     return ""

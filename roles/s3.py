@@ -18,7 +18,6 @@ from app.api.iam.sts import StsActions
 from app.api.s3.app import Middleware, S3Application, S3UseCases, operation_handlers
 from app.api.s3.request import HandlerTable, RequestRecord
 from app.api.s3.website import CorsHandler, WebsiteServer
-from app.api.wsgi import TrustedProxies
 from app.config.settings import Settings
 from app.core import checksums, limits
 from app.core.s3.lifecycle import LifecycleClock
@@ -46,25 +45,28 @@ from app.services.iam.iam import Accounts, Iam
 from app.services.iam.sts import DirectoryLogin, DirectoryRole, SecurityTokenService, SessionIssuer, WebIdentityLogin
 from app.services.kms import Keyring
 from app.services.limits import Quotas
+from app.services.replication.config import ReplicationSettings
+from app.services.replication.receiver import Replicas
 from app.services.s3.buckets import BucketConfigs, BucketDefaults, Buckets, BucketTags, Listing
 from app.services.s3.copy import ObjectAppender, ObjectCopier, ObjectRenamer
 from app.services.s3.multipart import MultipartUploads
 from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
-from app.services.s3.replicas import Replicas
-from app.services.s3.replication import ReplicationSettings
-from app.services.s3.restore import ObjectRestorer
 from app.services.s3.tags_and_locks import ObjectLocks, ObjectTags
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ObjectReader
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
-from roles import background, credentials, key_use, rate_limits, server_disks, stores
-from roles.auditing import AuditLog
-from roles.data_dir import DataDir
-from roles.inherited_config import InheritedConfig
-from roles.key_services import build_key_services
-from roles.process import CLOCK_AND_IDS, Application, WorkerProcess
-from roles.read_through import CopierDeps, reading_through
+from app.services.tiering.restore import ObjectRestorer
+from roles.admin import key_use
+from roles.admin.auditing import AuditLog
+from roles.control import credentials, rate_limits
+from roles.control.key_services import build_key_services
+from roles.jobs import background
+from roles.jobs.read_through import CopierDeps, reading_through
+from roles.node.data_dir import DataDir
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
+from roles.storage import server_disks, stores
 
 RemotesOf = Callable[[], Remotes]
 
@@ -106,7 +108,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     naming = PrincipalTranslator(cluster, cluster.catch_up)
     remotes, profiles = _remotes(cluster, sealer), _profiles(cluster, waits=False)
     copying = CopierDeps(store, deps.chunks, AccountDirectory(cluster), encryption, profiles)
-    store = reading_through(running, copying, remotes)
+    store = reading_through(running, copying, remotes, cluster.catch_up)
     deps = deps._replace(store=store)
     table, logs = _handler_table(running, deps, encryption, naming, remotes)
     domains = settings.website_domain
@@ -124,16 +126,16 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
         lambda request_id, error: running.log.failure("request failed", error, request_id=request_id),
         Middleware(
             settings.s3_domain,
-            TrustedProxies(settings.trusted_proxies, credentials.viewer_seal(sealer)),
             websites,
             query,
             rate_limits.build_rate_limiter(running, cluster),
+            cluster.follow,
         ),
     )
     # gunicorn serves a Flask application, but S3 does not use Flask's routing: it would cost more than S3's own work.
     flask = Flask("zapfs", static_folder=None)
     flask.wsgi_app = door  # type: ignore[assignment, method-assign]
-    return Application(flask.wsgi_app, running)
+    return Application(flask.wsgi_app, running, credentials.viewer_seal(sealer))
 
 
 def _handler_table(
@@ -173,7 +175,7 @@ def _handler_table(
         tagging=ObjectTags(store, guard),
         resource_tags=BucketTags(store, guard),
         locks=ObjectLocks(store, guard),
-        restoring=ObjectRestorer(store, objects, LifecycleClock(settings.lifecycle_day_s * 1000)),
+        restoring=ObjectRestorer(store, objects, reading, LifecycleClock(settings.lifecycle_day_s * 1000)),
         crossing=crossing,
         directory=directory,
         bucket_access=BucketAccess(BucketConfigEditor(store, guard), ownership),
@@ -197,7 +199,7 @@ def _profiles(cluster: CommandSocketClient, *, waits: bool = True) -> ProfileSel
 def _remotes(cluster: Cluster, sealer: Sealer) -> RemotesOf:
     @cache
     def remotes() -> Remotes:
-        from roles.remotes import remote_clients  # here, because of the memory of what it loads
+        from roles.jobs.remotes import remote_clients  # here, because of the memory of what it loads
 
         return remote_clients(cluster, sealer)
 
@@ -291,7 +293,7 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     cluster = follow_control_state(running)
     if config.settings.metadata_url:
-        from roles import gateway_database  # most servers do not need it
+        from roles.database import gateway_database  # most servers do not need it
 
         store, _ = gateway_database.open_verified(config.settings, cluster.state)
     else:

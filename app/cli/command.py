@@ -13,15 +13,18 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from importlib.metadata import version
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, Final
 
-from app.cli.admin_commands import add_commands
+from app.cli.admin import overview
+from app.cli.admin.commands import add_commands
 from app.cli.backup import arguments as backup_arguments
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
 from app.config import reference
+from app.config.declaration import DATABASE_MEMBER
 from app.config.secret_files import CREDENTIALS_VARIABLE
 from app.config.settings import (
     ACCEPTED_NAMES,
@@ -39,15 +42,18 @@ from app.config.settings import (
     resolve_settings,
     variable_of,
 )
+from app.core.limits import CONNECTIONS_MAX
 
 ADMIN_ENDPOINT: Final = "http://127.0.0.1:8060"
 _ROLE_TEXTS: Final[Mapping[str, str]] = {
     SERVER: "serve S3 and the admin API from one data directory",
-    MANAGER: "run a manager of a cluster; a cluster has 1, 3 or 5",
-    GATEWAY: "run a gateway of a cluster: it serves S3",
-    FILE_HOST: "run a file host of a cluster: it stores the data on its devices",
+    MANAGER: "run a cluster manager; a cluster has 1, 3 or 5 managers",
+    GATEWAY: "run a cluster gateway, which serves the S3 API",
+    FILE_HOST: "run a cluster file host, which stores object data on its devices",
 }
 _HELP_WIDTHS: Final = (80, 110)
+_SUGGESTIONS_MAX: Final = 3
+_MEMBER_VERBS: Final = ("serve", "members", "continue-without")
 _SHELLS: Final = ("bash", "zsh", "fish")
 
 
@@ -71,7 +77,7 @@ def _run_command(given: argparse.Namespace) -> int:
     if given.command in _DOCUMENTS:
         return _print_document(given)
     if given.command == "cluster":
-        from app.cli import local_cluster
+        from app.cli.serve import local_cluster
 
         return local_cluster.run(given)
     try:
@@ -100,33 +106,49 @@ def _administer(given: argparse.Namespace, settings: Settings) -> int:
         from app.cli.backup import command
 
         return command.run(given, settings)
+    if given.command == "database" and given.verb in _MEMBER_VERBS:
+        from app.cli.serve import database_member
+
+        return database_member.run(given, settings)
+    if given.command == "database" and given.verb in backup_arguments.DATABASE_VERBS:
+        from app.cli.backup import database
+
+        return database.run(given, settings)
     if given.command == "database":
         from app.cli import database_commands
 
         return database_commands.run(given, settings)
-    from app.cli import admin
+    from app.cli.admin import client as admin
 
     return admin.run(given, settings)
 
 
 def _serve(role: str, settings: Settings) -> int:
     """Run a role until it is stopped."""
+    from app.runtime import process
+
     run: Callable[[Settings], int]
     gc.disable()  # what is imported stays: looking for garbage in it takes a sixth of the time
     if role == SERVER:
-        from app.cli import server
+        from app.cli.serve import server
 
         run = server.run
     elif role == MANAGER:
-        from app.cli import cluster_manager
+        from app.cli.serve import cluster_manager
 
         run = cluster_manager.run
     else:
-        from app.cli import cluster_node
+        from app.cli.serve import cluster_node
 
         kind = cluster_node.GATEWAY_KIND if role == GATEWAY else cluster_node.FILE_HOST_KIND
         run = partial(cluster_node.run, kind=kind)
     gc.enable()
+    open_files = process.raise_open_file_limit()
+    if (connections := process.connections_max(open_files)) < CONNECTIONS_MAX:
+        text = f"warning: with the hard limit of {open_files} open files, each worker serves {connections} connections"
+        print_error(
+            f"{text} instead of {CONNECTIONS_MAX}. Raise the limit with ulimit -n, LimitNOFILE= or --ulimit nofile="
+        )
     return run(settings)
 
 
@@ -152,17 +174,51 @@ def _print_document(given: argparse.Namespace) -> int:
 
 
 class _Parser(argparse.ArgumentParser):
-    """Suggests a similar flag when one is unknown. The parsers of all commands are of this class."""
+    """Suggests a similar command or flag when one is unknown. The parsers of all commands are of this class."""
+
+    commands: Mapping[str, "_Parser"] = MappingProxyType({})
+    """The subcommands by name, old names included."""
+
+    def add_subparsers(self, **options: Any) -> Any:
+        """As in the library."""
+        action = super().add_subparsers(**options)
+        self.commands = action.choices
+        return action
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
         """As in the library, but an unknown argument ends the program."""
-        found, unknown = super().parse_known_args(args, namespace)
+        words = sys.argv[1:] if args is None else list(args)
+        if self.commands and words:
+            self._check_command(words[0])
+        found, unknown = super().parse_known_args(words, namespace)
         if unknown:
-            flags = [flag for action in self._actions for flag in action.option_strings]
             wrong = [argument.partition("=")[0] for argument in unknown if argument.startswith("--")]
-            near = [flag for argument in wrong for flag in difflib.get_close_matches(argument, flags, n=1)]
-            self.error(f"unrecognized arguments: {' '.join(unknown)}" + (f" (is {near[0]} meant?)" if near else ""))
+            near = [flag for argument in wrong for flag in difflib.get_close_matches(argument, self._flags(), n=1)]
+            self.error(f"unrecognized arguments: {' '.join(unknown)}{_suggestion(near[:1])}")
         return found, unknown
+
+    def _flags(self) -> list[str]:
+        return [flag for action in self._actions for flag in action.option_strings]
+
+    def _check_command(self, word: str) -> None:
+        """Ends the program unless the word is a subcommand or a flag of this parser, which may be abbreviated."""
+        if word in self.commands or (word.startswith("-") and any(flag.startswith(word) for flag in self._flags())):
+            return
+        if word.startswith("-"):
+            flag = word.partition("=")[0]
+            near = difflib.get_close_matches(flag, self._flags(), n=1, cutoff=0.75)
+            self.error(f"expected a command, not {flag}{_suggestion(near)}. Options go after the complete command")
+        if word == "help":  # the closest name is `health`
+            self.error(f"unknown command 'help' (did you mean `{self.prog} --help`?)")
+        # A name that exists one level down is more likely than a typing error: `zapfs user` for `zapfs admin user`.
+        meant = [below.commands[word] for below in self.commands.values() if word in below.commands]
+        meant = meant or [self.commands[name] for name in difflib.get_close_matches(word.lower(), self.commands)]
+        near = list(dict.fromkeys(f"`{parser.prog}`" for parser in meant))[:_SUGGESTIONS_MAX]
+        self.error(f"unknown command {word!r}{_suggestion(near)}. `{self.prog} --help` lists the commands")
+
+
+def _suggestion(names: Sequence[str]) -> str:
+    return f" (did you mean {' or '.join(names)}?)" if names else ""
 
 
 class _RoleHelp(argparse.Action):
@@ -170,15 +226,19 @@ class _RoleHelp(argparse.Action):
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         role, everything = self.const or ("", False)
-        least, most = _HELP_WIDTHS
-        width = min(max(shutil.get_terminal_size().columns, least), most)
-        parser.epilog = reference.role_help(role, width, everything=everything)
+        parser.epilog = reference.role_help(role, _help_width(), everything=everything)
         if not everything:
             parser.epilog += f"\n\n{reference.rare_count(role)} rarely used settings: zapfs {role} --help-all"
         parser.print_help()
         parser.exit()
 
 
+def _help_width() -> int:
+    least, most = _HELP_WIDTHS
+    return min(max(shutil.get_terminal_size().columns, least), most)
+
+
+@cache
 def build_parser() -> argparse.ArgumentParser:
     """The parser of the whole command."""
     top = _Parser(prog="zapfs", description="An S3-compatible object store.")
@@ -187,48 +247,86 @@ def build_parser() -> argparse.ArgumentParser:
     commands.add_parser("version", help="print the version")
     for role in ROLES:
         _add_role(commands, role)
-    add_cluster_arguments(commands.add_parser("cluster", help="run a whole cluster on this machine, to try it"))
-    migrate = commands.add_parser("migrate", help="update the metadata database before newer gateways start")
+    add_cluster_arguments(commands.add_parser("cluster", help="run a complete cluster on this machine, for evaluation"))
+    migrate = commands.add_parser(
+        "migrate", help=("apply schema migrations to the metadata database before you start newer gateways")
+    )
     migrate.add_argument(
-        "--new-database", action="store_true", help="create an empty database although the store has had one"
+        "--new-database", action="store_true", help="create an empty database even if the store previously had one"
     )
     _add_settings(migrate, ["data_dir"])
-    fsck = commands.add_parser("fsck", help="read all objects back and report what is missing, damaged or orphaned")
+    fsck = commands.add_parser("fsck", help="read all objects and report missing, damaged and orphaned data")
     _add_settings(fsck, ["data_dir"])
     _add_database(commands)
-    health = commands.add_parser("health", help="ask whether the server of a data directory is ready")
-    health.add_argument("--live", action="store_true", help="ask only whether its processes answer")
+    health = commands.add_parser("health", help="check whether the server of a data directory is ready")
+    health.add_argument("--live", action="store_true", help="check only whether the server's processes respond")
     _add_settings(health, ["data_dir"])
-    _add_admin(commands.add_parser("admin", help="administer a running server or cluster"))
+    _add_admin(commands)
     backup_arguments.add_commands(commands, _connection_flags(), _add_settings)
     completion = commands.add_parser(
         "completion",
-        help="print a script that completes commands in bash, zsh or fish",
-        description="Print a script that completes commands. Its first lines say how to install it.",
+        help="print a completion script for bash, zsh or fish",
+        description="Print a shell completion script. Its first lines explain how to install it.",
     )
-    completion.add_argument("shell", choices=_SHELLS, help="the shell to complete in")
-    commands.add_parser("man", help="show the manual page; into a file or pipe, print its source")
+    completion.add_argument("shell", choices=_SHELLS, help="the shell to generate the script for")
+    commands.add_parser("man", help="show the manual page, or print its source if the output is redirected")
     return top
 
 
 def _add_database(commands: "argparse._SubParsersAction[_Parser]") -> None:
-    database = commands.add_parser("database", help="check the database of a server, or accept another one")
+    database = commands.add_parser(
+        "database", help="verify, back up or restore the metadata database, or run a member of a replicated one"
+    )
     verbs = database.add_subparsers(dest="verb", required=True, metavar="VERB")
-    status = verbs.add_parser("status", help="verify the database, its standbys and the state files; changes nothing")
+    status = verbs.add_parser(
+        "status", help=("verify the database, its standbys and the state files without changing them")
+    )
     accept = verbs.add_parser(
         "accept",
         help="let a stopped server start with an older or different database",
-        description="Let a stopped server start with a database that it refuses. Changes that this database lacks are "
-        "lost to clients. Nothing is deleted: other copies are set aside, and garbage collection is paused.",
+        description=(
+            "Let a stopped server start with a database that it would otherwise reject. Clients lose any changes that "
+            "are missing from this database. Nothing is deleted: other copies are set aside, and garbage collection "
+            "is paused."
+        ),
     )
     which = accept.add_mutually_exclusive_group()
     which.add_argument(
         "--from", dest="source", type=Path, metavar="DIR", help="use the copy in this standby or set-aside directory"
     )
-    which.add_argument("--empty", action="store_true", help="begin with an empty database; accounts are kept")
+    which.add_argument("--empty", action="store_true", help="start with an empty database; accounts are kept")
     accept.add_argument("--force", action="store_true", help="accept a database that fails SQLite's integrity check")
     for verb in (status, accept):
         _add_settings(verb, ["data_dir", "devices"])
+    backup_arguments.add_database_verbs(verbs, _add_settings)
+    _add_member_verbs(verbs)
+
+
+def _add_member_verbs(verbs: "argparse._SubParsersAction[_Parser]") -> None:
+    serve = verbs.add_parser(
+        "serve",
+        help="run a member of a cluster's replicated database",
+        description="Run and supervise one MariaDB Galera server. Requires the secrets ZAPFS_CLUSTER_SECRET and "
+        "ZAPFS_DATABASE_PASSWORD. See docs/replicated-database.md.",
+    )
+    own = [name for name, setting in SETTINGS.items() if DATABASE_MEMBER in setting.metadata["roles"]]
+    _add_settings(serve, ["data_dir", "log_level", *own])
+    members = verbs.add_parser("members", help="list the members of the replicated database; exit 0 if all are synced")
+    members.add_argument("--local", action="store_true", help="check only the member that --advertise names")
+    members.add_argument("--wait", type=int, default=0, metavar="SECONDS", help="wait this long until they are synced")
+    members.add_argument("--json", action="store_true", help="print JSON")
+    without = verbs.add_parser(
+        "continue-without",
+        help="start the replicated database although members cannot return",
+        description="Start a stopped replicated database without some members. Writes that only they had are lost.",
+    )
+    without.add_argument("members", nargs="+", metavar="MEMBER", help="HOST or HOST:PORT, as in database_members")
+    without.add_argument("--yes", action="store_true", help="confirm that these members are stopped, and continue")
+    without.add_argument(
+        "--new-database", action="store_true", help="create an empty database if no remaining member has a copy"
+    )
+    for verb in (members, without):
+        _add_settings(verb, ["database_members", "advertise"])
 
 
 def _add_role(commands: "argparse._SubParsersAction[_Parser]", role: str) -> None:
@@ -238,8 +336,10 @@ def _add_role(commands: "argparse._SubParsersAction[_Parser]", role: str) -> Non
     command = commands.add_parser(
         role,
         help=text,
-        description=f"{text[0].upper()}{text[1:]}.\n\nEvery setting is a flag (--log-level), a variable "
-        '(ZAPFS_LOG_LEVEL) or a line of a TOML file\n(log_level = "info"). Secrets have no flag.',
+        description=(
+            f"{text[0].upper()}{text[1:]}.\n\nA setting can be given as a flag (--log-level), an environment "
+            'variable\n(ZAPFS_LOG_LEVEL) or a line in a TOML file (log_level = "info").\nSecrets have no flag.'
+        ),
         usage=f"zapfs {role} [--config FILE] [--SETTING VALUE ...]",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         add_help=False,
@@ -274,21 +374,36 @@ def _connection_flags() -> argparse.ArgumentParser:
     """The flags of commands that use the admin API."""
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument(
-        "--endpoint", metavar="URL", help=f"address of the admin API (default: admin_bind, or {ADMIN_ENDPOINT})"
+        "--endpoint",
+        metavar="URL",
+        help="address of the admin API; HOST:PORT means https, or http for a loopback address; also ZAPFS_ENDPOINT "
+        f"(default: admin_bind, or {ADMIN_ENDPOINT})",
     )
     common.add_argument(
-        "--profile", metavar="NAME", help="a profile of ~/.config/zapfs/profiles.toml, or of the file in ZAPFS_PROFILES"
+        "--profile",
+        metavar="NAME",
+        help=("a profile in ~/.config/zapfs/profiles.toml, or in the file named by ZAPFS_PROFILES"),
     )
     common.add_argument(
         "--ca-file", metavar="FILE", help="certificates (PEM) to trust instead of the system's; also ZAPFS_CA_FILE"
     )
-    common.add_argument("--json", action="store_true", help="print the server's answer as JSON")
+    common.add_argument("--json", action="store_true", help="print the server's response as JSON")
     _add_settings(common, ["data_dir", "dev"])
     return common
 
 
-def _add_admin(admin: argparse.ArgumentParser) -> None:
-    subjects = admin.add_subparsers(dest="subject", required=True, metavar="SUBJECT")
+def _add_admin(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    admin = commands.add_parser(
+        "admin",
+        help="administer a running server or cluster",
+        usage="zapfs admin SUBJECT [VERB] [ARGUMENT ...] [OPTION ...]",
+        description=overview.description(_help_width()),
+        epilog=overview.epilog(_help_width()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    subjects = admin.add_subparsers(  # the description lists them by task, in place of argparse's flat list
+        dest="subject", required=True, metavar="SUBJECT", prog=admin.prog, help=argparse.SUPPRESS
+    )
     add_commands(subjects, _connection_flags())
 
 
@@ -308,7 +423,7 @@ def _environment(command: str, config: Path | None) -> dict[str, str]:
     file = config or environment.get(CONFIG_VARIABLE)
     if file and command in ("fsck", "database", "backup", "checkpoint"):
         credentials = Path(file).parent / "credentials"
-        if os.access(credentials / "iam_master_key", os.R_OK):
+        if any(os.access(credentials / name, os.R_OK) for name in ("iam_master_key", "database_password")):
             environment.setdefault(CREDENTIALS_VARIABLE, str(credentials))
     return environment
 
@@ -316,20 +431,37 @@ def _environment(command: str, config: Path | None) -> dict[str, str]:
 _COUNTS: Final = (
     ("managers", 3, "number of managers: 1, 3 or 5"),
     ("hosts", 6, "number of file hosts"),
-    ("devices", 2, "number of devices of each file host"),
-    ("workers", 1, "number of workers of each gateway and file host"),
+    ("devices", 2, "number of devices per file host"),
+    ("workers", 1, "number of workers per gateway and file host"),
 )
 
 
 def add_cluster_arguments(parser: argparse.ArgumentParser) -> None:
     """The arguments of `zapfs cluster`."""
     parser.add_argument(
-        "--dir", type=Path, default=Path("cluster"), help="directory of the whole cluster (default: ./cluster)"
+        "--dir", type=Path, default=Path("cluster"), help="directory for the cluster's files (default: ./cluster)"
     )
     for name, default, text in _COUNTS:
         parser.add_argument(f"--{name}", type=int, default=default, metavar="N", help=f"{text} (default: {default})")
     parser.add_argument(
         "--gateways", type=int, default=0, metavar="N", help="number of gateways (default: 2; 1 without mariadbd)"
     )
+    parser.add_argument(
+        "--databases",
+        type=int,
+        choices=(1, 3, 5),
+        metavar="N",
+        help="number of database servers: 1, or 3 or 5 with Galera (default: as in the last run, or 1)",
+    )
     parser.add_argument("--sqlite", action="store_true", help="keep metadata in SQLite even if mariadbd is installed")
     parser.add_argument("--any-ports", action="store_true", help="use free ports instead of the documented ones")
+    parser.add_argument(
+        "--port-range", type=_port_range, metavar="FIRST-LAST", help="choose the ports of new nodes from this range"
+    )
+
+
+def _port_range(text: str) -> range:
+    first, _, last = (part.strip() for part in text.partition("-"))
+    if not (first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) <= 65_535):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a range of ports, such as 20000-20099")
+    return range(int(first), int(last) + 1)

@@ -12,9 +12,9 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from app.adapters.metadata.inspection import INCOMPLETE, integrity_problem, read_only
-from app.adapters.metadata.log_files import DATABASE_FOLDER, LogFiles
-from app.adapters.server_copy.files import CLUSTER_FILES, CONTROL_STATE
+from app.adapters.standby.files import CLUSTER_FILES, CONTROL_STATE
+from app.adapters.standby.inspection import INCOMPLETE, integrity_problem, read_only
+from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
@@ -22,10 +22,11 @@ from app.core.errors import StoreError
 from app.runtime.durable_files import sync_directory
 from app.runtime.process import act_as_owner
 from migrations.run import MigrationError, load_migrations
-from roles import data_dir, database_choice, database_recovery, database_run, server_places, state_files
-from roles.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
-from roles.database_check import Checked, check_server
-from roles.server_places import Survey, survey_places
+from roles.database import database_choice, database_recovery, database_run, state_files
+from roles.database.database_check import Checked, check_server
+from roles.node import data_dir, server_places
+from roles.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
+from roles.node.server_places import Survey, survey_places
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
@@ -35,9 +36,12 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             raise CannotStart(f"this command is for `zapfs server`; in a cluster see `{ACCEPT_COMMAND} --help`")
         survey = survey_places(settings, is_accepting=given.verb == "accept")
         if survey.original is not None:
-            raise CannotStart(f"{settings.data_dir} is a copy of {survey.original}: start `zapfs server` on it first")
+            raise CannotStart(f"{settings.data_dir} is a copy of {survey.original}; start `zapfs server` on it first")
         if not (survey.present or survey.witnesses or (settings.data_dir / MARKER).exists()):
-            raise CannotStart(f"{settings.data_dir} has no server: name its --data-dir and --devices, or its --config")
+            raise CannotStart(
+                f"{settings.data_dir} is not the data directory of a server; specify the server's --data-dir and "
+                "--devices, or its --config"
+            )
         act_as_owner(next((path for path in (*survey.copies, *survey.present.values()) if path.exists()), Path("/")))
         return _status(settings, survey) if given.verb == "status" else _accept(given, settings, survey)
     except (CannotStart, MigrationError, StoreError) as error:
@@ -88,7 +92,7 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
                 _copy_database(DataDir(source).database, directory.database)
         _fill_missing_files(root, [*filter(None, [source]), *others])
         data_dir.create_directories(directory)
-        reason = "an operator accepted another database; objects that it lacks would be deleted"
+        reason = "an operator accepted another database; the data of objects that are missing from it would be deleted"
         database_recovery.accept_database(replace(settings, data_dir=root), reason, print_line)
     finally:
         os.umask(umask)
@@ -103,8 +107,8 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
 def _require_usable(database: Path, *, force: bool) -> None:
     if not database.exists() or not database.stat().st_size or (database.parent / INCOMPLETE).exists():
         raise CannotStart(
-            f"{database} is missing or empty. Name another copy with --from (`zapfs database status` lists them), or "
-            "give up all objects with --empty"
+            f"{database} is missing or empty. Select another copy with --from (`zapfs database status` lists them), "
+            "or abandon all objects with --empty"
         )
     with closing(LogFiles(database.parent)) as logs:
         logs.settle()
@@ -112,8 +116,8 @@ def _require_usable(database: Path, *, force: bool) -> None:
         problem = integrity_problem(db)
     if problem and not force:
         raise CannotStart(
-            f"{database} is damaged ({problem}). Prefer `zapfs checkpoint restore`; --force accepts it as it is, and "
-            "some objects may then appear to be absent"
+            f"{database} is damaged ({problem}). Use `zapfs checkpoint restore` if possible. --force accepts the "
+            "damaged database, but some objects may then appear to be missing"
         )
 
 
@@ -165,5 +169,5 @@ def _running_schema(settings: Settings) -> int:
     with read_only(DataDir(server_places.with_database(settings).data_dir).database, is_in_use=True) as db:
         number = int(db.execute("SELECT max(number) FROM schema_migration").fetchone()[0])
     if number < len(load_migrations("sqlite")):
-        print_line("the server is running; it applies the remaining migrations at its next start")
+        print_line("the server is running; it applies the remaining schema migrations at its next start")
     return number

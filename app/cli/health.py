@@ -1,4 +1,4 @@
-"""`zapfs health`: asks the server of a data directory whether it is ready, as health checks of containers do.
+"""`zapfs health`: checks whether the server of a data directory is ready, for container health checks.
 
 It imports little, because it is run every few seconds.
 """
@@ -32,7 +32,7 @@ def run(data_dir: Path, *, live: bool) -> int:
         print_error(f"{data_dir} has no running server: {error.strerror}")
         return 1
     status, answer = _get(url, "/health" if live else "/ready")
-    (print_line if status == 200 else print_error)(answer or f"{url} answers {status}")
+    (print_line if status == 200 else print_error)(answer or f"{url} returned HTTP {status}")
     return 0 if status == 200 else 1
 
 
@@ -46,6 +46,6 @@ def _get(url: str, path: str) -> tuple[int, str]:
         answer = connection.getresponse()
         return answer.status, answer.read(1_000).decode("utf-8", "replace").strip()
     except (OSError, HTTPException) as error:
-        return 0, f"{url} does not answer: {error or type(error).__name__}"
+        return 0, f"{url} is unreachable: {error or type(error).__name__}"
     finally:
         connection.close()

@@ -1,4 +1,4 @@
-"""`zapfs fsck` reads every object back and reports damage; `zapfs migrate` updates the metadata database.
+"""`zapfs fsck` reads every object and reports damage; `zapfs migrate` applies schema migrations.
 
 fsck checks a data directory, while its server runs or not; with the settings of a gateway it checks the whole cluster.
 Started by root, both go on as the user whose server the data directory belongs to.
@@ -15,23 +15,28 @@ from app.adapters.storage.remote_device import DeviceDirectory
 from app.cli.database_commands import migrate_server, print_checks
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
+from app.core.cluster.state import DELETED
 from app.core.errors import StoreError
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
-from app.services.background.fsck import CheckReport, ConsistencyCheck
-from app.services.background.tier_check import TierCheck
+from app.services.fsck import CheckReport, ConsistencyCheck
 from app.services.placement.store import ClusterChunkStore
+from app.services.tiering.check import TierCheck
 from migrations.run import MigrationError
-from roles import cluster_stores, credentials, gateway_database, server_disks, server_places, stores
-from roles.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
-from roles.database_check import check_database, check_server
-from roles.disk_preparation import recover_storage
-from roles.process import CLOCK_AND_IDS
-from roles.remotes import remote_clients
-from roles.server_disks import ServerDisks, uses_disks
-from roles.server_places import Survey
+from roles.control import credentials
+from roles.database import gateway_database
+from roles.database.database_check import check_database, check_server
+from roles.jobs.remotes import remote_clients
+from roles.node import server_places
+from roles.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
+from roles.node.process import CLOCK_AND_IDS
+from roles.node.server_places import Survey
+from roles.storage import cluster_stores, server_disks, stores
+from roles.storage.disk_preparation import recover_storage
+from roles.storage.node_credentials import node_identity
+from roles.storage.server_disks import ServerDisks, uses_disks
 
 _THREADS = 2
 
@@ -61,7 +66,7 @@ def _check_database(settings: Settings, survey: Survey, *, is_running: bool) -> 
     if not settings.cluster_secret and not settings.metadata_url:
         return print_checks(check_server(settings, survey, is_running=is_running), print_error)
     if settings.cluster_secret and not settings.node_id:
-        raise CannotStart("node_id is needed: use the settings of a gateway")
+        raise CannotStart("node_id is required; run this command with the settings of a gateway")
     database = DataDir(settings.data_dir).database
     if not settings.metadata_url and print_checks(check_database(database, None, is_running=is_running)[:1], bool):
         return True
@@ -76,16 +81,17 @@ def _run_check(settings: Settings, *, is_running: bool) -> CheckReport:
     store = stores.read_metadata(settings, is_in_use=is_running)
     try:
         with _open_chunks(settings, offload) as chunks:
-            tiers = _tier_check(settings, store)
-            return ConsistencyCheck(store, chunks, CLOCK_AND_IDS, print_error, tiers).run()
+            cluster = StateFileFollower(DataDir(settings.data_dir).cluster)
+            tiers = _tier_check(settings, store, cluster)
+            destroyed = {key.arn for key in cluster.state().kms_keys.values() if key.state == DELETED}
+            return ConsistencyCheck(store, chunks, CLOCK_AND_IDS, print_error, tiers, destroyed).run()
     finally:
         store.close()
         offload.close()
 
 
-def _tier_check(settings: Settings, store: MetadataStore) -> TierCheck | None:
+def _tier_check(settings: Settings, store: MetadataStore, cluster: StateFileFollower) -> TierCheck | None:
     """Of the tiers that the control state has. Raises StoreError, CannotStart."""
-    cluster = StateFileFollower(DataDir(settings.data_dir).cluster)
     tiers = cluster.state().tiers
     if not tiers:
         return None
@@ -113,7 +119,8 @@ def _open_chunks(settings: Settings, offload: ThreadPool) -> Iterator[ChunkStore
 def _open_cluster_chunks(settings: Settings, offload: ThreadPool) -> ClusterChunkStore:
     """The chunk store over the file hosts, with the layout that the gateway knew last."""
     state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
-    hosts = DeviceDirectory(lambda: state.placement, stores.node_identity(settings), offload)
+    identity = node_identity(settings, lambda host: print_error(f"warning: {host} does not offer TLS; using plaintext"))
+    hosts = DeviceDirectory(lambda: state.placement, identity, offload)
     return cluster_stores.open_chunk_store(hosts, lambda: state.placement, stores.repair_queue(settings), offload)
 
 
@@ -129,8 +136,8 @@ def _print_report(report: CheckReport) -> int:
     )
     if report.bad_fragments:
         print_line(
-            f"damaged, missing or unreachable fragments of readable chunks: {report.bad_fragments}. Bring back the "
-            "disks that are down, then run `zapfs admin cluster scrub --now`"
+            f"damaged, missing or unreachable fragments of readable chunks: {report.bad_fragments}. Bring the "
+            "unavailable disks back online, then run `zapfs admin cluster scrub --now`"
         )
     return 1 if report.unreadable or report.bad_fragments else 0
 
@@ -156,5 +163,5 @@ def migrate(settings: Settings, *, new_database: bool = False) -> int:
     except (OSError, sqlite3.Error) as error:
         print_error(f"{settings.data_dir}: {error}")
         return 1
-    print_line(f"the metadata database is at migration {number}")
+    print_line(f"the metadata database is at schema migration {number}")
     return 0

@@ -1,4 +1,4 @@
-"""`zapfs man` prints the manual page zapfs(1), made from the parser and the settings."""
+"""`zapfs man` prints the manual page zapfs(1), generated from the parser and the settings."""
 
 import argparse
 import re
@@ -14,33 +14,34 @@ _WIDTH: Final = 78
 _INTRODUCTION: Final = (
     "ZapFS is an S3-compatible object store. `zapfs server` runs it on one machine. A cluster has three roles: "
     "managers, gateways (`zapfs metadata`) and file hosts. `zapfs admin` administers either over the network.",
-    "`zapfs COMMAND --help` has the help of each command.",
+    "`zapfs COMMAND --help` describes each command.",
 )
 _ADMIN_INTRODUCTION: Final = (
-    "`zapfs admin SUBJECT VERB` sends one request to the admin API. The endpoint and the credentials are taken from "
-    "the flags, a profile, the environment, or the data directory of a server on the same machine, in this order. In a "
-    "cluster, gateways answer about buckets, lifecycle, replication, migrations, tiers, garbage collection and "
-    "requests, managers about the rest."
+    "`zapfs admin SUBJECT VERB` sends one request to the admin API. The endpoint and the credentials come from the "
+    "flags, a profile, the environment, or the data directory of a local server, in this order. An endpoint without a "
+    "scheme uses https, or http if it is a loopback address. In a cluster, gateways handle the commands for buckets, "
+    "lifecycle rules, replication, bucket migrations, tiers, garbage collection and requests. Managers handle all "
+    "other commands."
 )
 _SETTINGS_INTRODUCTION: Final = (
-    "A setting is a flag (--log-level debug), a variable (ZAPFS_LOG_LEVEL=debug), a line of the TOML file that "
-    '--config or ZAPFS_CONFIG names (log_level = "debug"), or for secrets a systemd credential. The first of these '
-    "that is there counts.",
-    "Secrets have no flag, as other users can see command lines. A variable with _FILE at its end names a file with "
-    "the secret, which only its owner can read.",
+    "A setting can be given as a flag (--log-level debug), an environment variable (ZAPFS_LOG_LEVEL=debug), a line in "
+    'the TOML file named by --config or ZAPFS_CONFIG (log_level = "debug") or, for secrets, a systemd credential. '
+    "Earlier sources in this list take precedence.",
+    "Secrets have no flag, because other users can see command lines. To read a secret from a file, append _FILE to "
+    "the name of its variable. The file must be readable only by its owner.",
 )
 EXIT_CODES: Final[Mapping[str, str]] = {
-    "0": "done, or stopped as asked",
-    "1": "refused or failed; standard error says why",
-    "2": "wrong arguments or settings: the same command would fail again",
-    "3": "zapfs admin: no answer, or the server is busy; try again",
+    "0": "success, or a requested shutdown",
+    "1": "the operation was rejected or failed; standard error has the reason",
+    "2": "invalid arguments or settings; the same command would fail again",
+    "3": "zapfs admin: the server is unreachable or busy; try again",
     "130": "interrupted with Ctrl-C",
-    "141": "the reader of the output has gone",
+    "141": "the output pipe was closed",
 }
 ENVIRONMENT: Final[Mapping[str, str]] = {
     "ZAPFS_CONFIG": "TOML file with settings, if --config is not given",
-    "ZAPFS_NAME": "the setting NAME, in capitals",
-    "CREDENTIALS_DIRECTORY": "where systemd puts the credentials of a unit",
+    "ZAPFS_NAME": "the setting NAME, in upper case",
+    "CREDENTIALS_DIRECTORY": "directory in which systemd provides the credentials of a unit",
     "ZAPFS_ENDPOINT": "zapfs admin: address of the admin API, if --endpoint is not given",
     "ZAPFS_PROFILE": "zapfs admin: name of the profile, if --profile is not given",
     "ZAPFS_PROFILES": "zapfs admin: file with profiles",
@@ -50,26 +51,28 @@ ENVIRONMENT: Final[Mapping[str, str]] = {
     "ZAPFS_TOKEN": "zapfs admin: a bearer token, instead of an access key",
 }
 FILES: Final[Mapping[str, str]] = {
-    "./data": "data directory, unless data_dir names another",
+    "./data": "default data directory (setting data_dir)",
     "/etc/zapfs/ROLE.toml": "settings of the systemd units: server, manager, metadata, file",
-    "/etc/zapfs/credentials/": "secrets of the units, a file for each",
+    "/etc/zapfs/credentials/": "secrets of the systemd units, one per file",
     "/etc/zapfs/tls/": "certificates and their keys",
-    "~/.config/zapfs/profiles.toml": "profiles of zapfs admin: a table for each, with endpoint, access_key and "
-    "secret_key. Only its owner may be able to read it",
+    "~/.config/zapfs/profiles.toml": (
+        "profiles for zapfs admin. Each profile is a table with endpoint, access_key and secret_key. The file must be "
+        "readable only by its owner"
+    ),
 }
 EXAMPLES: Final[Mapping[str, str]] = {
-    "Serve S3 to other machines; the first start prints root's access key:": (
+    "Serve S3 to other machines. The first start prints the root access key:": (
         "export ZAPFS_DATA_DIR=/srv/zapfs\nzapfs server --s3-bind 0.0.0.0:8082"
     ),
-    "Create a user who may read all objects, in another shell of the same machine:": (
+    "In another shell on the same machine, create a user who can read all objects:": (
         "export ZAPFS_DATA_DIR=/srv/zapfs\n"
         "zapfs admin user create ann\n"
         "zapfs admin user attach ann arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess\n"
         "zapfs admin key create ann"
     ),
-    "Limit root's account to 10 GiB:": "zapfs admin limit set account root --bytes 10GiB",
-    "Save accounts, policies and cluster layout in a file:": "zapfs admin backup zapfs.backup",
-    "Read all objects back:": "zapfs fsck",
+    "Limit the root account to 10 GiB:": "zapfs admin limit set account root --bytes 10GiB",
+    "Save accounts, policies and the cluster layout to a file:": "zapfs admin backup zapfs.backup",
+    "Read and verify all objects:": "zapfs fsck",
 }
 """Text -> commands. They work in this order."""
 
@@ -110,11 +113,11 @@ def _admin(commands: Iterable[Command]) -> Iterable[str]:
             for one in verbs:
                 if one.words[1] == subject.words[1]:
                     yield from _entry(_usage(one, without=shared), one.text)
-    yield from _subsection("other commands of zapfs admin")
+    yield from _subsection("other zapfs admin commands")
     for one in verbs:
         if len(one.words) == 2:
             yield from _entry(_usage(one, without=shared), one.text)
-    yield from _subsection("flags of every command of zapfs admin")
+    yield from _subsection("flags common to all zapfs admin commands")
     yield from _flags(shared)
     yield from _subsection("arguments and other flags")
     others = {argument for one in verbs for argument in (*one.flags, *one.arguments) if argument.flag != "--help"}

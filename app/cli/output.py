@@ -1,4 +1,4 @@
-"""Prints lines, tables, sizes and times for people, and the progress of work while `zapfs admin` waits."""
+"""Formats lines, tables, sizes and times, and shows progress while `zapfs admin` waits."""
 
 import json
 import os
@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, TextIO
 
-from app.config.values import whole_number
+from app.config import values
 from app.core.limits import TIB
+from app.services.cluster.redundancy_history import has_stalled
 
 ProgressOf = Callable[[Any], tuple[float, str] | None]
 """Answer of GET /v1/cluster -> share done (0..1) and a text on what is left; None when nothing is left."""
@@ -44,7 +45,7 @@ def print_lines(lines: Iterable[str]) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         if isinstance(error, BrokenPipeError):
             raise OutputFailed(EXIT_PIPE_CLOSED, "") from error
-        raise OutputFailed(1, f"the answer cannot be written: {error.strerror}") from error
+        raise OutputFailed(1, f"the output cannot be written: {error.strerror}") from error
 
 
 def print_error(line: str) -> None:
@@ -112,7 +113,10 @@ SIZE_TIB_MAX = 1 << 20  # in TiB: one exbibyte
 
 def parse_size(text: str) -> int:
     """Bytes of "64MiB". Raises ValueError."""
-    return whole_number(0, SIZE_TIB_MAX * TIB)(text)
+    try:
+        return values.size(0, SIZE_TIB_MAX * TIB)(text)
+    except ValueError as error:
+        raise ValueError(f'"{text}" {error}') from None
 
 
 def format_size(count: int | None) -> str:
@@ -144,16 +148,17 @@ def format_status(answer: Row) -> list[str]:
     healed = "yes" if answer["healed"] else "no: " + "; ".join(answer["not_healed_because"])
     nodes = {state: [one for one, its in answer["nodes"].items() if its == state] for state in _NODE_STATES}
     states = ", ".join(f"{devices[state]} {state}" for state in ("in", "waiting", "draining", "out") if devices[state])
-    filled = f"{devices['filled_percent']} % of {format_size(devices['bytes_total'])} filled"
+    filled = f"{devices['filled_percent']} % of {format_size(devices['bytes_total'])} used"
     lines = [
         f"cluster     {answer['cluster_id'] or 'not bootstrapped yet'}",
-        f"epoch       {answer['epoch']}, of control state {answer['version']}",
+        f"epoch       {answer['epoch']}, control state version {answer['version']}",
         f"healed      {healed}",
         *_redundancy_of_cluster(answer.get("redundancy")),
         *_metadata(answer.get("metadata"), 12, problems=False),
         *(f"warning     {line}" for line in answer.get("warnings", ())),
         f"nodes       {_nodes(nodes)}",
         f"releases    {_releases(answer.get('releases', {}))}",
+        *_node_tls(answer.get("node_tls")),
         f"devices     {states or 'none'}; {filled}",
         f"transition  {_transition(transition)}",
         "",
@@ -161,6 +166,18 @@ def format_status(answer: Row) -> list[str]:
     profiles = [_of(one, _PROFILE_COLUMNS) for one in answer["profiles"]]
     work = [_of(one, _WORK_COLUMNS) | _pace(one) for one in answer["work"]]
     return [*lines, *format_table(profiles), "", *format_table(work)]
+
+
+def _node_tls(status: Row | None) -> list[str]:
+    """Managers of older releases do not send it."""
+    if status is None:
+        return []
+    if status["enforced"]:
+        return ["node TLS    required by all gateways and file hosts"]
+    modes = status["nodes"]
+    groups = {mode: [node for node in modes if modes[node] == mode] for mode in sorted(set(modes.values()))}
+    listed = [f"{mode} on {'all nodes' if len(groups) == 1 else ', '.join(nodes)}" for mode, nodes in groups.items()]
+    return ["node TLS    " + "; ".join(["not enforced", *listed])]
 
 
 def _redundancy_of_cluster(told: Row | None) -> list[str]:
@@ -171,7 +188,7 @@ def _redundancy_of_cluster(told: Row | None) -> list[str]:
     fail = f"any {hosts} hosts may fail" if hosts > 1 else "any one host may fail" if hosts else "no host may fail"
     data = told.get("data_hosts_may_fail", hosts)
     if not told.get("may_fail_known", True):
-        fail = f"how many hosts may fail is {_UNKNOWN_MARGIN}"
+        fail = f"the number of hosts that may fail is {_UNKNOWN_MARGIN}"
     elif data > hosts:
         fail += f" (object data alone survives the loss of {data})"
     return [f"redundancy  {_since(told['level'], told['level'], told)}; {fail}"]
@@ -182,13 +199,24 @@ def _metadata(told: Row | None, width: int, *, problems: bool = True) -> list[st
     if told is None:
         return []
     lines = [("database", told["database"] or "not reported by any gateway")]
+    lines += [("member", _member(one, told["replication"])) for one in told.get("members", ())]
+    if (backup := told.get("backup")) and backup["destination"]:
+        last = {None: "unknown", 0: "none yet"}.get(backup["last_ms"]) or format_time(backup["last_ms"])
+        lines.append(("backup", f"{last}; every {backup['interval_s']} s to {backup['destination']}"))
     lines += [("standby", f"{one['path']} ({one['state']})") for one in told["standbys"]]
     lines += [("set aside", path) for path in told["set_aside"]]
     lines += [("risk", line) for line in told["single_points_of_failure"]]
     if not told["serving"]:
-        lines.append(("serving", "no: every gateway refuses requests"))
+        lines.append(("serving", "no: every gateway is unreachable or rejects requests"))
     lines += [("warning", line) for line in told["problems"] if problems]
     return [f"{label:{width}}{text}" for label, text in lines]
+
+
+def _member(member: Row, replication: str) -> str:
+    facts = [member["state"], *(["writer"] if member["is_writer"] else [])]
+    if member["lag"] is not None:
+        facts.append(f"lag {member['lag']}")
+    return f"{member['address']}{f' ({replication})' if replication else ''}: {', '.join(facts)}"
 
 
 _UNKNOWN_MARGIN = "unknown until the fragments have been compared"
@@ -232,9 +260,9 @@ def _of(row: Row, columns: Sequence[str]) -> dict[str, Any]:
 def _transition(told: Row | None) -> str:
     if told is None:
         return "none"
-    follows = "; another follows" if told["another_follows"] else ""
+    follows = "; another transition is queued" if told["another_follows"] else ""
     epochs = f"epoch {told['from_epoch']} to {told['to_epoch']}"
-    left = f"{told['groups_pending']} groups to go, ETA {_eta(told['eta_s'])}"
+    left = f"{told['groups_pending']} groups remaining, ETA {_eta(told['eta_s'])}"
     return f"{epochs}: {told['complete_percent']} % complete, {left}{follows}"
 
 
@@ -245,7 +273,7 @@ def _pace(work: Row) -> dict[str, str]:
 def _limit(work: Row) -> str:
     if work["paused"]:
         return "paused"
-    return f"{format_size(work['limit_bytes_per_s'])}/s" if work["limit_bytes_per_s"] else "of each host"
+    return f"{format_size(work['limit_bytes_per_s'])}/s" if work["limit_bytes_per_s"] else "host setting"
 
 
 def _eta(seconds: int | None) -> str:
@@ -288,7 +316,7 @@ def _redundancy(answer: Row) -> str:
 
 
 def _since(text: str, level: str, answer: Row) -> str:
-    """Such as: reduced since 14:02, 81 % restored, done about 15:10. Times are those of the reader's clock."""
+    """Such as: reduced since 14:02, 81 % restored, ETA 15:10. Times are those of the reader's clock."""
     pieces = [text]
     if answer["since_ms"]:
         pieces[0] += f" since {_clock(answer['since_ms'])}"
@@ -296,7 +324,9 @@ def _since(text: str, level: str, answer: Row) -> str:
         done = "checked" if level == "unknown" else "restored"
         pieces.append(f"{answer['restored_percent']} % {done}")
     if answer["done_ms"]:
-        pieces.append(f"done about {_clock(answer['done_ms'])}")
+        pieces.append(f"ETA {_clock(answer['done_ms'])}")
+    elif has_stalled(answer["restored_percent"], answer["done_ms"]):
+        pieces.append("no progress: the remaining work may be waiting for a disk or host")
     return ", ".join(pieces)
 
 
@@ -304,11 +334,11 @@ def _next_failure(answer: Row) -> str:
     spare = answer["disks_may_fail"]
     data = answer.get("data_disks_may_fail", spare)
     if answer["redundancy"] == "lost":
-        return "some objects cannot be read now: bring back the disks that are down, then run `zapfs fsck`"
+        return "some objects are unreadable: bring the unavailable disks back online, then run `zapfs fsck`"
     if not answer.get("may_fail_known", True):
         return _UNKNOWN_MARGIN
-    text = "any one disk may fail" if spare == 1 else f"any {spare} disks may fail at once"
-    text = text if spare else "objects are lost with the next disk that fails"
+    text = "any one disk may fail" if spare == 1 else f"any {spare} disks may fail at the same time"
+    text = text if spare else "objects will be lost if one disk fails"
     return f"{text} (limited by the database; object data alone survives {data})" if data > spare else text
 
 
@@ -344,10 +374,10 @@ def format_rehearsal(answer: Row) -> list[str]:
     space = answer["space"]
     changed = [f"{what}: {', '.join(map(str, found))}" for what, found in answer.items() if _is_numbers(found)]
     lines = [
-        "nothing was changed; this is what the change would mean",
+        "dry run: nothing was changed. The change would have these effects:",
         *changed,
         f"moves   about {format_size(space['bytes_to_move'])}",
-        f"filled  {space['filled_percent']} % now, {space['filled_percent_after']} % then",
+        f"used    {space['filled_percent']} % now, {space['filled_percent_after']} % afterwards",
         *(f"note: {line}" for line in answer["effects"]),
         "",
     ]
@@ -375,7 +405,7 @@ def format_healing(answer: Row) -> list[str]:
         else "limited by the settings of each host"
     )
     lines = [f"{answer['kind']}: {'paused' if answer['paused'] else 'running'}, {limit}"]
-    return [*lines, f"all data within {answer['days']} days"] if answer["days"] else lines
+    return [*lines, f"all data is verified every {answer['days']} days"] if answer["days"] else lines
 
 
 # --- progress of work that continues after its command
@@ -392,7 +422,7 @@ def transition_progress(answer: Any) -> ProgressReport:
     transition = answer["transition"]
     if transition is None:
         return None
-    return transition["complete_percent"] / 100, f"{transition['groups_pending']} groups to go"
+    return transition["complete_percent"] / 100, f"{transition['groups_pending']} groups remaining"
 
 
 def repair_progress(answer: Any) -> ProgressReport:
@@ -401,7 +431,7 @@ def repair_progress(answer: Any) -> ProgressReport:
     short = sums["reduced"] + sums["critical"] + sums["unswept"]
     if not short:
         return None
-    return sums["full"] / (sums["full"] + short), f"{short} to go"
+    return sums["full"] / (sums["full"] + short), f"{short} remaining"
 
 
 def scrub_progress(answer: Any) -> ProgressReport:
@@ -411,7 +441,7 @@ def scrub_progress(answer: Any) -> ProgressReport:
         return None
     return work["done"] / (
         work["done"] + work["waiting"]
-    ), f"{work['waiting']} to go, {format_size(work['bytes_per_s'])}/s"
+    ), f"{work['waiting']} remaining, {format_size(work['bytes_per_s'])}/s"
 
 
 def wait_until_done(
@@ -464,6 +494,21 @@ class ProgressDisplay:
 
 def format_import(answer: Mapping[str, Any]) -> list[str]:
     """What an import of identities did, or would do."""
-    parts = (("created", ""), ("refused", "not created: "), ("remarks", "note: "))
-    lines = [f"{start}{line}" for name, start in parts for line in answer[name]]
+    missing = answer.get("incomplete", ())  # absent before 0.3.0
+    lines = [
+        *answer["created"],
+        *(f"not created: {line}" for line in answer["refused"]),
+        *(f"note: {line}" for line in answer["remarks"] if line not in missing),
+        *(f"incomplete: {line}" for line in missing),
+    ]
     return [f"from {answer['source']}:", *(lines or ["nothing new"])]
+
+
+def import_failure(answer: Mapping[str, Any]) -> str:
+    """Why an import is incomplete; "" if it is complete."""
+    count = len(answer["refused"]) + len(answer.get("incomplete", ()))
+    return (
+        f'the import is incomplete: see the {count} lines that begin with "not created" or "incomplete"'
+        if count
+        else ""
+    )

@@ -1,0 +1,1 @@
+"""`zapfs admin`: the command definitions and the client of the admin API."""

@@ -1,0 +1,453 @@
+"""`zapfs admin`: sends the request of one command to the admin API, and prints the response.
+
+Exit codes: 0 done, 1 refused, 2 wrong arguments, 3 no answer or the server is busy.
+"""
+
+import argparse
+import json
+import os
+import ssl
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from http.client import HTTPException
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, Final, NamedTuple, NoReturn
+from urllib.parse import quote, urlsplit
+
+from app.adapters.certificate_trust import default_context, trust_only
+from app.cli import output
+from app.cli.admin.commands import find_command
+from app.cli.admin.spec import AdminCommand
+from app.cli.output import (
+    EXIT_INTERRUPTED,
+    EXIT_PIPE_CLOSED,
+    OutputFailed,
+    format_fields,
+    format_size,
+    format_table,
+    print_error,
+    print_lines,
+)
+from app.config.settings import SETTINGS, Settings
+from app.config.values import Bind
+from app.core.auth import sigv4
+from app.core.errors import StoreError
+from app.core.typed_text import parse_toml
+from roles.node import server_address, server_places, tls
+from roles.node.data_dir import CannotStart, DataDir
+from roles.node.server_address import ServerAddress
+
+# --- requests, signed (SigV4) or with a bearer token
+
+
+_SECONDS_MAX: Final = 60  # a garbage collection may take a while
+_SERVICE: Final = "zapfs"  # the service name in signatures: see app/api/admin/app.py
+_WHERE: Final = (
+    "in a cluster, gateways (ops_bind) and managers handle different commands, so try the other kind of node"
+)
+_NEEDS_DEVICES: Final = (
+    "a single server supports redundancy profiles and compression only when `devices` is set (--devices DIR)"
+)
+_ENDPOINT_FORMS: Final = "HOST:PORT, http://HOST:PORT or https://HOST:PORT"
+_BUSY_STATUSES: Final = frozenset({429, 502, 503, 504, 507})
+
+
+class RequestRefused(Exception):
+    """The server answered with an error; the text is its code and message."""
+
+
+class ServerUnavailable(RequestRefused):
+    """There was no answer, or the server is busy: the same request may succeed later."""
+
+
+class Absent(ServerUnavailable):
+    """There is no admin API at the endpoint."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdminCredentials:
+    """An access key (with `session_token` if it is temporary), or a bearer `token`, which is preferred."""
+
+    access_key: str = ""
+    secret_key: str = field(default="", repr=False)
+    session_token: str = field(default="", repr=False)
+    token: str = field(default="", repr=False)
+
+    def __post_init__(self) -> None:
+        """Raises ValueError for characters that no header can have; the message does not quote them."""
+        if not all(one.isascii() and one.isprintable() for one in (self.access_key, self.session_token, self.token)):
+            raise ValueError("the access key or token contains invalid characters; only printable ASCII is allowed")
+
+
+class _NoRedirects(urllib.request.HTTPRedirectHandler):
+    """Follows no redirects: the admin API has none, and credentials must not go to another server."""
+
+    def redirect_request(self, *_: Any) -> None:
+        """No new request: the redirect is treated as an error."""
+
+
+class AdminClient:
+    """Sends requests to one endpoint with one set of credentials."""
+
+    def __init__(
+        self, endpoint: str, identity: AdminCredentials, region: str, trust: ssl.SSLContext | None = None
+    ) -> None:
+        """`trust`: for https; None for the system's certificates. Raises ValueError for an endpoint that is not an HTTP
+        URL."""
+        parts = urlsplit(endpoint)
+        if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0:
+            raise ValueError(f"the endpoint must be {_ENDPOINT_FORMS}, not {endpoint!r}")
+        self._endpoint = endpoint.rstrip("/")
+        self._identity = identity
+        self._region = region
+        self._opener = urllib.request.build_opener(_NoRedirects, urllib.request.HTTPSHandler(context=trust))
+
+    def request(self, method: str, path: str, content: Mapping[str, Any] | None = None) -> Any:
+        """The JSON of the answer, None if it has no body. Raises RequestRefused."""
+        text = self.request_bytes(method, path, b"" if content is None else json.dumps(content).encode())
+        try:
+            answer = json.loads(text) if text else None
+        except ValueError:
+            self._raise_not_admin_api("the response is not JSON")
+        if answer is not None and not isinstance(answer, dict):
+            self._raise_not_admin_api("the response is not a JSON object")
+        return answer
+
+    def request_all_pages(self, method: str, path: str, content: Mapping[str, Any] | None = None) -> Any:
+        """As `request`, with all pages of a list in one answer. Raises RequestRefused."""
+        answer = self.request(method, path, content)
+        whole = answer
+        while isinstance(answer, dict) and isinstance(answer.get("next"), str) and answer["next"]:
+            further = f"{path}{'&' if '?' in path else '?'}after={quote(answer['next'], '')}"
+            answer = self.request(method, further, content)
+            for name, value in answer.items():
+                whole[name] = whole[name] + value if isinstance(value, list) else value
+        return whole
+
+    def request_bytes(self, method: str, path: str, body: bytes = b"") -> bytes:
+        """The body of the answer. Raises RequestRefused."""
+        request = urllib.request.Request(  # noqa: S310 -- the operator's own endpoint
+            self._endpoint + path, body or None, self._headers(method, path, body), method=method
+        )
+        try:
+            with self._opener.open(request, timeout=_SECONDS_MAX) as answer:
+                content: bytes = answer.read()
+                return content
+        except urllib.error.HTTPError as error:
+            self._raise_refused(error, f"{method} {path.partition('?')[0]}")
+        except HTTPException as error:
+            raise Absent(
+                f"{self._endpoint} closed the connection or is not an HTTP server: {type(error).__name__}"
+            ) from error
+        except (OSError, ValueError) as error:
+            reason = getattr(error, "reason", error)
+            if isinstance(reason, ssl.SSLCertVerificationError):
+                raise Absent(
+                    f"{self._endpoint}: its certificate is not trusted: {reason.verify_message}. To trust your own "
+                    f"CA, pass its certificate with --ca-file FILE or {CA_VARIABLE}"
+                ) from error
+            if isinstance(reason, ssl.SSLError):
+                raise Absent(
+                    f"the TLS connection to {self._endpoint} failed: {reason}. If the server does not use TLS, begin "
+                    "the endpoint with http://"
+                ) from error
+            raise Absent(f"{self._endpoint} is unreachable: {reason}") from error
+
+    def _raise_refused(self, error: urllib.error.HTTPError, request: str) -> NoReturn:
+        """Raises RequestRefused or ServerUnavailable for an error response."""
+        text = b""
+        try:
+            text = error.read()
+            told = json.loads(text)
+            code, reason = told["error"], f"{told['error']}: {told['message']}"
+        except (ValueError, KeyError, TypeError, OSError, HTTPException):
+            if error.code in _BUSY_STATUSES:
+                raise ServerUnavailable(f"{self._endpoint} returned HTTP {error.code}; try again later") from error
+            if b"https://" in text and error.code == HTTPStatus.BAD_REQUEST:
+                raise Absent(f"{self._endpoint} uses TLS: begin the endpoint with https://") from error
+            self._raise_not_admin_api(f"{error.code}")
+        if code == "NoSuchPath":
+            reason = f"{code}: {self._endpoint} does not provide {request}; {_WHERE}"
+            if "/v1/cluster" in request or request.endswith("/profile"):
+                reason += f"; {_NEEDS_DEVICES}"
+        raise (ServerUnavailable if error.code in _BUSY_STATUSES else RequestRefused)(reason) from error
+
+    def _raise_not_admin_api(self, how: str) -> NoReturn:
+        raise Absent(f"{self._endpoint} is not a ZapFS admin API ({how}); check the host and port")
+
+    def _headers(self, method: str, path: str, body: bytes) -> dict[str, str]:
+        kind = {"content-type": "application/json"}
+        if self._identity.token:
+            return {"authorization": f"Bearer {self._identity.token}", **kind}
+        return {**self._signed(method, path, body), **kind}
+
+    def _signed(self, method: str, path: str, body: bytes) -> dict[str, str]:
+        """The headers of a signed request, Authorization among them."""
+        identity = self._identity
+        headers = {"host": urlsplit(self._endpoint).netloc}
+        if identity.session_token:
+            headers["x-amz-security-token"] = identity.session_token
+        credentials = sigv4.Credentials(identity.access_key, identity.secret_key, self._region, _SERVICE)
+        return sigv4.sign(credentials, method, path, headers, time.time(), sigv4.body_sha256(body))
+
+
+_POLL_SECONDS: Final = 2
+_REFUSED: Final = 1
+_USAGE_ERROR: Final = 2
+_UNAVAILABLE: Final = 3
+
+
+def run(given: argparse.Namespace, settings: Settings) -> int:
+    """Run one `zapfs admin` command. Returns the exit code; if it is not 0, stderr has a line with the reason."""
+    command = find_command(given)
+    try:
+        client = connect(given, settings)
+        _send_command(client, command, given)
+        if command.settled is not None and given.wait:
+            return _wait(client, command, given)
+    except (OSError, ValueError) as error:
+        print_error(f"invalid arguments: {_error_text(error)}")
+        return _USAGE_ERROR
+    except Absent as error:
+        print_error(f"{error}{'' if given.endpoint else '; use --endpoint URL for a server at another address'}")
+        return _UNAVAILABLE
+    except ServerUnavailable as error:
+        print_error(str(error))
+        return _UNAVAILABLE
+    except (RequestRefused, CannotStart) as error:
+        print_error(str(error))
+        return _REFUSED
+    except KeyboardInterrupt:
+        print_error("interrupted before the response arrived; the server may still have executed the request")
+        return EXIT_INTERRUPTED
+    except OutputFailed as error:
+        if error.code != EXIT_PIPE_CLOSED:
+            print_error(f"the command succeeded, but {error}")
+        return error.code
+    return 0
+
+
+def _error_text(error: OSError | ValueError) -> str:
+    """The message of an error, with the name of the file if it is about one."""
+    named = isinstance(error, OSError) and error.filename and error.strerror
+    return f"{error.filename}: {error.strerror}" if named else str(error)  # type: ignore[union-attr]
+
+
+def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> None:
+    """Send the request and print the answer. Raises OSError and ValueError for wrong arguments, RequestRefused,
+    OutputFailed."""
+    chosen = vars(given)
+    command.check(chosen)
+    target = command.request_target(chosen)
+    if command.saves:
+        _save_answer(client.request_bytes, command, target, Path(chosen[command.saves]))
+        return
+    if command.sends:
+        text = client.request_bytes(command.method, target, Path(chosen[command.sends]).read_bytes())
+        answer = json.loads(text) if text else None
+    else:
+        content = None if command.content is None else command.content(chosen)
+        answer = client.request_all_pages(command.method, target, content)
+    while path := command.pending(answer):
+        time.sleep(_POLL_SECONDS)
+        answer = client.request("GET", path)
+    print_lines([json.dumps(answer, indent=1)] if given.json else _format_answer(command, given, answer))
+    if reason := command.failure(answer):
+        raise RequestRefused(reason)
+    if bucket := command.bucket(chosen):
+        _warn_if_missing(client, bucket)
+
+
+def _warn_if_missing(client: AdminClient, bucket: str) -> None:
+    """Silent where that cannot be found out: managers do not know buckets, and the caller may lack the permission."""
+    try:
+        client.request("GET", f"/v1/buckets/{bucket}")
+    except (RequestRefused, ServerUnavailable, Absent) as error:
+        if str(error).startswith("NoSuchBucket"):
+            print_error(f"warning: bucket {bucket} does not exist; the setting applies once it is created")
+
+
+def _save_answer(send: Any, command: AdminCommand, target: str, path: Path) -> None:
+    """Save the answer in a new file, readable by its owner only and durable. Raises OSError, RequestRefused."""
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb", buffering=0) as file:
+        try:
+            content = send(command.method, target)
+            _write(file, content, path)
+        except BaseException:  # also on Ctrl-C: half a backup must not stay
+            path.unlink()
+            raise
+    print_lines([f"{path}: {format_size(len(content))}"])
+
+
+def _write(file: Any, content: bytes, path: Path) -> None:
+    left = memoryview(content)
+    try:
+        while left:
+            left = left[file.write(left) :]
+        os.fsync(file.fileno())
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from error
+
+
+def _wait(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> int:
+    assert command.settled is not None
+    try:
+        output.wait_until_done(lambda: client.request("GET", "/v1/cluster"), command.settled, given.verb)
+    except KeyboardInterrupt:
+        print_error("stopped waiting; the operation continues, and `zapfs admin cluster status` shows its progress")
+        return EXIT_INTERRUPTED
+    return 0
+
+
+def _format_answer(command: AdminCommand, given: argparse.Namespace, answer: Any) -> list[str]:
+    """The lines to print for an answer."""
+    if command.shown is not None:
+        return command.shown(answer)
+    if answer is None:
+        return [f"{' '.join(filter(None, (given.subject, given.verb)))}: done"]
+    if given.verb.endswith("list"):
+        return format_table(next(iter(answer.values()), []), command.columns)
+    return format_fields(answer) + (["The secret is not shown again."] if "secret_key" in answer else [])
+
+
+# --- endpoint and credentials: from options, a profile, the environment, or the data directory of a local server
+
+
+PROFILES_VARIABLE: Final = "ZAPFS_PROFILES"
+PROFILE_VARIABLE: Final = "ZAPFS_PROFILE"
+ENDPOINT_VARIABLE: Final = "ZAPFS_ENDPOINT"
+CA_VARIABLE: Final = "ZAPFS_CA_FILE"
+_PROFILES: Final = Path("~/.config/zapfs/profiles.toml")
+_FIELDS: Final = ("access_key", "secret_key", "session_token", "token")
+_OTHERS: Final = 0o077
+
+
+class _Profile(NamedTuple):
+    """One table of the profiles file; "" for what it does not have."""
+
+    endpoint: str
+    identity: AdminCredentials
+    ca_file: str = ""
+
+
+def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
+    """A client with the endpoint and credentials that apply. Raises CannotStart without credentials or for a wrong
+    profile, OSError for files that cannot be read."""
+    with suppress(CannotStart, StoreError, OSError):  # the command may be meant for another server
+        settings = server_places.with_database(settings)  # after a failover, the address and keys are on a disk
+    name = given.profile or os.environ.get(PROFILE_VARIABLE, "")
+    profile = _load_profile(name) if name else _Profile("", AdminCredentials())
+    identity = _unless_empty(profile.identity) or _from_environment() or _given_root(settings)
+    local = ServerAddress() if identity else server_address.read_server_address(DataDir(settings.data_dir))
+    endpoint = given.endpoint or profile.endpoint or os.environ.get(ENDPOINT_VARIABLE)
+    ca_file = given.ca_file or profile.ca_file or os.environ.get(CA_VARIABLE)
+    trust = None
+    if not endpoint:
+        here = server_address.read_server_address(DataDir(settings.data_dir))
+        endpoint = _local_endpoint(settings, local, here)
+        trust = trust_only(here.certificate) if here.certificate and endpoint == here.endpoint else None
+    endpoint = with_scheme(endpoint)
+    if ca_file and endpoint.startswith("https:"):
+        trust = _trust_file(ca_file)
+    return AdminClient(endpoint, identity or _root_credentials(settings, local), settings.region, trust)
+
+
+def with_scheme(endpoint: str) -> str:
+    """The endpoint as a URL. Without a scheme, a loopback address means http and any other host means https, so that
+    tokens and new secret keys never cross a network unencrypted by default. Raises ValueError."""
+    if "@" in endpoint:  # not quoted in the error, because it may contain a password
+        raise ValueError("the endpoint must not contain credentials; set ZAPFS_ACCESS_KEY and ZAPFS_SECRET_KEY instead")
+    if "://" in endpoint:
+        return endpoint
+    try:
+        parts = urlsplit(f"//{endpoint}")
+        host = "" if parts.netloc.endswith(":") or parts.port == 0 else parts.hostname or ""
+    except ValueError:
+        host = ""
+    if not host:
+        raise ValueError(f"the endpoint must be {_ENDPOINT_FORMS}, not {endpoint!r}")
+    try:
+        is_local = ip_address(host).is_loopback
+    except ValueError:
+        is_local = host == "localhost"
+    return f"{'http' if is_local else 'https'}://{endpoint}"
+
+
+def _trust_file(path: str) -> ssl.SSLContext:
+    """Raises CannotStart for a file that cannot be used."""
+    try:
+        return default_context(Path(path).expanduser())
+    except ssl.SSLError as error:
+        raise CannotStart(f"{path} contains no certificates in PEM format") from error
+    except OSError as error:
+        raise CannotStart(f"cannot read the CA file {path}: {error.strerror}") from error
+
+
+def _unless_empty(identity: AdminCredentials) -> AdminCredentials | None:
+    return identity if identity.access_key or identity.token else None
+
+
+def _from_environment() -> AdminCredentials | None:
+    """ZAPFS_TOKEN, or ZAPFS_ACCESS_KEY and ZAPFS_SECRET_KEY with ZAPFS_SESSION_TOKEN. Raises CannotStart."""
+    given = AdminCredentials(**{name: os.environ.get(f"ZAPFS_{name.upper()}", "") for name in _FIELDS})
+    if not given.token and bool(given.access_key) != bool(given.secret_key):
+        raise CannotStart("ZAPFS_ACCESS_KEY and ZAPFS_SECRET_KEY must be set together")
+    return _unless_empty(given)
+
+
+def _given_root(settings: Settings) -> AdminCredentials | None:
+    keys = settings.root_keys
+    return None if keys is None else AdminCredentials(*keys)
+
+
+def _root_credentials(settings: Settings, local: ServerAddress) -> AdminCredentials:
+    """The root credentials of the server that uses this data directory. Raises CannotStart."""
+    from roles.control import credentials  # what reads them takes longer to load than all the rest of a command
+
+    if not settings.iam_master_key and not settings.iam_master_key_file:
+        settings = replace(settings, iam_master_key_file=local.master_key_file)
+    root = credentials.installed_root(settings, DataDir(settings.data_dir))
+    return AdminCredentials(root.access_key, root.secret_key)
+
+
+def _local_endpoint(settings: Settings, local: ServerAddress, here: ServerAddress) -> str:
+    """The address of the local server: admin_bind if it is set, else the one in the data directory. `here`: the address
+    in the data directory, which also says whether it uses TLS."""
+    if local.endpoint and settings.admin_bind == SETTINGS["admin_bind"].default:
+        return local.endpoint
+    address = Bind(settings.admin_bind.local_host, settings.admin_bind.port)
+    encrypted = tls.is_encrypted(settings, tls.ADMIN) or here.endpoint == f"https://{address}"
+    return f"{'https' if encrypted else 'http'}://{address}"
+
+
+def _load_profile(name: str) -> _Profile:
+    """Raises CannotStart if the profile is missing, or if other users can read the file."""
+    path = Path(os.environ.get(PROFILES_VARIABLE) or _PROFILES.expanduser())
+    try:
+        with path.open("rb") as file:
+            if os.fstat(file.fileno()).st_mode & _OTHERS:
+                raise CannotStart(f"{path} is accessible to other users; run chmod 600 on it")
+            found = parse_toml(file.read())
+    except FileNotFoundError as error:
+        raise CannotStart(f"the profiles file {path} does not exist; create it or set ZAPFS_PROFILES") from error
+    except ValueError as error:
+        raise CannotStart(f"{path} {error}") from error
+    return _parse_profile(f"{path}: profile {name}", found.get(name))
+
+
+def _parse_profile(where: str, table: object) -> _Profile:
+    if not isinstance(table, Mapping):
+        raise CannotStart(f"{where} does not exist")
+    for name, value in table.items():
+        if name not in ("endpoint", "ca_file", *_FIELDS) or not isinstance(value, str):
+            raise CannotStart(f"{where}: {name} is an unknown key, or its value is not a string")
+    if ("access_key" in table) != ("secret_key" in table):
+        raise CannotStart(f"{where}: access_key and secret_key must be set together")
+    identity = AdminCredentials(**{name: table.get(name, "") for name in _FIELDS})
+    return _Profile(table.get("endpoint", ""), identity, table.get("ca_file", ""))

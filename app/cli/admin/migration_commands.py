@@ -1,0 +1,147 @@
+"""The commands of `zapfs admin migrate` (bucket migration) and their output."""
+
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import Any, Final
+
+from app.cli.admin.spec import AdminCommand, Arguments, RequestBody
+from app.cli.output import format_size, format_table
+from app.core.s3.migration import DIFFERS
+
+_ALL: Final = "/v1/migrations"
+_ONE: Final = _ALL + "/{name}"
+_COLUMNS: Final = ("bucket", "passes", "versions", "bytes", "copied", "removed", "failed", "finished")
+
+
+def _new(given: Arguments) -> RequestBody:
+    if not given.get("from"):
+        raise ValueError("--from is missing: specify the name of a remote (see `zapfs admin remote list`)")
+    chosen = {"buckets": given.get("bucket") or [], **{name: bool(given.get(name)) for name in ("dry_run", "paused")}}
+    chosen |= {"force": True} if given.get("force") else {}
+    return {"name": given["name"], "remote": given["from"], "account": given.get("owner") or "", **chosen}
+
+
+def format_migration(answer: Mapping[str, Any]) -> list[str]:
+    """A line for the migration, a table of its buckets, then what is wrong and what did not come along."""
+    lines = [f"{answer['name']}: {answer['state']}, from {answer['remote']}"]
+    lines += format_table(answer["buckets"], _COLUMNS)
+    for bucket in answer["buckets"]:
+        name = bucket["bucket"]
+        lines += [f"{name}: {bucket['problem']}"] if bucket["problem"] else []
+        lines += [f"{name}: {_format_failure(each)}" for each in bucket["failures"]]
+        more = bucket["failed"] - len(bucket["failures"])
+        lines += [f"{name}: {more} more keys were not copied or differ"] if more > 0 else []
+        lines += [f"note: {name}: {remark}" for remark in bucket["remarks"]]
+    return lines
+
+
+def _format_failure(failure: Mapping[str, str]) -> str:
+    reason = failure["reason"]
+    return f"{failure['key']} {reason if reason.startswith(DIFFERS) else f'was not copied: {reason}'}"
+
+
+def _format_list(answer: Mapping[str, Any]) -> list[str]:
+    rows = [
+        {
+            "name": each["name"],
+            "remote": each["remote"],
+            "state": each["state"],
+            "buckets": len(each["buckets"]),
+            "copied": sum(bucket["copied"] for bucket in each["buckets"]),
+            "failed": sum(bucket["failed"] for bucket in each["buckets"]),
+            "created": each["created"],
+        }
+        for each in answer["migrations"]
+    ]
+    return format_table(rows, ())
+
+
+def format_report(answer: Mapping[str, Any]) -> list[str]:
+    """The comparison as a text that people can sign: its last line has a digest of everything above."""
+    if not answer["ended"]:
+        done = sum(bucket["listed"] for bucket in answer["buckets"])
+        return [
+            (
+                f"still comparing, {done} versions so far; for the result, run `zapfs admin migrate report "
+                f"{answer['migration']}`"
+            )
+        ]
+    lines = [
+        f"Migration {answer['migration']} from {answer['remote']}, compared {answer['begun']} to {answer['ended']}"
+    ]
+    for bucket in answer["buckets"]:
+        lines += [
+            "",
+            f"bucket {bucket['bucket']}",
+            f"  at the source     {bucket['listed']} versions, {format_size(bucket['listed_bytes'])}",
+            f"  identical         {bucket['same']} versions, {format_size(bucket['same_bytes'])}",
+            f"  changed locally   {bucket['changed_here']} removed or changed, {bucket['written_here']} written",
+            f"  mismatched        {bucket['missing']} missing, {bucket['different']} different",
+            f"  local only        {bucket['gone']} deleted at the source",
+            f"  bucket settings   {bucket.get('different_settings', 0)} different",
+            f"  not checked       {bucket.get('unchecked', 0)} versions and settings",
+            f"  combined SHA-256  {bucket['digest']}",
+            *(f"  {difference}" for difference in bucket["differences"]),
+            *(f"  note: {note}" for note in bucket.get("notes", ())),
+        ]
+    for name in answer.get("unmigrated_buckets", ()):
+        lines += [
+            "",
+            f"bucket {name} was created at the source after the migration started; migrate it with --bucket {name}",
+        ]
+    lines += ["", _verdict(answer) or "Everything was migrated."]
+    return [*lines, f"SHA-256 of this report: {sha256(chr(10).join(lines).encode()).hexdigest()}"]
+
+
+def _verdict(report: Mapping[str, Any]) -> str:
+    """Why a report does not prove the migration complete; "" if it does."""
+    if not report["ended"]:
+        return "The comparison has not finished yet."
+    if report["problem"]:
+        return f"Stopped early: {report['problem']}"
+    counts = ("missing", "different", "gone", "different_settings")
+    if report.get("unmigrated_buckets") or any(bucket.get(name) for bucket in report["buckets"] for name in counts):
+        return "Some data or settings are missing or different."
+    return "" if report.get("complete") else "Some data or settings could not be checked."
+
+
+def _pending_report(report: Mapping[str, Any]) -> str:
+    return "" if report["ended"] else f"{_ALL}/{report['migration']}/report"
+
+
+def _command(text: str, method: str, path: str, **more: Any) -> AdminCommand:
+    return AdminCommand(text, method, path, ("name",), **{"shown": format_migration, **more})
+
+
+MIGRATION_COMMANDS: Final[Mapping[str, AdminCommand]] = {
+    "start": _command(
+        "start migrating buckets from another S3 server; they can be used locally immediately",
+        "POST",
+        _ALL,
+        options=("from", "bucket*", "owner", "paused!", "dry_run!", "force!"),
+        content=_new,
+    ),
+    "list": AdminCommand("list bucket migrations", "GET", _ALL, shown=_format_list),
+    "status": _command("show the progress of a migration and the objects that could not be copied", "GET", _ONE),
+    "pause": _command("pause copying until `migrate resume`", "POST", _ONE + "/pause"),
+    "resume": _command("resume copying and check the source for changes immediately", "POST", _ONE + "/resume"),
+    "verify": _command(
+        "compare everything with the source; fails if anything differs or cannot be checked",
+        "POST",
+        _ONE + "/verify",
+        shown=format_report,
+        failure=_verdict,
+        pending=_pending_report,
+    ),
+    "report": _command(
+        "show the result of the last verification", "GET", _ONE + "/report", shown=format_report, failure=_verdict
+    ),
+    "finish": _command(
+        "copy the final changes and stop using the source; stop all writes to the source first",
+        "POST",
+        _ONE + "/finish",
+        options=("force!",),
+        content=lambda given: {"force": bool(given.get("force"))},
+    ),
+    "cancel": _command("cancel a migration; its buckets keep their local objects", "POST", _ONE + "/cancel"),
+}

@@ -1,0 +1,78 @@
+"""The text of `zapfs admin --help`: the commands grouped by task, with examples."""
+
+import textwrap
+from typing import Final, NamedTuple
+
+from app.cli.admin.commands import EXIT_CODES_HELP, SINGLE_COMMANDS, SUBJECTS
+
+_COLUMN: Final = 17
+
+
+class Task(NamedTuple):
+    """A group in the help. `names`: subjects and single commands. `examples`: the words after `zapfs admin`."""
+
+    title: str
+    names: tuple[str, ...]
+    examples: tuple[str, ...]
+
+
+TASKS: Final = (
+    Task(
+        "Monitor and troubleshoot",
+        ("status", "usage", "history", "work", "requests", "request", "audit", "config"),
+        ("status", "requests list --status 5xx"),
+    ),
+    Task(
+        "Manage users and permissions",
+        ("account", "user", "group", "role", "policy", "key", "oidc-provider", "simulate"),
+        ("user create ann", "user attach ann arn:aws:iam::aws:policy/AmazonS3FullAccess", "key create ann"),
+    ),
+    Task("Manage buckets", ("bucket", "limit", "lifecycle"), ("bucket list", "limit set bucket photos --bytes 10GiB")),
+    Task(
+        "Manage disks and clusters",
+        ("disk", "cluster", "gc"),
+        ("disk add /disks/e/zapfs", "cluster status --endpoint https://manager-1:8060"),
+    ),
+    Task(
+        "Replicate, tier and migrate",
+        ("remote", "replication", "tier", "migrate", "import"),
+        ("remote add old https://old.example.com --access-key KEY", "migrate start move-1 --from old --dry-run"),
+    ),
+    Task("Manage encryption keys", ("kms", "master-key"), ("kms create --alias alias/photos",)),
+    Task(
+        "Back up the control state (for objects, see `zapfs backup`)",
+        ("backup", "backups", "restore"),
+        ("backup control.backup",),
+    ),
+    Task("Use the admin API directly", ("token", "api"), ("token --seconds 900",)),
+)
+_NOTES: Final = (
+    "`zapfs admin SUBJECT --help` lists the verbs of a subject. Every command accepts --endpoint, --profile, "
+    "--ca-file, --data-dir and --json after its name.",
+    "The endpoint and the credentials come from the options, a profile, the environment (ZAPFS_ENDPOINT, "
+    "ZAPFS_ACCESS_KEY, ZAPFS_SECRET_KEY) or the data directory of a local server, in this order. An endpoint without "
+    "a scheme uses https, or http if it is a loopback address.",
+    "In a cluster, send the commands for buckets, lifecycle rules, replication, bucket migrations, tiers, garbage "
+    "collection and requests to a gateway. Send all other commands to a manager.",
+    EXIT_CODES_HELP,
+)
+
+
+def description(width: int) -> str:
+    """Every subject and single command under its task, in lines of `width` characters."""
+    lines = ["Administer a running server or cluster."]
+    for task in TASKS:
+        lines += ["", f"{task.title}:"]
+        for name in task.names:
+            text = SUBJECTS[name] if name in SUBJECTS else SINGLE_COMMANDS[name].text
+            first = f"  {name}".ljust(_COLUMN)
+            lines += textwrap.wrap(
+                text, width, initial_indent=first, subsequent_indent=" " * _COLUMN, break_on_hyphens=False
+            )
+        lines += ["", *(f"    $ zapfs admin {example}" for example in task.examples)]
+    return "\n".join(lines)
+
+
+def epilog(width: int) -> str:
+    """The notes that apply to every command, in lines of `width` characters."""
+    return "\n\n".join(textwrap.fill(note, width, break_on_hyphens=False) for note in _NOTES)

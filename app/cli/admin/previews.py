@@ -1,0 +1,75 @@
+"""The requests and output of `zapfs admin lifecycle preview` and `zapfs admin bucket access`."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from app.cli.admin.spec import read_file
+from app.cli.output import format_size, format_table
+from app.core.typed_text import decode_text, parse_json
+
+_EFFECTS: Final = {
+    "expire": "delete",
+    "hide": "add a delete marker",
+    "expire-noncurrent": "delete noncurrent versions",
+    "remove-marker": "remove delete markers",
+    "transition": "move to {storage_class}",
+    "abort-upload": "abort uploads",
+}
+_ACTIONS: Final = ("list", "read", "write", "delete")
+
+
+def lifecycle_rules(given: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The rules in the named file, JSON or XML. Raises OSError, ValueError."""
+    if not given.get("rules"):
+        return {}
+    text = read_file(given["rules"], decode_text)
+    if text.lstrip().startswith("<"):
+        return {"configuration": text}
+    try:
+        return {"configuration": parse_json(text)}
+    except ValueError as error:
+        raise ValueError(f"{given['rules']} is neither valid JSON nor XML: it {error}") from error
+
+
+def format_effects(answer: Mapping[str, Any]) -> list[str]:
+    """What lifecycle rules would do, a line for each rule and action."""
+    least = "" if answer["complete"] else "at least "
+    rows = [
+        {
+            "rule": effect["rule"],
+            "action": _EFFECTS[effect["action"]].format_map(effect),
+            "count": f"{least}{effect['count']:,}",
+            "size": format_size(effect["bytes"]),
+            "examples": ", ".join(effect["examples"][:2]),
+        }
+        for effect in answer["effects"]
+    ]
+    lines = format_table(rows) if rows else ["The rules currently affect no objects."]
+    return lines if answer["complete"] else [*lines, f"The counts cover only the first {answer['checked']:,} versions."]
+
+
+def format_access(answer: Mapping[str, Any]) -> list[str]:
+    """Who may do what, with the change that another policy makes; or where the policy is faulty."""
+    if fault := answer["fault"]:
+        return [f"line {fault['line']}, column {fault['column']}: {fault['message']}"]
+    rows = [
+        {
+            "principal": f"{one['kind']} {one['name']}".strip(),
+            **{name: _change(one["now"][name], one["after"][name]) for name in _ACTIONS},
+        }
+        for one in answer["access"]
+    ]
+    warnings = [
+        *(["This policy would prevent you from changing the policy again."] if answer["locks_out"] else []),
+        *(["The bucket's public access block rejects this policy because it is public."] if answer["refused"] else []),
+    ]
+    return [*format_table(rows), *warnings]
+
+
+def _change(now: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    before, then = _extent(now), _extent(after)
+    return before if before == then else f"{before} -> {then}"
+
+
+def _extent(extent: Mapping[str, Any]) -> str:
+    return " ".join((extent["kind"], ", ".join(extent["patterns"]))).strip()

@@ -1,0 +1,130 @@
+"""The definition of a `zapfs admin` command, and functions that build request bodies from its arguments."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from app.cli.output import ProgressOf
+from app.core.typed_text import parse_json
+
+RequestBody = Mapping[str, Any]
+Arguments = Mapping[str, Any]
+_Content = TypeVar("_Content")
+
+
+class _PathArguments(dict[str, str]):
+    """Arguments for a path. A missing optional argument, which is always the last, is left out."""
+
+    def __missing__(self, _: str) -> str:
+        return ""
+
+
+@dataclass(frozen=True, slots=True)
+class AdminCommand:
+    """One command, such as `user create`.
+
+    - `text`: what it does, for the help.
+    - `path`: of the request, with {argument} for arguments.
+    - `names`: positional arguments; "NAME?" is optional, "NAME*" takes any number.
+    - `options`: long options without dashes; "tag*" can be repeated, "now!" has no value.
+    - `content`: makes the body; raises ValueError for wrong arguments and OSError for a file that cannot be read.
+    - `shown`: makes the lines to print; None prints fields, or a table for a list.
+    - `account`: whether there is --account, for the operator to name another account.
+    - `query`: options that go into the query string.
+    - `columns`: of a list; () for all.
+    - `sends`, `saves`: the argument that names the file to send as the body, or in which to save the answer.
+    - `settled`: progress of the work that continues after the answer, for --wait.
+    - `check`: raises ValueError for arguments that do not go together.
+    - `bucket`: the bucket that is configured, if it need not exist yet; a warning is printed if it does not.
+    - `failure`: why the answer, which is printed all the same, means exit code 1; "" for success.
+    - `pending`: for an answer that is not final, the path to poll for the final one; otherwise "".
+    """
+
+    text: str
+    method: str
+    path: str
+    names: tuple[str, ...] = ()
+    options: tuple[str, ...] = ()
+    content: Callable[[Arguments], RequestBody] | None = None
+    shown: Callable[[Any], list[str]] | None = None
+    account: bool = False
+    query: tuple[str, ...] = ()
+    columns: tuple[str, ...] = ()
+    sends: str = ""
+    saves: str = ""
+    settled: ProgressOf | None = None
+    check: Callable[[Arguments], object] = lambda _: None
+    bucket: Callable[[Arguments], str] = lambda _: ""
+    failure: Callable[[Any], str] = lambda _: ""
+    pending: Callable[[Any], str] = lambda _: ""
+
+    def request_target(self, given: Arguments) -> str:
+        """The path of the request with its query string."""
+        named = {name: quote(str(value), ":") for name, value in given.items() if value and isinstance(value, str)}
+        values = {name: given.get(name) for name in (*(("account",) if self.account else ()), *self.query)}
+        query = "&".join(
+            f"{name}={quote('true' if value is True else str(value), '')}" for name, value in values.items() if value
+        )
+        path = self.path.format_map(_PathArguments(named)).rstrip("/")
+        return path + (f"?{query}" if query else "")
+
+
+def given_fields(*names: str) -> Callable[[Arguments], RequestBody]:
+    """Makes a body of those of the named arguments that were given."""
+    return lambda given: {name: given[name] for name in names if given.get(name)}
+
+
+def fixed_body(**content: Any) -> Callable[[Arguments], RequestBody]:
+    """Makes the same body each time."""
+    return lambda _: content
+
+
+def number_field(given: Arguments, option: str, field: str) -> RequestBody:
+    """A field with the option as a number; no field if it was not given. Raises ValueError."""
+    text = given.get(option)
+    if not text:
+        return {}
+    if not (str(text).isascii() and str(text).isdigit()):
+        raise ValueError(f"--{option.replace('_', '-')} must be a whole number")
+    return {field: int(text)}
+
+
+# --- bodies from files and KEY=VALUE options
+
+
+def policy_document(given: Arguments) -> RequestBody:
+    """The policy in the named file. Raises OSError, ValueError."""
+    return {"document": read_json_file(given["file"])}
+
+
+def read_json_file(file: str) -> object:
+    """The content of a JSON file. Raises OSError, ValueError."""
+    return read_file(file, parse_json)
+
+
+def read_file(file: str, parse: Callable[[bytes], _Content]) -> _Content:
+    """A file as read by a function of app.core.typed_text. Raises OSError; ValueError, which names the file."""
+    content = Path(file).read_bytes()
+    try:
+        return parse(content)
+    except ValueError as error:
+        raise ValueError(f"{file} {error}") from error
+
+
+def key_value_options(given: Arguments, option: str) -> dict[str, str]:
+    """The KEY=VALUE pairs of an option. Raises ValueError."""
+    found = {}
+    for one in given.get(option) or ():
+        key, equals, value = one.partition("=")
+        if not equals:
+            raise ValueError(f"--{option} takes KEY=VALUE, not {one}")
+        found[key] = value
+    return found
+
+
+def tags_field(given: Arguments) -> RequestBody:
+    """The tags of a new entity; no field if there are none."""
+    found = key_value_options(given, "tag")
+    return {"tags": found} if found else {}

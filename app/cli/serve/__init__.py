@@ -1,0 +1,1 @@
+"""The commands that start a role, and the supervisor of its processes."""

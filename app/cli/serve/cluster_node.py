@@ -1,0 +1,200 @@
+"""`zapfs metadata` and `zapfs file`: check the settings, then start and watch the processes of a gateway or file host.
+
+Each has workers, which serve requests, and an agent process, which talks to the managers and does background work.
+"""
+
+import ipaddress
+import os
+import socket
+import sqlite3
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from importlib.metadata import version
+from pathlib import Path
+
+from app.adapters.cluster.local import StateFileFollower
+from app.adapters.cluster.state_journal import STATE_FILE
+from app.cli.health import write_health_url
+from app.cli.output import print_error, print_line
+from app.cli.serve import disk_checks
+from app.cli.serve import supervisor as cli_supervisor
+from app.cli.serve.listeners import local_address, open_listeners
+from app.cli.serve.probes import Probe, warn_about_certificates
+from app.config.settings import Settings
+from app.config.values import Bind
+from app.core.blob_protocol import TLS_OFF
+from app.core.errors import Missing, StoreError
+from app.runtime import service_manager
+from migrations.run import MigrationError
+from roles.control import credentials
+from roles.jobs.notification_targets import check_targets
+from roles.node import data_dir, inherited_config, server_address, tls
+from roles.node.data_dir import CannotStart, DataDir, InvalidSetting
+from roles.node.inherited_config import InheritedConfig
+from roles.storage import stores
+
+
+@dataclass(frozen=True, slots=True)
+class NodeKind:
+    """What differs between gateways and file hosts.
+
+    `workers`, `agent`: the roles of the workers and of the agent process. `answers`: a path to which ready workers
+    answer 200, "" for any answer to /. `prepare` raises Refusal, StoreError, MigrationError
+    or OSError.
+    """
+
+    name: str
+    serves: str
+    bind: Callable[[Settings], Bind]
+    workers: str
+    agent: str
+    answers: str
+    prepare: Callable[[Settings], None]
+
+
+def _prepare_gateway(settings: Settings) -> None:
+    if not credentials.node_master_keys(settings):
+        raise InvalidSetting("iam_master_key is required to verify signatures, and must be the same as on the managers")
+    check_targets(settings)
+    stores.migrate_metadata(settings)
+
+
+def _prepare_host(settings: Settings) -> None:
+    if not settings.devices:
+        raise InvalidSetting("devices is required: set it to the directories in which this host stores data")
+    if not settings.advertise and ipaddress.ip_address(settings.blob_bind.host).is_unspecified:
+        raise InvalidSetting(
+            "advertise is required because blob_bind listens on all addresses: set it to the address at which other "
+            "nodes reach this host"
+        )
+    if settings.node_tls != TLS_OFF and settings.worker_class != "lean":
+        raise InvalidSetting("node_tls requires worker_class = lean on a file host: remove the setting worker_class")
+    for line in stores.prepare_devices(settings, _cluster_id(settings)).down:
+        print_error(f"starting without a device: {line}")
+    disk_checks.warn_about_disks(map(Path, settings.devices), settings.disk_reserve_bytes)
+
+
+def _cluster_id(settings: Settings) -> str:
+    """The id of the cluster at the last run of this node, "" if there was none."""
+    try:
+        return StateFileFollower(DataDir(settings.data_dir).cluster).state().cluster_id
+    except Missing:
+        return ""
+
+
+GATEWAY_KIND = NodeKind(
+    "gateway",
+    "S3",
+    lambda s: s.s3_bind,
+    inherited_config.GATEWAY,
+    inherited_config.GATEWAY_AGENT,
+    "",
+    _prepare_gateway,
+)
+FILE_HOST_KIND = NodeKind(
+    "file host",
+    "blobs",
+    lambda s: s.blob_bind,
+    inherited_config.FILE_HOST,
+    inherited_config.FILE_HOST_AGENT,
+    "/health",
+    _prepare_host,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class PreparedNode:
+    """What the checks before the start opened and found. `ports`: of the workers and of the agent process."""
+
+    settings: Settings
+    directory: DataDir
+    lock: int
+    listeners: Sequence[socket.socket]
+    ports: tuple[int, int]
+
+
+def run(settings: Settings, kind: NodeKind) -> int:
+    """Serve until stopped; returns the exit code, see Supervisor.run."""
+    return cli_supervisor.run_front_process(lambda: _serve(settings, kind))
+
+
+def _serve(settings: Settings, kind: NodeKind) -> int:
+    with service_manager.long_step("checking the data directory"):
+        prepared = _prepare_start(settings, kind)
+    workers, agent = prepared.listeners
+    probes = [
+        Probe(local_address(agent), "/ready", tls.is_encrypted(settings, tls.OPERATIONS)),
+        Probe(local_address(workers), kind.answers, tls.is_encrypted_role(settings, kind.workers)),
+    ]
+    lost = partial(data_dir.why_lost, prepared.directory.root, prepared.lock)
+    supervisor = cli_supervisor.Supervisor(_children(prepared, kind), settings.shutdown_timeout_s, float("inf"), lost)
+    return supervisor.run(probes, lambda: _announce(prepared, kind))
+
+
+def check_cluster_settings(settings: Settings, *binds: Bind) -> None:
+    """Check the settings that every gateway and file host needs. Raises InvalidSetting."""
+    if not settings.node_id:
+        raise InvalidSetting("node_id is required: set it to the permanent name of this node in the cluster")
+    if not settings.cluster_secret:
+        raise InvalidSetting(
+            "cluster_secret is required: set it to 32 bytes in base64, the same on every node of the cluster"
+        )
+    if not settings.managers:
+        raise InvalidSetting(
+            "managers is required: set it to the control plane address (grpc_bind) of each manager, as HOST:PORT"
+        )
+    if settings.dev and not all(bind.loopback for bind in binds):
+        raise InvalidSetting("dev: the development credentials are public, so all addresses must be loopback addresses")
+
+
+def _prepare_start(settings: Settings, kind: NodeKind) -> PreparedNode:
+    """Check and open everything; the most likely mistakes come first. Raises CannotStart."""
+    bind = kind.bind(settings)
+    check_cluster_settings(settings, bind, settings.ops_bind)
+    warn_about_certificates(settings)
+    directory = DataDir(settings.data_dir)
+    lock = data_dir.claim(directory.root, "", time.time_ns() // 1_000_000, f"{kind.name} {settings.node_id}")
+    binds = {kind.serves: bind, "operations": settings.ops_bind}
+    listeners = open_listeners(binds, settings.backlog, os.environ)
+    data_dir.create_directories(directory)
+    try:
+        kind.prepare(settings)
+    except (StoreError, MigrationError) as error:
+        raise cli_supervisor.refusal_for(error) from error
+    except (OSError, sqlite3.Error) as error:
+        raise CannotStart(
+            f"{kind.name} {settings.node_id}: {error}{disk_checks.full_disk_hint(directory.root)}"
+        ) from error
+    server_address.write_server_address(directory, None, settings)
+    write_health_url(directory.root, tls.scheme(settings, tls.OPERATIONS), local_address(listeners[1]))
+    disk_checks.warn_about_disks([directory.root])
+    workers, agent = (listener.getsockname()[1] for listener in listeners)
+    return PreparedNode(settings, directory, lock, listeners, (workers, agent))
+
+
+def _children(prepared: PreparedNode, kind: NodeKind) -> list[cli_supervisor.ChildProcess]:
+    """The agent process first: the workers need the control state that it writes, unless an earlier start left one."""
+    keys = credentials.node_master_keys(prepared.settings)
+    agent, workers = (
+        cli_supervisor.prepare_child(
+            InheritedConfig(role, prepared.settings, keys, listener.fileno(), os.getpid(), *prepared.ports),
+            listener,
+            prepared.lock,
+            prepared.directory.metrics,
+        )
+        for role, listener in ((kind.agent, prepared.listeners[1]), (kind.workers, prepared.listeners[0]))
+    )
+    workers.needs = prepared.directory.cluster / STATE_FILE
+    return [agent, workers]
+
+
+def _announce(prepared: PreparedNode, kind: NodeKind) -> None:
+    settings = prepared.settings
+    workers, agent = prepared.ports
+    print_line(f"ZapFS {version('zapfs')} {kind.name} {settings.node_id} is ready")
+    served = f"{tls.scheme_of_role(settings, kind.workers)}://{Bind(kind.bind(settings).host, workers)}"
+    operations = f"{tls.scheme(settings, tls.OPERATIONS)}://{Bind(settings.ops_bind.host, agent)}"
+    print_line(f"  {kind.serves:<11} {served}  ({settings.workers} workers)")
+    print_line(f"  {'operations':<11} {operations}  (/health /ready /metrics)")

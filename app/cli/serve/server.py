@@ -1,0 +1,257 @@
+"""`zapfs server`: checks and prepares the data directory, then starts and watches the processes."""
+
+import math
+import os
+import socket
+import sqlite3
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from importlib.metadata import version
+from pathlib import Path
+from typing import Final
+
+from app.adapters.cluster.state_journal import STATE_FILE
+from app.adapters.kms.local import Sealer
+from app.adapters.standby.link import read_link
+from app.cli.health import write_health_url
+from app.cli.output import print_error, print_line
+from app.cli.serve import disk_checks
+from app.cli.serve import supervisor as cli_supervisor
+from app.cli.serve.database_watch import DatabaseWatch
+from app.cli.serve.listeners import local_address, open_listeners
+from app.cli.serve.probes import Probe, warn_about_certificates
+from app.config.settings import DEV_SECRET_KEY, Settings
+from app.config.values import Bind
+from app.core.errors import StoreError, Unavailable
+from app.core.limits import READY_SECONDS_MAX
+from app.core.model import make_id
+from app.runtime import service_manager
+from app.runtime.process import descendants
+from app.services.context import ClockAndIds
+from migrations.run import MigrationError
+from roles import copy_keeper
+from roles.control import control_plane, credentials
+from roles.control.credentials import RootCredentials
+from roles.database import database_run
+from roles.database.database_choice import Start, choose_database
+from roles.database.database_scrub import DatabaseScrub
+from roles.jobs.notification_targets import check_targets
+from roles.node import data_dir, inherited_config, server_address, tls
+from roles.node.data_dir import CannotStart, DataDir
+from roles.node.inherited_config import InheritedConfig
+from roles.node.server_places import Survey
+from roles.storage import stores
+from roles.storage.disk_preparation import abandon_disk_locks, prepare_storage
+
+_RESTARTS_MAX: Final = 5  # on another copy of the database; then the server ends
+_RESTARTS_SECONDS: Final = 300.0
+
+
+@dataclass(frozen=True, slots=True)
+class PreparedServer:
+    """What the checks before the start opened and found."""
+
+    settings: Settings
+    directory: DataDir
+    lock: int
+    s3: socket.socket
+    admin: socket.socket
+    ports: tuple[int, int]
+    master_keys: tuple[bytes, ...] = field(repr=False)
+    root: RootCredentials
+
+
+def run(settings: Settings) -> int:
+    """Serve until stopped; returns the exit code, see Supervisor.run."""
+    return cli_supervisor.run_front_process(lambda: _serve(settings))
+
+
+def _serve(settings: Settings) -> int:
+    """Serve from the best copy of the database. When that is lost or damaged, start again on another one."""
+    warn_about_certificates(settings)
+    check_targets(settings)
+    sockets, failed, restarts = Sockets(), None, deque[float](maxlen=_RESTARTS_MAX)
+    if settings.metadata_url:
+        return _serve_with_sql_server(settings, sockets)
+    while True:
+        with service_manager.long_step("checking the data directory"):
+            start, prepared = _choose_and_prepare(settings, failed, sockets)
+        code, watch = _serve_from(start, prepared, sockets)
+        if not watch.restarts:
+            return code
+        restarts.append(time.monotonic())
+        if len(restarts) == _RESTARTS_MAX and restarts[-1] - restarts[0] < _RESTARTS_SECONDS:
+            raise CannotStart(f"the database failed {_RESTARTS_MAX} times in a row; check the disks and the memory")
+        failed = watch.failed
+
+
+def _serve_with_sql_server(settings: Settings, sockets: "Sockets") -> int:
+    """The database is not in the data directory, and has no standbys there."""
+    root = settings.data_dir
+    with service_manager.long_step("checking the data directory"):
+        lock = data_dir.claim(root, os.urandom(16).hex(), _now_ms())
+        prepared = _prepare_start(settings, Start(Survey((root,), None, {}, {}), root, lock, None), sockets)
+    return _supervise(prepared, sockets, partial(data_dir.why_lost, root, lock))[0]
+
+
+def _choose_and_prepare(settings: Settings, failed: Path | None, sockets: "Sockets") -> tuple[Start, PreparedServer]:
+    """A start that has created a standby in the configured data directory begins again, to serve from there."""
+    start = choose_database(settings, failed)
+    prepared = _prepare_start(replace(settings, data_dir=start.directory), start, sockets, is_failover=bool(failed))
+    home = str(start.survey.configured[0])
+    if failed or all(standby.target != home for standby in read_link(prepared.directory.database).standbys):
+        return start, prepared
+    for listener in (prepared.s3, prepared.admin):
+        listener.close()
+    os.close(start.lock)
+    start = choose_database(settings)
+    again = _prepare_start(replace(settings, data_dir=start.directory), start, sockets)
+    return start, replace(again, root=prepared.root) if prepared.root.generated_now else again
+
+
+def _serve_from(start: Start, prepared: PreparedServer, sockets: "Sockets") -> tuple[int, DatabaseWatch]:
+    watch = DatabaseWatch(start, prepared.settings)
+    code, was_stopped = _supervise(prepared, sockets, watch.why_lost, watch.scrub)
+    if code:
+        watch.scrub.halt()
+        watch.look_again()
+    watch.close(is_clean=not code)
+    watch.restarts &= not was_stopped
+    return code, watch
+
+
+def _supervise(
+    prepared: PreparedServer, sockets: "Sockets", why_lost: Callable[[], str], scrub: DatabaseScrub | None = None
+) -> tuple[int, bool]:
+    """Run the children to their end; returns the exit code, and whether a signal asked for the stop."""
+    settings = prepared.settings
+    if prepared.root.generated_now:  # printed before anything else can fail: they are printed only once
+        cli_supervisor.print_root_credentials(prepared.root)
+    probes = [
+        Probe(local_address(prepared.admin), "/ready", tls.is_encrypted(settings, tls.ADMIN)),
+        Probe(local_address(prepared.s3), encrypted=tls.is_encrypted(settings, tls.S3)),
+    ]
+    ready_seconds = math.inf if settings.metadata_url else READY_SECONDS_MAX  # an operator may have to accept it
+    supervisor = cli_supervisor.Supervisor(_children(prepared), settings.shutdown_timeout_s, ready_seconds, why_lost)
+    supervisor.at_stop = sockets.close
+    if scrub is not None:
+        supervisor.before_drain = scrub.stop
+
+    def on_ready() -> None:
+        if scrub is not None:
+            scrub.start()
+        _announce(prepared)
+
+    return supervisor.run(probes, on_ready), supervisor.was_stopped
+
+
+class Sockets:
+    """The listening sockets. They stay open in this process, so that connections wait while the server starts again
+    on another copy of its database."""
+
+    def __init__(self) -> None:
+        self._kept: list[socket.socket] = []
+
+    def open(self, settings: Settings) -> list[socket.socket]:
+        """The sockets of S3 and of the admin API, for one run. Raises CannotStart."""
+        if self._kept:
+            return [kept.dup() for kept in self._kept]
+        binds = {"S3": settings.s3_bind, "admin": settings.admin_bind}
+        opened = open_listeners(binds, settings.backlog, os.environ)
+        self._kept = [each.dup() for each in opened]
+        return opened
+
+    def close(self) -> None:
+        """Accept no more connections once the children do not."""
+        while self._kept:
+            self._kept.pop().close()
+
+
+def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_failover: bool = False) -> PreparedServer:
+    """Check and open everything. During a failover clients are waiting, so new standbys are created afterwards. Raises
+    CannotStart."""
+    directory = DataDir(settings.data_dir)
+    s3, admin = sockets.open(settings)
+    data_dir.create_directories(directory)
+    try:
+        database_run.take_over(start, settings, print_line)
+        sealed = (directory.cluster / STATE_FILE).exists() or (directory.secrets / credentials.ROOT_FILE).exists()
+        keys = credentials.master_keys(settings, directory, create=not sealed and settings.restore_from is None)
+        sealer = Sealer(keys[0], os.urandom, keys[1:])
+        sources = ClockAndIds(_now_ms, lambda: make_id(_now_ms(), os.urandom(10)))
+        if not directory.database.exists():
+            control_plane.check_seed(settings, sealer, sources)
+        root = control_plane.prepare_control_state(directory, sealer, sources, settings, print_line)
+        if settings.metadata_url:
+            stores.migrate_metadata(settings)
+        else:
+            database_run.begin_run(start, print_error)
+        if is_failover and descendants():
+            abandon_disk_locks(settings)
+        prepare_storage(settings, sources, print_error)
+        if not settings.metadata_url:
+            database_run.write_witnesses(directory.root)
+            copy_keeper.prepare_standbys(settings, print_error, create=not is_failover)
+    except (StoreError, MigrationError) as error:
+        if isinstance(error, Unavailable) and (hint := disk_checks.full_disk_hint(directory.root)):
+            raise CannotStart(f"data directory {directory.root}: {error}{hint}") from error
+        raise cli_supervisor.refusal_for(error) from error
+    except (OSError, sqlite3.Error) as error:
+        raise CannotStart(
+            f"data directory {directory.root}: {error}{disk_checks.full_disk_hint(directory.root)}"
+        ) from error
+    server_address.write_server_address(directory, local_address(admin), settings)
+    write_health_url(directory.root, tls.scheme(settings, tls.ADMIN), local_address(admin))
+    disk_checks.warn_about_disks([directory.root], settings.disk_reserve_bytes)
+    ports = (s3.getsockname()[1], admin.getsockname()[1])
+    return PreparedServer(settings, directory, start.lock, s3, admin, ports, keys, root)
+
+
+def _children(prepared: PreparedServer) -> list[cli_supervisor.ChildProcess]:
+    """The gunicorn masters of S3 and of the admin API, in the order of their start; with several disks also the process
+    that maintains the standbys."""
+    children = [
+        cli_supervisor.prepare_child(
+            InheritedConfig(
+                role, prepared.settings, prepared.master_keys, listener.fileno(), os.getpid(), *prepared.ports
+            ),
+            listener,
+            prepared.lock,
+            prepared.directory.metrics,
+        )
+        for role, listener in ((inherited_config.SERVER_S3, prepared.s3), (inherited_config.MANAGER, prepared.admin))
+    ]
+    if not prepared.settings.metadata_url and read_link(prepared.directory.database).has_disks:
+        config = InheritedConfig(inherited_config.COPY_KEEPER, prepared.settings, (), -1, os.getpid(), *prepared.ports)
+        children.append(cli_supervisor.prepare_child(config, None, prepared.lock, prepared.directory.metrics))
+        children[-1].arguments = ("-m", "roles.copy_keeper")
+    return children
+
+
+def _announce(prepared: PreparedServer) -> None:
+    settings, root = prepared.settings, prepared.root
+    s3 = f"{tls.scheme(settings, tls.S3)}://{Bind(settings.s3_bind.host, prepared.ports[0])}"
+    admin = f"{tls.scheme(settings, tls.ADMIN)}://{Bind(settings.admin_bind.host, prepared.ports[1])}"
+    print_line(f"ZapFS {version('zapfs')} is ready")
+    workers = "1 worker" if settings.workers == 1 else f"{settings.workers} workers"
+    print_line(f"  S3     {s3}  ({workers}, region {settings.region})")
+    print_line(f"  admin  {admin}  (web console; /health /ready /metrics)")
+    print_line(f"  data   {prepared.directory.root}")
+    if not (root.generated_now or settings.dev or sys.stdout.isatty()):
+        return  # a restart in a journal
+    shown = settings.dev and root.secret_key == DEV_SECRET_KEY
+    print_line("Try:")
+    print_line(f"  {admin}/ in a browser, or")
+    print_line(f"  export AWS_ACCESS_KEY_ID={root.access_key} AWS_DEFAULT_REGION={settings.region}")
+    print_line(f"  export AWS_SECRET_ACCESS_KEY={root.secret_key if shown else '...'}")
+    print_line(f"  aws --endpoint-url={s3} s3 mb s3://first")
+    print_line(f"  aws --endpoint-url={s3} s3 cp README.md s3://first/")
+    print_line(f"  aws --endpoint-url={s3} s3 ls s3://first")
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

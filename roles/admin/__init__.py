@@ -1,0 +1,1 @@
+"""Builds the admin API, the web console, the audit log and the metrics of a node."""

@@ -1,0 +1,294 @@
+"""Builds what the admin APIs of all roles have in common: authentication, backups, readiness, limits, diagnostics."""
+
+import http.client
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+from typing import Any, Final, NamedTuple
+
+import gevent
+
+from app.adapters.cluster.backups import BucketAddress, BucketTarget, DirectoryTarget
+from app.adapters.kms.local import Sealer, SessionTokens
+from app.api.admin import buckets, iam, live, system
+from app.api.admin.app import AdminAuthenticator, AdminCallRecord, MetricsAccess
+from app.api.admin.endpoints import Endpoint
+from app.api.admin.identity_import import import_endpoints
+from app.api.admin.remotes import remote_endpoints
+from app.api.wsgi import PROBE_AGENT
+from app.config.settings import OLD_NAMES, SETTINGS, Settings
+from app.core import limits
+from app.core.errors import StoreError, Unavailable
+from app.core.limits import BACKUP_LOOK_SECONDS
+from app.core.model import iso_time_or_empty
+from app.ports.cluster import BackupTarget, Cluster, ManagerRegistry
+from app.ports.metadata import MetadataStore
+from app.ports.remotes import Remotes
+from app.runtime.local_http import connect_locally
+from app.runtime.telemetry import traces
+from app.runtime.telemetry.key_use import read_key_use
+from app.services.auth.access_preview import AccessPreviewer
+from app.services.auth.authentication import BearerTokens, CredentialStore, SessionTokenReader
+from app.services.auth.simulator import PolicySimulator, RequestTraces
+from app.services.background.lifecycle import LifecycleSweeper
+from app.services.background.lifecycle_preview import LifecyclePreviewer
+from app.services.cluster.backups import BackupSchedule, ScheduledBackups
+from app.services.context import CommandSubmitter
+from app.services.iam.identity_import import IdentityImport, Sealing
+from app.services.limits import BucketSummaries, LimitSettings
+from app.services.remotes import RemoteSettings
+from app.services.tiering.admin import try_changed_remote
+from roles.admin import key_use
+from roles.admin.auditing import AuditLog
+from roles.control import control_plane
+from roles.node import tls
+from roles.node.data_dir import DataDir
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+
+_MASKED = "********"
+
+
+def build_authenticator(running: WorkerProcess, cluster: Cluster, sealer: Sealer) -> AdminAuthenticator:
+    """Authenticates callers by access key, session or bearer token, and writes the audit log."""
+    settings, audit, note_key = running.config.settings, AuditLog(running), key_use.start(running)
+
+    def tell(call: AdminCallRecord) -> None:
+        audit.record_admin_call(call)
+        note_key(call.long_term_key, call.at_ms)
+
+    return AdminAuthenticator(
+        cluster,
+        CredentialStore(cluster, sealer.unseal, SessionTokenReader(SessionTokens(sealer).open, CLOCK_AND_IDS.now_ms)),
+        CLOCK_AND_IDS,
+        scraping=MetricsAccess(settings.metrics_token, settings.dev),
+        tell=tell,
+        bearers=_bearer_tokens(sealer),
+    )
+
+
+def bearer_token_endpoints(cluster: Cluster, sealer: Sealer) -> list[Endpoint]:
+    """For managers. They create bearer tokens, which every node accepts."""
+    return iam.token_endpoints(_bearer_tokens(sealer), CredentialStore(cluster, sealer.unseal))
+
+
+def settings_endpoints(settings: Settings) -> list[Endpoint]:
+    """The settings a process was started with, secrets masked; renamed ones under their old names too."""
+    plain = settings.plain() | {"data_dir": str(settings.data_dir.absolute())}
+    secrets = {name for name in plain if SETTINGS[name].metadata["secret"]}
+    shown = {**plain, **{name: _MASKED if plain[name] else "" for name in secrets}}
+    return system.configuration_endpoints(shown | {old: shown[new] for old, new in OLD_NAMES.items() if new in shown})
+
+
+def _bearer_tokens(sealer: Sealer) -> BearerTokens:
+    box = sealer.box("bearer token")
+    return BearerTokens(box.seal, box.open, CLOCK_AND_IDS.now_ms)
+
+
+# --- backup, restore and the master key
+
+
+_AGE: Final = "zapfs_backup_age_seconds"
+_INTERVAL: Final = "zapfs_backup_interval_seconds"
+_FAILURES: Final = "zapfs_backup_failures_total"
+
+
+class BackupParts(NamedTuple):
+    """`gauges`: name -> (help, value); empty without scheduled backups."""
+
+    endpoints: list[Endpoint]
+    gauges: Callable[[], dict[str, tuple[str, float]]]
+
+
+def start_backups(
+    running: WorkerProcess,
+    submitter: CommandSubmitter,
+    sealer: Sealer,
+    leads: Callable[[], bool] = lambda: True,
+    owns: Callable[[str], bool] = lambda _: False,
+) -> BackupParts:
+    """Start scheduled backups, and build the endpoints. `leads`: whether this process makes the scheduled backups.
+    `owns`: see Backups."""
+    settings = running.config.settings
+    key = control_plane.master_key_rotation(submitter, sealer)
+    backups = control_plane.control_state_backups(submitter, sealer, key, owns)
+
+    def made() -> tuple[int, bytes]:
+        version = submitter.cluster.state().version
+        document: bytes = running.offload.call(backups.make)
+        return version, document
+
+    schedule = BackupSchedule(settings.backup_interval_s, settings.backup_keep, settings.backup_keep_days)
+    scheduled = [ScheduledBackups(target, made, schedule, now_ms, leads) for target in backup_targets(settings)]
+    for number, one in enumerate(scheduled):
+        running.run_every(f"backup {number}", min(BACKUP_LOOK_SECONDS, settings.backup_interval_s), one.step).run_now()
+
+    def gauges() -> dict[str, tuple[str, float]]:
+        if not scheduled:
+            return {}
+        values = [backup.gauges() for backup in scheduled]
+        oldest = min(last for last, _ in values)
+        age = (now_ms() - oldest) / 1000 if oldest else float("inf")
+        return {
+            _AGE: ("Seconds since the newest backup on the target that is furthest behind.", age),
+            _INTERVAL: ("Seconds between scheduled backups.", settings.backup_interval_s),
+            _FAILURES: ("Scheduled backups that failed.", sum(failed for _, failed in values)),
+        }
+
+    endpoints = system.backup_endpoints(
+        backups, lambda: [one.status() for one in scheduled], settings.backup_interval_s
+    )
+    return BackupParts([*endpoints, *system.master_key_endpoints(key)], gauges)
+
+
+def backup_targets(settings: Settings) -> list[BackupTarget]:
+    """The targets of scheduled backups."""
+    found: list[BackupTarget] = []
+    if settings.backup_dir is not None:
+        found.append(DirectoryTarget(settings.backup_dir))
+    if settings.backup_bucket:
+        address = BucketAddress(
+            settings.backup_bucket, settings.region, settings.backup_access_key, settings.backup_secret_key
+        )
+        found.append(BucketTarget(address))
+    return found
+
+
+def leadership_check(seats: ManagerRegistry, node_id: str) -> Callable[[], bool]:
+    """Asks whether a manager is the leader; False while nobody answers."""
+
+    def leads() -> bool:
+        with suppress(Unavailable):
+            return seats.managers().leader == node_id
+        return False
+
+    return leads
+
+
+# --- explanations of access decisions
+
+
+def diagnostic_endpoints(running: WorkerProcess, cluster: Cluster, store: MetadataStore) -> list[Endpoint]:
+    """For nodes that serve S3: simulation, and details of recent requests."""
+    directory = DataDir(running.config.settings.data_dir).traces
+
+    def find(request_id: str) -> Mapping[str, Any] | None:
+        """Workers write traces a moment after their answers."""
+        found = running.offload.call(traces.find_trace, directory, request_id)
+        if found is None:
+            gevent.sleep(4 * limits.LOG_FLUSH_SECONDS)
+            found = running.offload.call(traces.find_trace, directory, request_id)
+        return found
+
+    def list_traces(wanted: traces.TraceFilter, count: int, slowest: bool) -> traces.TracePage:
+        return running.offload.call(partial(traces.list_traces, directory, wanted, count, slowest=slowest))
+
+    known = RequestTraces(cluster, find, list_traces)
+    return [
+        *system.simulation_endpoints(PolicySimulator(cluster, CLOCK_AND_IDS, store)),
+        *system.request_endpoints(known),
+        live.request_list_endpoint(known),
+        key_use_endpoint(running, cluster),
+    ]
+
+
+def key_use_endpoint(running: WorkerProcess, cluster: Cluster) -> Endpoint:
+    """For every process with an admin API. Each node knows only the requests that it answered."""
+    path = DataDir(running.config.settings.data_dir).key_use
+
+    def used(account: str) -> dict[str, str]:
+        holders = cluster.state().by_access_key
+        found = running.offload.call(read_key_use, path)
+        return {
+            key: iso_time_or_empty(at_ms)
+            for key, at_ms in found.items()
+            if key in holders and holders[key].account == account
+        }
+
+    return iam.key_use_endpoint(used)
+
+
+def principal_simulation_endpoints(cluster: Cluster) -> list[Endpoint]:
+    """For managers of a cluster: simulation without bucket policies, which they do not have."""
+    return system.simulation_endpoints(PolicySimulator(cluster, CLOCK_AND_IDS, None))
+
+
+# --- readiness
+
+
+class Readiness:
+    """Whether a node can serve: its S3 workers answer, and its metadata store takes a durable write.
+
+    `besides` gives one more reason why not, "" for none."""
+
+    def __init__(self, config: InheritedConfig, store: MetadataStore, besides: Callable[[], str] = str) -> None:
+        self._encrypted = tls.is_encrypted(config.settings, tls.S3)
+        self._s3 = config.settings.s3_bind.local_host, config.s3_port
+        self._store = store
+        self._holder = config.settings.node_id or "manager"
+        self._besides = besides
+        self._directory = None if config.settings.metadata_url else config.settings.data_dir.absolute()
+        self._asked = -limits.READY_CACHE_SECONDS
+        self._reason = ""
+
+    def reason(self) -> str:
+        """Why the node is not ready; "" when it is. Cached for READY_CACHE_SECONDS."""
+        if monotonic() - self._asked >= limits.READY_CACHE_SECONDS:
+            self._reason = self._besides() or self._unwritable() or self._unreachable()
+            self._asked = monotonic()
+        return self._reason
+
+    def _unwritable(self) -> str:
+        try:
+            self._store.lease_take(f"ready/{self._holder}", self._holder, now_ms(), 1_000)
+        except StoreError as error:
+            return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
+        return ""
+
+    def _cause(self, error: StoreError) -> str:
+        """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""
+        if self._directory is None:
+            return ""
+        # SQLite reports some writes to a full disk as I/O errors.
+        return f" ({self.space_warning() or f'in {self._directory}: {error}'})"
+
+    def space_warning(self) -> str:
+        """Empty unless the disk of an SQLite database is full. The small write of `reason` may succeed even then."""
+        with suppress(OSError):
+            space = None if self._directory is None else os.statvfs(self._directory)
+            if space and (space.f_bavail * space.f_frsize < limits.MIB or (space.f_files and not space.f_favail)):
+                return f"the disk of {self._directory} is full, so writes can fail: free some space on it"
+        return ""
+
+    def _unreachable(self) -> str:
+        connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)
+        try:
+            connection.request("GET", "/", headers={"User-Agent": PROBE_AGENT})
+            status = connection.getresponse().status
+        except (OSError, http.client.HTTPException) as error:
+            return f"the S3 workers do not respond: {type(error).__name__}"
+        finally:
+            connection.close()
+        return f"the S3 workers return HTTP {status}" if status >= 500 else ""
+
+
+# --- limits
+
+
+def command_endpoints(submitter: CommandSubmitter, sealer: Sealer, remotes: Remotes) -> list[Endpoint]:
+    """For processes that submit commands: limits, remotes, and the import of users and policies of other stores."""
+    identities = IdentityImport(submitter, CLOCK_AND_IDS, Sealing(sealer.seal, sealer.unseal))
+    return [
+        *buckets.limit_endpoints(LimitSettings(submitter)),
+        *remote_endpoints(RemoteSettings(submitter, sealer.seal, remotes, try_changed_remote)),
+        *import_endpoints(identities),
+    ]
+
+
+def bucket_summary_endpoints(store: MetadataStore, cluster: Cluster, sweeper: LifecycleSweeper) -> list[Endpoint]:
+    """For processes that have the metadata database: buckets with their usage, and previews of their settings."""
+    overview, simulator = BucketSummaries(store, cluster), PolicySimulator(cluster, CLOCK_AND_IDS, store)
+    lifecycle, access = LifecyclePreviewer(sweeper, CLOCK_AND_IDS), AccessPreviewer(cluster, simulator)
+    return [*buckets.bucket_endpoints(overview), *buckets.preview_endpoints(overview, lifecycle, access)]

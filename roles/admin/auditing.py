@@ -1,0 +1,175 @@
+"""Builds the audit log of a process: its file and webhook, and an entry for each request."""
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from app.adapters.events.webhook import WebhookClient
+from app.api.s3.request import RequestRecord
+from app.core.errors import Unavailable
+from app.core.limits import AUDIT_FLUSH_SECONDS, AUDIT_RETRY_SECONDS
+from app.core.typed_text import parse_secret
+from app.runtime.telemetry.audit import (
+    FILE_SINK,
+    WEBHOOK_SINK,
+    AuditEntry,
+    AuditFile,
+    AuditQueue,
+    audit_line,
+    dropped_line_maker,
+    is_change,
+)
+from app.runtime.telemetry.traces import arn_of
+from app.services.events import EventTarget
+from roles.node.data_dir import DataDir
+from roles.node.process import WorkerProcess, now_ms
+
+if TYPE_CHECKING:
+    from app.api.admin.app import AdminCallRecord  # S3 workers do without the admin API
+
+_LINES: Final = "application/x-ndjson"
+_QUERY_UNREAD: Final = "CallIdentityService"
+_PARTS: Final = ("UploadPart", "UploadPartCopy")  # the completion of their upload is recorded
+_OF_STORES: Final = {"Missing": 404, "Conflict": 409, "Full": 507, "Unavailable": 503, "Corrupt": 503}
+"""HTTP status of a store error. The call is recorded before the error becomes a response."""
+
+
+class AuditLog:
+    """One per process. Recording never waits. Without an audit file the server keeps the newest changes by itself."""
+
+    def __init__(self, running: WorkerProcess) -> None:
+        settings = running.config.settings
+        self._role, self._node, self._worker = running.config.role, settings.node_id, os.getpid()
+        self._s3 = settings.audit_s3
+        self._queues: list[AuditQueue] = []
+        lost = dropped_line_maker(now_ms, self._node, self._worker)
+        self._changes: AuditQueue | None = None
+        file = AuditFile(settings.audit_file or DataDir(settings.data_dir).changes)
+        queue = AuditQueue(FILE_SINK, lambda lines: running.offload.call(file.write, lines), lost)
+        running.at_end(file.close)
+        if settings.audit_file is not None:
+            self._begin(running, queue, "audit-file")
+        else:
+            self._keep_changes(running, queue)
+        if settings.audit_webhook:
+            self._begin(
+                running, AuditQueue(WEBHOOK_SINK, _WebhookSink(settings.audit_webhook).post, lost), "audit-webhook"
+            )
+
+    def _begin(self, running: WorkerProcess, queue: AuditQueue, task: str) -> None:
+        self._queues.append(queue)
+        running.run_every(task, AUDIT_FLUSH_SECONDS, _BackoffQueue(queue).flush)
+        running.at_end(queue.flush_or_drop)
+
+    def _keep_changes(self, running: WorkerProcess, queue: AuditQueue) -> None:
+        """Nobody asked for this file, so it is no failure when a full disk takes no more."""
+
+        def flush() -> None:
+            with suppress(Unavailable):
+                queue.flush()
+
+        with suppress(OSError):
+            DataDir(running.config.settings.data_dir).history.mkdir(mode=0o700, exist_ok=True)
+        self._changes = queue
+        running.run_every("changes", AUDIT_FLUSH_SECONDS, flush)
+        running.at_end(flush)
+
+    def record_admin_call(self, call: "AdminCallRecord") -> None:
+        """Record a finished admin request, successful or not."""
+        self._put(
+            AuditEntry(
+                "admin",
+                call.at_ms,
+                call.request_id,
+                f"admin:{call.action}",
+                call.resource,
+                # An unauthenticated caller has no account, and so no ARN.
+                call.arn if call.account_id else "",
+                call.account_id,
+                call.access_key_id,
+                call.remote,
+                _OF_STORES.get(call.error, call.status),
+                call.error,
+            )
+        )
+
+    def record_request(self, record: RequestRecord) -> None:
+        """Record a finished request of the S3 port: IAM and STS requests and the console's changes always, other S3
+        requests with audit_s3."""
+        query = ":" in record.operation or record.operation == _QUERY_UNREAD
+        of_console = record.of_console and record.method not in ("GET", "HEAD") and record.operation not in _PARTS
+        if not query and not of_console and not (self._s3 and self._queues):
+            return
+        caller, decision = record.caller, record.marks.decision
+        self._put(
+            AuditEntry(
+                "query" if query else "s3",
+                now_ms(),
+                record.request_id,
+                record.operation,
+                record.marks.resource if query else _resource(record),
+                arn_of(caller),
+                caller.account_id,
+                record.access_key_id,
+                record.remote,
+                record.status,
+                record.code,
+                "" if decision is None else decision.reason,
+            ),
+            of_console=of_console,
+        )
+
+    def _put(self, entry: AuditEntry, *, of_console: bool = False) -> None:
+        kept = [self._changes] if self._changes is not None and is_change(entry, of_console=of_console) else []
+        queues = [*self._queues, *kept]
+        if queues:
+            line = audit_line(entry._replace(role=self._role, node=self._node, worker=self._worker))
+            for queue in queues:
+                queue.put(line)
+
+
+class _BackoffQueue:
+    """After a failure, waits AUDIT_RETRY_SECONDS before the next try: one try and one warning in that time."""
+
+    def __init__(self, queue: AuditQueue) -> None:
+        self._queue = queue
+        self._until_ms = 0
+
+    def flush(self) -> None:
+        """Raises Unavailable."""
+        if now_ms() < self._until_ms:
+            return
+        try:
+            self._queue.flush()
+        except Unavailable:
+            self._until_ms = now_ms() + int(AUDIT_RETRY_SECONDS * 1000)
+            raise
+
+
+class _WebhookSink:
+    """Posts lines to the webhook. The token file is read each time, so a new token needs no restart."""
+
+    def __init__(self, text: str) -> None:
+        self._url, *files = text.split(" ")
+        self._file = Path(files[0]) if files else None
+        self._webhooks = WebhookClient()
+
+    def post(self, lines: Sequence[bytes]) -> None:
+        """Raises Unavailable."""
+        try:
+            token = parse_secret(self._file.read_bytes()) if self._file is not None else ""
+        except OSError as error:
+            raise Unavailable(f"{self._file}: {error.strerror}") from error
+        except ValueError as error:
+            raise Unavailable(f"{self._file} {error}") from error
+        self._webhooks.post(EventTarget(self._url, token), b"".join(lines), _LINES)
+
+
+def _resource(record: RequestRecord) -> str:
+    """The ARN of the bucket or object of a request."""
+    if not record.bucket:
+        return ""
+    key = record.key.decode("utf-8", "replace")
+    return f"arn:aws:s3:::{record.bucket}/{key}" if key else f"arn:aws:s3:::{record.bucket}"

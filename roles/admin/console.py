@@ -1,0 +1,178 @@
+"""Builds the web console into the admin application of a process."""
+
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from secrets import token_urlsafe
+from time import monotonic
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from flask import Flask, g, has_request_context
+
+from app.adapters.kms.local import Sealer, SessionTokens
+from app.adapters.node_http import KeptConnections
+from app.adapters.s3_client import S3Clients
+from app.api.admin.app import AdminAuthenticator
+from app.api.admin.console.provider_sign_in import ProviderSignIn
+from app.api.admin.console.sessions import CookieSeal
+from app.api.admin.console.sign_in import SignIn, SignInOptions
+from app.api.admin.console.site import Doors, add_console
+from app.api.admin.console.visit import ConsoleParts, MayCall
+from app.api.admin.endpoints import Endpoint
+from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
+from app.config.values import Bind
+from app.ports.cluster import Cluster, HeartbeatClient
+from app.ports.nodes import ConsoleNodes, NodeAddress
+from app.services.auth.authentication import CredentialStore, SessionTokenReader
+from app.services.cluster.gateways import Gateways
+from app.services.context import Caller, RequestContext, RequestTrace
+from app.services.iam.sts import SecurityTokenService, SessionIssuer
+from roles.control import credentials
+from roles.node import tls
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+
+_CONNECT_SECONDS_MAX: Final = 1.0
+
+
+class ConsoleDeps(NamedTuple):
+    """`endpoints`: of this process's admin API."""
+
+    cluster: Cluster
+    sealer: Sealer
+    authenticator: AdminAuthenticator
+    endpoints: Sequence[Endpoint]
+    nodes: ConsoleNodes
+
+
+def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
+    """Add the console. Its pages call the other endpoints of `flask`."""
+    settings, tokens = running.config.settings, SessionTokens(deps.sealer)
+    store = CredentialStore(deps.cluster, deps.sealer.unseal, SessionTokenReader(tokens.open, now_ms))
+    http, viewers = KeptConnections(), credentials.viewer_seal(deps.sealer)
+    clients = S3Clients(
+        http, settings.region, lambda: g.visit.viewer_headers() if has_request_context() and "visit" in g else {}
+    )
+
+    def secret_of(access_key: str) -> str | None:
+        found = store.lookup(access_key)
+        return None if found is None else found.secret
+
+    def caller_of(access_key: str, token: str) -> Caller:
+        found = store.lookup(access_key, token)
+        assert found is not None  # a token that opens has a holder, or lookup raises
+        return found.caller
+
+    parts = ConsoleParts(
+        admin=flask.wsgi_app,
+        may=_may(deps),
+        http=http,
+        nodes=deps.nodes,
+        s3_client=clients.client,
+        secret_of=secret_of,
+        s3_url=partial(public_s3_url, running.config, deps.nodes),
+        viewers=viewers,
+        now_ms=now_ms,
+        region=settings.region,
+        cluster=bool(settings.node_id),
+        s3_url_guessed=not settings.public_s3_url,
+    )
+    options = SignInOptions(
+        example=(DEV_ACCESS_KEY, DEV_SECRET_KEY) if settings.dev else ("", ""),
+        provider=settings.oidc_button if settings.oidc_issuer else "",
+        roles=settings.oidc_roles,
+    )
+    sign_in = SignIn(_begin_session(deps, tokens), http, deps.nodes, viewers, options)
+    box = deps.sealer.box("console cookie")
+    cookies = CookieSeal(box.seal, box.open, tokens.open)
+    add_console(
+        flask,
+        parts,
+        Doors(cookies, caller_of, sign_in, _provider(running, sign_in, deps.sealer)),
+        lambda error: running.log.failure("console page failed", error),
+    )
+
+
+def _provider(running: WorkerProcess, sign_in: SignIn, sealer: Sealer) -> ProviderSignIn | None:
+    """The OIDC provider at which people can sign in."""
+    settings = running.config.settings
+    if not settings.oidc_issuer:
+        return None
+    # Here, because of the memory of what they load.
+    from app.adapters.identity_providers import IssuerHttpClient
+    from app.adapters.oidc_sign_in import OidcClient, OidcSignIn
+
+    client = OidcClient(
+        settings.oidc_issuer, settings.oidc_client_id, settings.oidc_client_secret, settings.oidc_scopes
+    )
+    provider = OidcSignIn(
+        client,
+        IssuerHttpClient(own_machine=settings.dev),
+        monotonic,
+        lambda reason: running.log.write("warning", "sign-in provider refused a code", reason=reason),
+    )
+    box = sealer.box("console sign-in")
+    return ProviderSignIn(
+        provider, sign_in, box.seal, box.open, lambda: token_urlsafe(32), now_ms, settings.public_console_url
+    )
+
+
+def public_s3_url(config: InheritedConfig, nodes: ConsoleNodes, host: str) -> str:
+    """Where people reach S3 who reached the console at `host`."""
+    settings = config.settings
+    own = f"{tls.scheme(settings, tls.S3)}://{Bind(host, config.s3_port)}"
+    url = (settings.public_s3_url or (nodes.s3().url if settings.node_id else own)).lower()
+    # Signatures cover the Host header, which browsers send in lower case and without the default port.
+    return url.removesuffix(":443" if url.startswith("https:") else ":80")
+
+
+def nodes_of_cluster(cluster: HeartbeatClient) -> ConsoleNodes:
+    """The gateways of a cluster."""
+    gateways = Gateways(cluster.health, _accepts, monotonic)
+    return ConsoleNodes(gateways.s3, gateways.admin, gateways.directory)
+
+
+def _accepts(url: str) -> bool:
+    parts = urlsplit(url)
+    port = parts.port or (443 if parts.scheme == "https" else 80)
+    try:
+        with socket.create_connection((parts.hostname or "", port), _CONNECT_SECONDS_MAX):
+            return True
+    except OSError:
+        return False
+
+
+def nodes_of_server(config: InheritedConfig) -> ConsoleNodes:
+    """The S3 port of `zapfs server`, whose other workers are on this machine."""
+    settings = config.settings
+    url = f"{tls.scheme(settings, tls.S3)}://{Bind(settings.s3_bind.local_host, config.s3_port)}"
+
+    def address() -> NodeAddress:
+        encrypted = tls.is_encrypted(settings, tls.S3)
+        return NodeAddress(url, tls.certificates(settings).certificates[0].leaf if encrypted else "")
+
+    return ConsoleNodes(address, directory=lambda: bool(settings.ldap_url))
+
+
+def _may(deps: ConsoleDeps) -> MayCall:
+    by_action = {endpoint.action: endpoint for endpoint in deps.endpoints}
+
+    def may(caller: Caller, action: str, parameters: Mapping[str, str]) -> bool:
+        endpoint = by_action.get(action)
+        # What other nodes serve is shown to the operator's root, and decided there for everybody.
+        return caller.root if endpoint is None else deps.authenticator.may(endpoint, caller, parameters)
+
+    return may
+
+
+def _begin_session(deps: ConsoleDeps, tokens: SessionTokens) -> Callable[[str, str], str]:
+    generator = credentials.generator()
+    issuer = SessionIssuer(deps.cluster, tokens.seal, CLOCK_AND_IDS, generator)
+    service = SecurityTokenService(deps.cluster, issuer)
+
+    def begin(access_key: str, secret: str) -> str:
+        caller = deps.authenticator.caller_with_secret(access_key, secret)
+        return service.console_session(RequestContext(caller, "", now_ms(), RequestTrace())).token
+
+    return begin

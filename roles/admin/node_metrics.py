@@ -1,0 +1,60 @@
+"""Builds a node's /metrics response from the metrics of its role and those common to all nodes."""
+
+import os
+from collections.abc import Callable
+from importlib.metadata import version
+from typing import Final
+
+from app.core.errors import StoreError
+from app.runtime.telemetry import metrics
+from app.runtime.telemetry.metrics import Labels, Readings
+from roles.node import inherited_config, tls
+from roles.node.process import WorkerProcess
+
+_ROLES: Final = {
+    inherited_config.MANAGER: "server",
+    inherited_config.MANAGER_ADMIN: "manager",
+    inherited_config.GATEWAY_AGENT: "metadata",
+    inherited_config.FILE_HOST_AGENT: "file",
+}
+"""Process -> the command that started its node."""
+
+
+def exposition(
+    running: WorkerProcess, unready: Callable[[], str], *parts: Callable[[], Readings]
+) -> Callable[[], tuple[bytes, str]]:
+    """For app.api.admin.app.Probes. `unready`: why the node cannot serve, "" when it can.
+
+    A part whose store is away is left out: the others are needed most then."""
+
+    def read() -> Readings:
+        found = dict(_own_readings(running, unready))
+        for part in (*parts, *running.readings):
+            try:
+                found |= part()
+            except StoreError as error:
+                running.log.write("warning", "metrics left out", reason=f"{type(error).__name__}: {error}")
+        return found
+
+    gauges = metrics.Gauges(read)
+    return lambda: (metrics.exposition(gauges), metrics.CONTENT_TYPE)
+
+
+def _own_readings(running: WorkerProcess, unready: Callable[[], str]) -> Readings:
+    settings = running.config.settings
+    labels = ("role", _ROLES[running.config.role]), ("release", version("zapfs"))
+    space = running.offload.call(os.statvfs, settings.data_dir)
+    tasks: dict[Labels, float] = {(("task", name),): seconds for name, seconds in running.unfinished_tasks().items()}
+    return {
+        "zapfs_ready": ("1 while /ready reports that this node is ready.", {labels: float(not unready())}),
+        "zapfs_data_dir_size_bytes": (
+            "Size of the file system that contains the data directory.",
+            float(space.f_blocks * space.f_frsize),
+        ),
+        "zapfs_data_dir_free_bytes": (
+            "Free bytes in the file system that contains the data directory.",
+            float(space.f_bavail * space.f_frsize),
+        ),
+        "zapfs_task_unfinished_seconds": ("Time for which a background task has had unfinished work.", tasks),
+        **tls.gauges(settings),
+    }

@@ -1,0 +1,53 @@
+"""Follows the managers in one process of a node, and writes the control state to disk for the other processes."""
+
+from collections.abc import Iterable
+from time import monotonic
+
+from app.adapters.cluster.client import ManagerAccess, RemoteCluster
+from app.adapters.cluster.local import StateFileMirror
+from app.config.settings import Settings
+from roles.node.data_dir import DataDir
+from roles.node.process import WorkerProcess
+
+
+def control_state_gauges(cluster: RemoteCluster) -> dict[str, tuple[str, float]]:
+    """Version of the control state, and how long no manager has confirmed it."""
+    return {
+        "zapfs_control_version": ("Version of the control state on this node.", float(cluster.state().version)),
+        "zapfs_control_unconfirmed_seconds": (
+            "Seconds since a manager with a leader confirmed the control state; 0 while one does.",
+            cluster.unconfirmed_s(),
+        ),
+    }
+
+
+def cut_off_warning(cluster: RemoteCluster) -> str:
+    """A warning while the control state may be old; "" otherwise."""
+    silent_s = int(cluster.unconfirmed_s())
+    return (
+        f"no connection to the managers for {silent_s} s; serving with the last known control state" if silent_s else ""
+    )
+
+
+def manager_access(settings: Settings, addresses: Iterable[str], cluster_id: str = "") -> ManagerAccess:
+    """The credentials with which this node connects to the managers at `addresses`."""
+    return ManagerAccess(
+        addresses, settings.node_id, settings.cluster_secret, cluster_id, settings.cluster_secret_secondary
+    )
+
+
+def follow_managers(running: WorkerProcess, *first: str) -> RemoteCluster:
+    """Connect to the managers, and write the control state to the data directory whenever it changes.
+
+    `first`: addresses to try before those of the settings."""
+    settings, log = running.config.settings, running.log
+    mirror = StateFileMirror(DataDir(settings.data_dir).cluster, running.offload.call)
+    saved = mirror.load()
+    cluster_id = saved.cluster_id if saved is not None else ""
+    access = manager_access(settings, (*first, *settings.managers), cluster_id)
+    cluster = RemoteCluster(access, monotonic)
+    mirror.start(lambda error: log.write("warning", "control state not written to disk", reason=str(error)))
+    cluster.start(mirror.save, lambda line: log.write("warning", "manager connection lost", reason=line), saved)
+    running.at_end(mirror.close)
+    running.at_end(cluster.close)
+    return cluster

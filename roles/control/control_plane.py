@@ -1,0 +1,177 @@
+"""Prepares the control state (accounts, keys, policies) at start-up, and builds the services that modify it.
+
+A new control state begins with a backup (restore_from) or with the accounts of a seed file (iam_seed).
+"""
+
+import json
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from app.adapters.cluster.backups import BackupFormat, size_in_command
+from app.adapters.cluster.local import CommandSocketServer, StateFileWriter
+from app.adapters.cluster.seed_file import SeedFile
+from app.adapters.kms.local import Sealer, sealing_key_id
+from app.config.secret_files import read_secret_file
+from app.config.settings import Settings
+from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, build_state
+from app.core.cluster.transitions import why_in_use
+from app.core.errors import CommandRefused, Corrupt
+from app.core.placement.local_disks import NODE_ID
+from app.ports.cluster import Cluster
+from app.services.cluster.backups import BackupCodec, Backups
+from app.services.cluster.disks import found_layout
+from app.services.context import ClockAndIds, CommandSubmitter
+from app.services.iam.iam import DryRunCluster, InvalidSeed, Seeder, SeedResult
+from app.services.kms import KmsKeys, MasterKeyRotation, SealFunctions
+from roles.control.credentials import RootCredentials, command_submitter, generator
+from roles.control.root_keys import RootKeys
+from roles.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
+from roles.node.process import WorkerProcess
+
+
+def serve_commands(running: WorkerProcess, cluster: Cluster) -> None:
+    """Submit the commands of this node's workers, which come by a local socket. Raises Unavailable."""
+    directory = DataDir(running.config.settings.data_dir).cluster
+    server = CommandSocketServer(directory, cluster, lambda error: running.log.failure("command failed", error))
+    running.at_end(server.close)
+
+
+def prepare_control_state(
+    directory: DataDir, sealer: Sealer, sources: ClockAndIds, settings: Settings, say: Callable[[str], object]
+) -> RootCredentials:
+    """Make sure that there are a root account with an access key and encryption keys, before the server starts. A new
+    control state is restored from the backup, or gets the accounts of the seed file. `say` gets a line for each thing
+    created. Returns the root credentials in force. Raises CannotStart, StoreError."""
+    backup = settings.restore_from
+    cluster = StateFileWriter(directory.cluster, create=not directory.database.exists() or backup is not None)
+    try:
+        if not cluster.state().accounts and directory.database.exists() and backup is None:
+            raise InvalidSetting(
+                f"{directory.cluster} has no accounts, because a restore did not finish: start again with restore_from"
+            )
+        if backup is not None and not cluster.state().accounts:
+            _restore(cluster, sealer, sources, backup)
+        root = RootKeys(settings, directory, sealer, sources).install(cluster, say)
+        KmsKeys(command_submitter(cluster, sources), sealer.seal_material, settings.region).ensure()
+        apply_seed(cluster, sealer, sources, settings, say)
+        return root
+    finally:
+        cluster.close()
+
+
+def _restore(cluster: Cluster, sealer: Sealer, sources: ClockAndIds, backup: Path) -> None:
+    submitter = command_submitter(cluster, sources)
+    rotation = master_key_rotation(submitter, sealer)
+    try:
+        document = backup.read_bytes()
+        if _has_disks(sealer, document):
+            found_layout(submitter)
+        control_state_backups(submitter, sealer, rotation).restore(document)
+    except (OSError, CommandRefused) as error:
+        raise InvalidSetting(f"restore_from: {backup}: {getattr(error, 'message', error)}") from error
+
+
+def _has_disks(sealer: Sealer, backup: bytes) -> bool:
+    """Whether a backup is of a server with disks, whose layout is restored too."""
+    with suppress(Corrupt):  # the restore says what is wrong
+        state = BackupFormat(sealer).decode(backup)
+        return bool(state.cluster_id) and state.placement.nodes.keys() <= {NODE_ID}
+    return False
+
+
+# --- backups, and rotation of the master key
+
+
+def master_key_rotation(submitter: CommandSubmitter, sealer: Sealer) -> MasterKeyRotation:
+    """Re-encrypts the secrets of the control state with a new master key."""
+    seals = SealFunctions(
+        sealer.seal,
+        sealer.unseal,
+        sealer.seal_material,
+        sealer.open_material,
+        sealing_key_id,
+        lambda: sealer.key_ids,
+    )
+    return MasterKeyRotation(submitter, seals)
+
+
+def control_state_backups(
+    submitter: CommandSubmitter,
+    sealer: Sealer,
+    rotation: MasterKeyRotation,
+    owns: Callable[[str], bool] = lambda _: False,
+) -> Backups:
+    """Backup and restore of the control state. `owns`: see Backups."""
+    form = BackupFormat(sealer)
+    return Backups(submitter, BackupCodec(form.encode, form.decode, size_in_command), rotation.unopenable_reason, owns)
+
+
+# --- the seed file of a new control state (setting iam_seed): checked before the start, applied once
+
+
+KEYS_FILE: Final = "seeded-keys.json"
+_PENDING_FILE: Final = "seeding"
+_DONE_FILE: Final = "seeded"
+"""Marks a seed as applied: seeded accounts that were deleted must not come back at the next start."""
+PrintLine = Callable[[str], object]
+
+
+def apply_seed(cluster: Cluster, sealer: Sealer, sources: ClockAndIds, settings: Settings, say: PrintLine) -> None:
+    """Create what the seed file lists, once; `say` gets a line for each. Raises CannotStart with line and reason before
+    anything is created; StoreError."""
+    if settings.iam_seed is None:
+        return
+    directory = DataDir(settings.data_dir).secrets
+    pending, done, kept = directory / _PENDING_FILE, directory / _DONE_FILE, directory / KEYS_FILE
+    if not pending.exists() and (why_in_use(cluster.state()) or done.exists() or kept.exists()):
+        if not done.exists():
+            with tolerating_full_disk():
+                write_durably(done, b"")
+        return
+    seeded, dry_run = dry_run_seed(cluster.state(), sealer, sources, settings)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_durably(pending, b"")
+    if seeded.keys:
+        found = json.loads(kept.read_bytes()) if kept.exists() else {}
+        found |= {
+            whose: {"access_key": one.access_key, "secret_key": one.secret_key} for whose, one in seeded.keys.items()
+        }
+        write_durably(kept, json.dumps(found, indent=1).encode() + b"\n")
+    for outcome in _submit_in_order(cluster, dry_run.commands):
+        if outcome.error:
+            raise InvalidSetting(f"iam_seed: {outcome.error}: {outcome.message}")
+    pending.replace(done)
+    for line in seeded.made:
+        say(f"seeded {line}")
+    if seeded.keys:
+        say(f"the generated secrets are in {kept}: distribute them to their users, then delete the file")
+
+
+def _submit_in_order(cluster: Cluster, commands: Sequence[Command]) -> Iterable[Outcome]:
+    """Submit in order. On one machine all are made durable together: a sync for each of thousands takes minutes."""
+    return cluster.submit_all(commands) if isinstance(cluster, StateFileWriter) else map(cluster.submit, commands)
+
+
+def check_seed(settings: Settings, sealer: Sealer, sources: ClockAndIds) -> None:
+    """Check the seed file at a first start, before credentials are generated and printed. Raises CannotStart."""
+    if settings.iam_seed is not None:
+        account = Account("0" * 12, "0" * 64, "root", "", 0, (AccessKey("root", b""),), root=True)
+        dry_run_seed(build_state(0, [account], (), {}), sealer, sources, settings)
+
+
+def dry_run_seed(
+    state: ClusterState, sealer: Sealer, sources: ClockAndIds, settings: Settings
+) -> tuple[SeedResult, DryRunCluster]:
+    """Apply the seed file to a copy of the state. Raises CannotStart."""
+    assert settings.iam_seed is not None
+    file = SeedFile(settings.iam_seed, lambda path: read_secret_file(path, private=True))
+    dry_run = DryRunCluster(state)
+    submitter = CommandSubmitter(dry_run, sources, generator())
+    try:
+        return Seeder(submitter, sealer.seal).create_missing(file.read()), dry_run
+    except Corrupt as error:
+        raise InvalidSetting(f"iam_seed: {error}") from error
+    except InvalidSeed as error:
+        raise InvalidSetting(f"iam_seed: {file.location_of(error.name)}: {error}") from error

@@ -1,0 +1,1 @@
+"""Selects, verifies and recovers the metadata database, and maintains its standbys."""

@@ -1,0 +1,1 @@
+"""Builds the background jobs: lifecycle, events, bucket migration, replication and tiering."""

@@ -1,0 +1,275 @@
+"""Starts background work: lifecycle rules, notifications and inventories; access logs in each S3 worker."""
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+import gevent
+
+from app.adapters.events.brokers import EventSender
+from app.adapters.standby.link import boot_id
+from app.api.s3.buckets import RuleConfigDeps
+from app.api.s3.request import RequestRecord
+from app.config.settings import Settings
+from app.core import limits
+from app.core.garbage_collection import ClockReading
+from app.core.model import Bucket
+from app.core.s3.access_log import AccessLogEntry
+from app.core.s3.headers import STANDARD
+from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.ports.metadata import MetadataStore
+from app.ports.storage import ChunkStore, ReadTracker
+from app.runtime.telemetry import metrics
+from app.runtime.telemetry.metrics import Readings
+from app.services import events
+from app.services.auth.authentication import AccountDirectory
+from app.services.auth.authorization import Authorizer
+from app.services.background.access_logs import AccessLogWriter
+from app.services.background.clock_guard import ClockGuard
+from app.services.background.garbage_collection import GarbageCollector, GcSettings
+from app.services.background.inventory import InventoryWriter
+from app.services.background.key_deletion import KeyDestroyer
+from app.services.background.lifecycle import (
+    LifecycleActions,
+    LifecycleSettings,
+    LifecycleStatus,
+    LifecycleSweeper,
+    StorageClassTransitions,
+)
+from app.services.background.rewriting import ChunkRewriter
+from app.services.events import DeliverySettings, EventDelivery
+from app.services.s3.buckets import RuleConfigs
+from app.services.s3.objects import Objects
+from app.services.storage.storage_classes import ProfileSelector, TransitionClasses
+from roles.jobs.notification_targets import event_targets
+from roles.jobs.transfers import BackgroundDeps, build_transfers
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+
+if TYPE_CHECKING:
+    from app.api.admin.endpoints import Endpoint
+
+Gauges = Callable[[], Readings]
+_DELIVERY_SECONDS: Final = 0.5
+_DEBUG_TURNS: Final = 4  # checks per shortened day (lifecycle_day_s)
+
+
+@dataclass(frozen=True, slots=True)
+class BackgroundWork:
+    """The running work, for the metrics and the admin API, which has its `endpoints`."""
+
+    sweep: LifecycleSweeper
+    deliveries: EventDelivery
+    endpoints: Sequence["Endpoint"]
+    more_gauges: Sequence[Gauges] = ()
+
+    def gauges(self) -> Readings:
+        """Name -> (help, value)."""
+        counts = self.deliveries.counts
+        found: dict[str, Any] = {name: value for each in self.more_gauges for name, value in each().items()}
+        return found | metrics.counters(
+            {
+                "zapfs_lifecycle_acted": (
+                    "Versions and uploads on which lifecycle rules acted.",
+                    self.sweep.outcomes.get("acted", 0),
+                ),
+                "zapfs_lifecycle_kept": (
+                    "Lifecycle actions skipped because of a lock or a change.",
+                    self.sweep.outcomes.get("kept", 0),
+                ),
+                "zapfs_lifecycle_failed": ("Lifecycle actions that failed.", self.sweep.outcomes.get("failed", 0)),
+                "zapfs_notifications_delivered": ("Events that targets accepted.", counts.delivered),
+                "zapfs_notifications_failed": ("Deliveries of events that failed and are retried.", counts.failed),
+                "zapfs_notifications_dropped": ("Events that were dropped.", counts.dropped),
+            }
+        )
+
+
+def lease_holder(settings: Settings) -> str:
+    """The name of this node in leases. It stays the same after a restart."""
+    return settings.node_id or "manager"
+
+
+def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool] = bool) -> BackgroundWork:
+    """Start lifecycle rules, notifications, inventories, replication, tiers and migrations. Notifications stay queued
+    while `is_muted()`."""
+    from app.api.admin.buckets import lifecycle_endpoints  # here, because S3 workers need this module without them
+    from roles.jobs import bucket_migration as migration
+    from roles.jobs import replication, tiers
+
+    settings, store = running.config.settings, deps.store
+    transitions = _transitions(running, deps)
+    lifecycle = _lifecycle(running, deps, transitions)
+    every_s = float(settings.lifecycle_interval_s)
+    if settings.lifecycle_day_s:
+        every_s = min(every_s, settings.lifecycle_day_s / _DEBUG_TURNS)
+    running.run_every_until_idle("lifecycle", every_s, lifecycle.turn)
+    deliveries = EventDelivery(
+        store,
+        CLOCK_AND_IDS,
+        DeliverySettings(event_targets(settings), settings.region, settings.notification_retention_days * 86_400_000),
+        EventSender().send,
+        lambda reason: running.log.write("warning", "event dropped", reason=reason),
+        running.failure_reporter("notifications", "events wait for their target"),
+    )
+    running.run_job("notifications", _DELIVERY_SECONDS, lambda: is_muted() or deliveries.run(lease_holder(settings)))
+    transfers = build_transfers(running, deps)
+    inventories = InventoryWriter(
+        store,
+        transfers.objects,
+        CLOCK_AND_IDS,
+        lease_holder(settings),
+        LifecycleClock(settings.lifecycle_day_s * 1000),
+        running.failure_reporter("inventory", "inventory failed"),
+    )
+    running.run_job("inventory", every_s, inventories.run)
+    _start_key_deletion(running, deps)
+    replicating = replication.start(running, deps, transfers, lease_holder(settings))
+    tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings))
+    moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)])
+    parts = replicating, tiering, moving
+    endpoints = [
+        *lifecycle_endpoints(LifecycleStatus(store, lifecycle)),
+        *(one for part in parts for one in part.endpoints),
+    ]
+    return BackgroundWork(lifecycle, deliveries, endpoints, [part.gauges for part in parts])
+
+
+def _start_key_deletion(running: WorkerProcess, deps: BackgroundDeps) -> None:
+    def log(key_id: str) -> None:
+        running.log.write("warning", "KMS key destroyed", reason=f"the waiting period of {key_id} has ended")
+
+    guard = _clock_guard(running.config.settings, deps.store)
+    destroyer = KeyDestroyer(deps.store, deps.cluster, guard, CLOCK_AND_IDS.new_id, log)
+    running.run_job("key deletion", limits.KMS_DELETION_CHECK_SECONDS, destroyer.run)
+
+
+def garbage_collector(
+    running: WorkerProcess, store: MetadataStore, chunks: ChunkStore, reads: ReadTracker
+) -> GarbageCollector:
+    """The garbage collector of this node. The caller runs it."""
+    settings = running.config.settings
+
+    def warn(event: str, count: int, reason: str) -> None:
+        running.log.write("warning", event, count=count, reason=reason)
+
+    grace_ms, quarantine_ms = settings.gc_grace_s * 1000, settings.gc_quarantine_days * DAY_MS
+    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, _clock_guard(settings, store), warn)
+    return GarbageCollector(store, chunks, reads, CLOCK_AND_IDS, chosen)
+
+
+def _clock_guard(settings: Settings, store: MetadataStore) -> ClockGuard:
+    boot = boot_id()
+
+    def read_clock() -> ClockReading:
+        return ClockReading(now_ms(), boot, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000)
+
+    return ClockGuard(store, lease_holder(settings), read_clock)
+
+
+def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, float]]:
+    """Name -> (help, value) of garbage collection and storage."""
+    status = gc.status()
+    safety = status.safety
+    return {
+        "zapfs_gc_paused": ("1 while garbage collection is paused.", int(safety.paused)),
+        "zapfs_gc_too_many_orphans": ("1 while orphaned blobs wait for confirmation.", int(safety.too_many_orphans)),
+        "zapfs_gc_quarantined_blobs": (
+            "Quarantined blobs that the database does not reference.",
+            safety.quarantined_blobs,
+        ),
+        "zapfs_gc_quarantined_bytes": ("Stored bytes of quarantined blobs.", safety.quarantined_bytes),
+        "zapfs_gc_references_without_owner": (
+            "Chunk references that belong to no object, a sign of a damaged database.",
+            safety.references_without_owner,
+        ),
+        "zapfs_clock_jump_seconds": ("Unconfirmed forward jump of the clock.", safety.clock_jump_s),
+        "zapfs_lifecycle_paused": ("1 while lifecycle rules are paused.", int(safety.lifecycle_paused)),
+        "zapfs_gc_waiting_intents": ("Uploads not committed yet.", status.waiting.intents),
+        "zapfs_gc_waiting_contents": (
+            "Released object contents that are waiting for garbage collection.",
+            status.waiting.outbox,
+        ),
+        "zapfs_gc_waiting_blobs": ("Unreferenced blobs that wait for gc_grace_s.", status.waiting.blobs_waiting),
+        "zapfs_notifications_waiting": ("Events not delivered yet.", gc.counting.events()),
+        "zapfs_chunks": ("Chunks in use.", status.waiting.chunks),
+        "zapfs_chunk_references": ("References to chunks.", status.waiting.chunk_references),
+        "zapfs_chunk_bytes_live": ("Bytes of stored blobs.", status.chunks.bytes_live),
+        "zapfs_chunk_bytes_allocated": (
+            "Bytes of disk space that the chunk store uses.",
+            status.chunks.bytes_allocated,
+        ),
+        "zapfs_disk_free_bytes": ("Bytes of disk space that can still be written.", status.chunks.bytes_free),
+    }
+
+
+def rule_config_deps(
+    settings: Settings, store: MetadataStore, guard: Authorizer, profiles: ProfileSelector
+) -> RuleConfigDeps:
+    """What the handlers of bucket configurations with background work need."""
+    classes = TransitionClasses(settings.storage_classes, profiles)
+    return RuleConfigDeps(RuleConfigs(store, guard), classes, event_targets(settings).keys())
+
+
+def start_access_logs(
+    running: WorkerProcess, store: MetadataStore, objects: Objects, directory: AccountDirectory
+) -> AccessLogWriter:
+    """Write access logs periodically and at the end of the worker."""
+    settings = running.config.settings
+    dropped = running.failure_reporter("access-logs", "access log lines dropped")
+    logs = AccessLogWriter(store, objects, directory, CLOCK_AND_IDS, settings.region, dropped)
+    running.run_every("access-logs", settings.access_log_interval_s, logs.flush)
+    running.at_end(logs.flush)
+    return logs
+
+
+def access_log_entry(bucket: Bucket, record: RequestRecord) -> AccessLogEntry:
+    """The access log line of a finished request."""
+    details = record.details()
+    return AccessLogEntry(
+        now_ms(),
+        bucket.owner,
+        bucket.name,
+        record.remote,
+        details.requester or details.canonical_id,
+        record.request_id,
+        record.operation,
+        record.method,
+        details.key,
+        details.target,
+        record.status,
+        record.code,
+        record.bytes_out,
+        int(record.seconds * 1000),
+        details.referer,
+        details.user_agent,
+        details.version_id,
+        details.host_id,
+        details.signature_version,
+        details.auth_type,
+        details.host,
+    )
+
+
+def _transitions(running: WorkerProcess, deps: BackgroundDeps) -> StorageClassTransitions:
+    settings, store = running.config.settings, deps.store
+    grace_ms = settings.gc_grace_s * 1000
+    rewriter = ChunkRewriter(store, deps.chunks, deps.profiles, running.offload, CLOCK_AND_IDS, grace_ms)
+    classes = TransitionClasses({*settings.storage_classes, STANDARD}, deps.profiles)
+    return StorageClassTransitions(store, classes, rewriter.rewrite, deps.profiles)
+
+
+def _lifecycle(running: WorkerProcess, deps: BackgroundDeps, transitions: StorageClassTransitions) -> LifecycleSweeper:
+    settings, store = running.config.settings, deps.store
+    expiring = LifecycleActions(store, CLOCK_AND_IDS, transitions, events.system_event_tasks)
+    clock = LifecycleClock(settings.lifecycle_day_s * 1000)
+    jump_ms = _clock_guard(settings, store).jump_ms
+    failed = running.failure_reporter("lifecycle", "lifecycle failed")
+    bytes_min = settings.lifecycle_transition_bytes_min
+    pace = LifecycleSettings(lease_holder(settings), clock, bytes_min, _pause, jump_ms, failed)
+    return LifecycleSweeper(store, CLOCK_AND_IDS, expiring, pace)
+
+
+def _pause(rows: int) -> None:
+    """Limit the rate at which rows are read."""
+    gevent.sleep(rows / limits.SWEEP_ROWS_PER_SECOND)

@@ -1,0 +1,85 @@
+"""Builds the background worker and the admin operations of bucket migration."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import gevent
+
+from app.api.admin.endpoints import Endpoint
+from app.api.admin.migrations import migration_endpoints
+from app.core.s3.migration import Obstacle
+from app.runtime.telemetry.metrics import Labels, Readings
+from app.services.auth.authentication import AccountDirectory
+from app.services.auth.principals import PrincipalTranslator
+from app.services.bucket_migration.admin import MigrationParts, Migrations
+from app.services.bucket_migration.bucket_setup import AdoptionRules, BucketAdopter
+from app.services.bucket_migration.verify import BucketComparer
+from app.services.bucket_migration.worker import MigrationJob
+from app.services.s3.buckets import BucketDefaults
+from roles.jobs.read_through import CopierDeps, build_copier
+from roles.jobs.transfers import BackgroundDeps
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+
+_TURN_SECONDS: Final = 2.0
+
+
+class MigrationWork(NamedTuple):
+    """What a node offers operators."""
+
+    endpoints: Sequence[Endpoint]
+    gauges: Callable[[], Readings]
+
+
+def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Sequence[str]) -> MigrationWork:
+    """Start to copy. `holder`: this node's name in leases. `arns`: of notification targets."""
+    settings, cluster = running.config.settings, deps.cluster
+    copier = build_copier(
+        running, CopierDeps(deps.store, deps.chunks, AccountDirectory(deps.cluster), deps.sealing, deps.profiles)
+    )
+    report = running.failure_reporter("migrations", "migration deferred")
+
+    def failed(_level: str, _event: str, task: str, bucket: str, reason: str) -> None:
+        report(f"{task}, bucket {bucket}: {reason}" if bucket else f"{task}: {reason}")
+
+    job = MigrationJob(deps.store, copier, deps.remotes, CLOCK_AND_IDS, holder, failed)
+    running.run_job("migrations", _TURN_SECONDS, job.turn)
+    running.at_end(job.stop)
+    defaults = BucketDefaults(settings.object_ownership, settings.block_public_access, settings.encrypt_by_default)
+    classes = {*settings.storage_classes, "STANDARD"}
+    rules = AdoptionRules(
+        defaults, PrincipalTranslator(cluster), lambda name: name in classes or deps.profiles.knows(name), arns
+    )
+    comparer = BucketComparer(deps.store, copier, partial(gevent.sleep, 0))
+    parts = MigrationParts(
+        deps.store, cluster.state, deps.remotes, BucketAdopter(rules), comparer, CLOCK_AND_IDS, holder
+    )
+    migrations = Migrations(parts)
+    return MigrationWork(migration_endpoints(migrations), partial(_gauges, migrations))
+
+
+def _gauges(migrations: Migrations) -> Readings:
+    """By migration, of those that are not finished."""
+    copied: dict[Labels, float] = {}
+    size: dict[Labels, float] = {}
+    failed: dict[Labels, float] = {}
+    waiting: dict[Labels, float] = {}
+    stalled: dict[Labels, float] = {}
+    for migration, progress in migrations.list_migrations():
+        if migration.state in ("finished", "cancelled"):
+            continue
+        labels, buckets = (("migration", migration.name),), progress.values()
+        copied[labels] = sum(bucket.copied for bucket in buckets)
+        size[labels] = sum(bucket.copied_bytes for bucket in buckets)
+        failed[labels] = sum(max(bucket.open, bucket.failed) for bucket in buckets)
+        waiting[labels] = sum(not bucket.passes for bucket in buckets)
+        for obstacle in Obstacle:
+            count = sum(bucket.obstacle is obstacle for bucket in buckets)
+            stalled[*labels, ("reason", obstacle.name.lower())] = count
+    return {
+        "zapfs_migration_copied_versions": ("Versions and delete markers copied from another store.", copied),
+        "zapfs_migration_copied_bytes": ("Bytes copied from another store.", size),
+        "zapfs_migration_failed_keys": ("Keys that could not be copied in the last pass.", failed),
+        "zapfs_migration_buckets_waiting": ("Buckets that have not been copied completely yet.", waiting),
+        "zapfs_migration_buckets_stalled": ("Buckets whose last pass failed, or that cannot finish.", stalled),
+    }

@@ -1,0 +1,107 @@
+"""Builds replication in the process that does background work."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from app.adapters.kms.local import Sealer, SessionTokens
+from app.adapters.node_http import KeptConnections
+from app.adapters.remotes import RemoteClient
+from app.adapters.s3_client import S3Clients
+from app.api.admin.endpoints import Endpoint
+from app.api.admin.replication import replication_endpoints
+from app.core import limits
+from app.core.cluster.remotes import Remote
+from app.core.cluster.sessions import CONSOLE, ROOT, Party
+from app.core.errors import Unavailable
+from app.ports.cluster import Cluster
+from app.ports.remotes import Remotes, RemoteStore
+from app.services.iam.sts import SessionGrant, SessionIssuer
+from app.services.replication.admin import ReplicationStatus
+from app.services.replication.sender import ReplicaSender
+from app.services.replication.worker import ReplicationDeps, Replicator
+from roles.admin import console
+from roles.control import credentials
+from roles.jobs.remotes import CLOCKS, remote_clients
+from roles.jobs.transfers import BackgroundDeps, Transfers
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+
+_OWN: Final = "this server"
+
+
+class OwnStore:
+    """The S3 port of this node as a remote: buckets here are replicated to each other as to any ZapFS. Requests are
+    signed with temporary credentials of the operator's root user."""
+
+    def __init__(self, running: WorkerProcess, cluster: Cluster, sealer: Sealer) -> None:
+        settings = running.config.settings
+        self._cluster = cluster
+        self._nodes = console.nodes_of_server(running.config)
+        self._clients = S3Clients(KeptConnections(), settings.region, signs_bodies=False)
+        self._issuer = SessionIssuer(cluster, SessionTokens(sealer).seal, CLOCK_AND_IDS, credentials.generator())
+        self._region = settings.region
+        self._client: RemoteClient | None = None
+        self._renewed_ms = 0
+
+    def get(self) -> RemoteStore:
+        """The client, with credentials for half an hour at least. Raises Unavailable without an operator's account."""
+        if self._client is None or now_ms() > self._renewed_ms:
+            root = next((account for account in self._cluster.state().accounts.values() if account.root), None)
+            if root is None:
+                raise Unavailable("the control state has no root account yet")
+            acts = Party(ROOT, root.account_id, root.created_ms)
+            grant = SessionGrant(CONSOLE, acts, (), "", limits.SESSION_ROOT_SECONDS_MAX)
+            session = self._issuer.issue(root, grant, "", ())
+            address, access_key = self._nodes.s3(), session.session.access_key
+            connect = partial(self._clients.client, address, access_key, session.session.secret, session.token)
+            remote = Remote(_OWN, address.url, self._region, access_key, b"", 0)
+            self._client = RemoteClient(remote, connect, CLOCKS)
+            self._renewed_ms = now_ms() + limits.SESSION_ROOT_SECONDS_MAX * 500
+        return self._client
+
+
+def remotes_and_own_store(
+    running: WorkerProcess, cluster: Cluster, sealer: Sealer
+) -> tuple[Remotes, Callable[[], RemoteStore]]:
+    """`remotes` and `own_store` of BackgroundDeps."""
+    return remote_clients(cluster, sealer), OwnStore(running, cluster, sealer).get
+
+
+class Replication(NamedTuple):
+    """`gauges`: name -> (help, value)."""
+
+    endpoints: Sequence[Endpoint]
+    gauges: Callable[[], Mapping[str, tuple[str, float]]]
+
+
+def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, holder: str) -> Replication:
+    """Replicate what buckets queue."""
+    replicator = Replicator(
+        ReplicationDeps(
+            deps.store,
+            ReplicaSender(transfers.outgoing),
+            lambda name: transfers.remotes.get(name) if name else deps.own_store(),
+            CLOCK_AND_IDS,
+            holder,
+            running.failure_reporter("replication", "version not replicated"),
+        )
+    )
+    running.at_end(replicator.close)
+    running.run_job("replication", limits.REPLICATION_TURN_SECONDS, replicator.turn)
+
+    status = ReplicationStatus(deps.store, CLOCK_AND_IDS, deps.own_store)
+    running.run_every("replication backlog", limits.COUNT_SECONDS, status.measure)
+
+    def gauges() -> Mapping[str, tuple[str, float]]:
+        counts, backlog = replicator.counts, status.backlog
+        return {
+            "zapfs_replication_waiting": ("Versions waiting to be replicated.", backlog.versions),
+            "zapfs_replication_lag_seconds": (
+                "Age in seconds of the oldest version waiting to be replicated.",
+                backlog.lag_s,
+            ),
+            "zapfs_replication_completed_total": ("Versions replicated.", counts.completed),
+            "zapfs_replication_failed_total": ("Versions that a destination rejected.", counts.failed),
+        }
+
+    return Replication(replication_endpoints(status), gauges)

@@ -1,0 +1,72 @@
+"""Builds the worker that moves versions to and from tiers, and the admin operations of tiers."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import gevent
+
+from app.api.admin.endpoints import Endpoint
+from app.api.admin.tiers import tier_endpoints
+from app.core.s3.lifecycle import LifecycleClock
+from app.services import events
+from app.services.background.lifecycle import StorageClassTransitions
+from app.services.tiering.admin import TierSettings
+from app.services.tiering.remote_objects import TierObjects
+from app.services.tiering.worker import TierSettings as WorkerSettings
+from app.services.tiering.worker import TierStores, TierWorker
+from roles.control import credentials
+from roles.jobs.transfers import BackgroundDeps, Transfers
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+
+_SECONDS: Final = 1.0
+_COUNT_SECONDS: Final = 15.0
+
+
+class Tiering(NamedTuple):
+    """The running work, for the metrics and the admin API."""
+
+    endpoints: Sequence[Endpoint]
+    gauges: Callable[[], Mapping[str, tuple[str, float]]]
+
+
+def start(
+    running: WorkerProcess,
+    deps: BackgroundDeps,
+    transfers: Transfers,
+    transitions: StorageClassTransitions,
+    holder: str,
+) -> Tiering:
+    """Start moving, restoring and deleting."""
+    objects = TierObjects(transfers.reader, transfers.remotes, CLOCK_AND_IDS.new_id, gevent.sleep)
+    worker = TierWorker(
+        deps.store,
+        CLOCK_AND_IDS,
+        TierStores(transfers.reader, transfers.writer, objects, deps.profiles, transitions, deps.sealing),
+        WorkerSettings(
+            holder,
+            LifecycleClock(running.config.settings.lifecycle_day_s * 1000),
+            events.system_event_tasks,
+            running.failure_reporter("tiers", "tier task failed"),
+        ),
+    )
+    running.run_job("tiers", _SECONDS, worker.step)
+    running.at_end(worker.close)
+    running.run_every_until_idle("tiers emptied", _COUNT_SECONDS, worker.empty)
+    running.run_every("tier counts", _COUNT_SECONDS, worker.count)
+    submitter = credentials.command_submitter(deps.cluster, CLOCK_AND_IDS)
+    settings = TierSettings(submitter, deps.store, transfers.remotes)
+    return Tiering(tier_endpoints(settings), partial(_gauges, worker))
+
+
+def _gauges(worker: TierWorker) -> Mapping[str, tuple[str, float]]:
+    """Name -> (help, value)."""
+    counts = worker.counts
+    return {
+        "zapfs_tier_moved_total": ("Versions whose data was moved to a tier.", counts.moved),
+        "zapfs_tier_moved_bytes_total": ("Bytes moved to tiers.", counts.moved_bytes),
+        "zapfs_tier_restored_total": ("Versions restored from a tier.", counts.restored),
+        "zapfs_tier_restored_bytes_total": ("Bytes restored from tiers.", counts.restored_bytes),
+        "zapfs_tier_failures_total": ("Failed attempts to move, restore or delete data in a tier.", counts.failed),
+        "zapfs_tier_waiting": ("Versions waiting to be moved to a tier.", counts.waiting),
+    }

@@ -1,0 +1,66 @@
+"""Builds the services with which background tasks write local objects and send them to other S3 servers."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from app.adapters.shared_counters import FileReadTracker
+from app.core import limits
+from app.ports.cluster import Cluster
+from app.ports.metadata import MetadataStore
+from app.ports.remotes import Remotes, RemoteStore
+from app.ports.storage import ChunkStore
+from app.runtime.buffers import BufferPool
+from app.services.auth.acls import AclResolver
+from app.services.auth.authentication import AccountDirectory
+from app.services.auth.authorization import Authorizer
+from app.services.s3.objects import NewObjectBuilder, Objects
+from app.services.storage.encryption import ObjectEncryption
+from app.services.storage.outgoing import OutgoingObjects
+from app.services.storage.reader import ObjectReader
+from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
+from app.services.storage.writer import ObjectWriter
+from roles.node.data_dir import DataDir
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+
+
+class BackgroundDeps(NamedTuple):
+    """What the background work needs. `own_store()`: this store as a remote."""
+
+    store: MetadataStore
+    chunks: ChunkStore
+    cluster: Cluster
+    sealing: ObjectEncryption
+    remotes: Remotes
+    own_store: Callable[[], RemoteStore]
+    profiles: ProfileSelector = NO_PROFILES
+
+
+class Transfers(NamedTuple):
+    """`objects`: writes and reads objects here, in the name of any caller. `outgoing`: sends versions to remotes.
+    `reader`, `writer`: of their bytes alone."""
+
+    objects: Objects
+    outgoing: OutgoingObjects
+    remotes: Remotes
+    reader: ObjectReader
+    writer: ObjectWriter
+
+
+def build_transfers(running: WorkerProcess, deps: BackgroundDeps) -> Transfers:
+    """Garbage collection keeps what these still read."""
+    settings, store = running.config.settings, deps.store
+    directory = AccountDirectory(deps.cluster)
+    authorizer, ownership = Authorizer(store, directory), AclResolver(directory)
+    builder = NewObjectBuilder(authorizer, ownership, deps.sealing, settings.storage_classes, deps.profiles)
+    pool = BufferPool(limits.TRANSFER_CHUNKS * limits.CHUNK_BYTES_MAX)
+    blobs = ObjectWriter(store, deps.chunks, pool, running.offload, CLOCK_AND_IDS)
+    reader = ObjectReader(store, deps.chunks, CLOCK_AND_IDS, lambda: deps.remotes)
+    reads = FileReadTracker(DataDir(settings.data_dir).reads)
+    running.run_every("reads here", limits.READ_TRACKER_SECONDS, lambda: reads.publish(reader.oldest_ms()))
+    return Transfers(
+        Objects(store, blobs, reader, authorizer, builder, settings.inline_bytes),
+        OutgoingObjects(store, reader, deps.sealing),
+        deps.remotes,
+        reader,
+        blobs,
+    )

@@ -1,0 +1,1 @@
+"""What every process needs: its settings, data directory, addresses, TLS and shutdown."""

@@ -1,0 +1,375 @@
+"""The data directory: its paths, its marker file, and the lock that restricts it to one server.
+
+A server that finds its directory removed or replaced while it runs ends without writing anything there.
+"""
+
+import errno
+import fcntl
+import json
+import os
+import shutil
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from app.core.errors import Unavailable
+from app.runtime.durable_files import sync_directory
+from roles.node.inherited_config import InheritedConfig
+
+MARKER = "zapfs.json"
+LOCK = "lock"
+RESTORING = "restoring"  # the folder of an unfinished `zapfs backup restore`
+FORMAT_VERSION = 2  # 1: the first release; it reads neither this one's control state nor its metadata
+_LEFTOVER_SECONDS = 5.0  # a killed server's last process may still be finishing a write to the disk
+_LEFTOVER_TRIES = 100
+_TOLERATED = frozenset({LOCK, MARKER + ".tmp", "lost+found"})  # in a directory that has no marker yet
+LOST_ADVICE = "the server stops without modifying it. Restore the correct directory, then start the server again"
+
+
+class CannotStart(Exception):
+    """The process must not start. The text is a line for the operator, `code` the exit code."""
+
+    code = 1
+
+
+class InvalidSetting(CannotStart):
+    """A setting is missing or wrong, or the data belongs to another node or release. Exit code 2 tells systemd not to
+    restart the server: only an operator can change that."""
+
+    code = 2
+
+
+class DataDirInUse(CannotStart):
+    """Another process holds the lock."""
+
+
+@dataclass(frozen=True, slots=True)
+class DataDir:
+    """Paths below the data directory."""
+
+    root: Path
+
+    @property
+    def database(self) -> Path:
+        return self.root / "metadata" / "zapfs.db"
+
+    @property
+    def device(self) -> Path:
+        """The only device of `zapfs server`."""
+        return self.root / "chunks" / "device-0"
+
+    @property
+    def cluster(self) -> Path:
+        return self.root / "cluster"
+
+    @property
+    def secrets(self) -> Path:
+        return self.root / "secrets"
+
+    @property
+    def run(self) -> Path:
+        """Files of the current run; emptied at each start."""
+        return self.root / "run"
+
+    @property
+    def metrics(self) -> Path:
+        return self.run / "metrics"
+
+    @property
+    def rates(self) -> Path:
+        """Counters for rate limits, which the workers share."""
+        return self.run / "rates"
+
+    @property
+    def traces(self) -> Path:
+        """Details of recent requests, written by the workers."""
+        return self.root / "traces"
+
+    @property
+    def key_use(self) -> Path:
+        """When access keys were last used at this node."""
+        return self.root / "key-use.json"
+
+    @property
+    def history(self) -> Path:
+        """What this node did and stored over time."""
+        return self.root / "history"
+
+    @property
+    def changes(self) -> Path:
+        """The newest changes that administrators made, where no audit file is set."""
+        return self.history / "changes.log"
+
+    @property
+    def reads(self) -> Path:
+        """The start time of each worker's oldest running read."""
+        return self.run / "reads"
+
+
+def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
+    """Create the data directory or check its marker, and take its lock.
+
+    `owner`: the cluster node it belongs to, "" for `zapfs server`; it can never change. Returns the descriptor of the
+    lock, which is held as long as any process has it open. The marker is durable when this returns. Raises CannotStart
+    if the directory is not writable or in use, InvalidSetting if it is another node's, newer or not ZapFS's.
+    """
+    _check_writable(root)
+    fresh = _check_marker(root)
+    if not fresh:
+        _check_owner(root, owner)
+    lock = take_lock(root)
+    if fresh:
+        create_marker(root, cluster_id, now_ms, owner)
+    else:
+        _upgrade_marker(root)
+    return lock
+
+
+def create_marker(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> None:
+    """Make a directory a data directory, durably. Raises CannotStart."""
+    _write_marker(root, {"format": "zapfs", "cluster_id": cluster_id, "created_ms": now_ms, "owner": owner})
+
+
+def is_marker(data: bytes) -> bool:
+    """Whether these bytes are a marker of any release."""
+    try:
+        content = json.loads(data)
+        return content["format"] == "zapfs" and isinstance(content["version"], int)
+    except (ValueError, LookupError, TypeError):
+        return False
+
+
+def read_owner(root: Path) -> str | None:
+    """The cluster node that a data directory belongs to, "" for `zapfs server`; None without a readable marker."""
+    try:
+        return str(json.loads((root / MARKER).read_bytes()).get("owner", ""))
+    except (OSError, ValueError, AttributeError):
+        return None
+
+
+def why_lost(root: Path, lock: int) -> str:
+    """Why `root` is no longer the directory whose lock is held; "" while it is, or while that cannot be checked.
+
+    Who removes or renames the directory of a running server and makes it again, perhaps for another server, finds in it
+    what that one stored: this one must end, and touch nothing by its path."""
+    own = os.fstat(lock)
+    return _why_replaced(f"data directory {root}", root / LOCK, (own.st_dev, own.st_ino))
+
+
+class WatchedDirectory:
+    """A directory that a child locks by itself; it is the one that was there first."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._first: tuple[int, int] | None = None
+
+    def why_lost(self) -> str:
+        """As the function `why_lost`."""
+        if self._first is None:
+            with suppress(OSError):
+                found = self._path.stat()
+                self._first = found.st_dev, found.st_ino
+            return ""
+        return _why_replaced(f"directory {self._path}", self._path, self._first)
+
+
+def _why_replaced(what: str, path: Path, own: tuple[int, int]) -> str:
+    try:
+        found = path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return f"{what} was removed or renamed while the server was running: {LOST_ADVICE}"
+    except OSError:
+        return ""
+    same = (found.st_dev, found.st_ino) == own
+    return "" if same else f"{what} was replaced while the server was running: {LOST_ADVICE}"
+
+
+def change_working_directory(config: InheritedConfig) -> InheritedConfig:
+    """Make the data directory this process's working directory, and `data_dir` relative to it: files stay in the
+    directory that was locked even if another one takes its path. Raises Unavailable when it is gone already."""
+    try:
+        os.chdir(config.settings.data_dir)
+    except OSError as error:
+        raise Unavailable(f"data directory {config.settings.data_dir}: {error.strerror}") from error
+    reason = why_lost(Path(), config.lock) if config.lock >= 0 else ""
+    if reason:
+        raise Unavailable(reason)
+    return replace(config, settings=replace(config.settings, data_dir=Path()))
+
+
+@contextmanager
+def inspect_data_dir(root: Path) -> Iterator[bool]:
+    """Inspect a data directory from another process than its server. True when no server uses it; none can start then.
+
+    Raises CannotStart unless `root` is a data directory of this or an older format.
+    """
+    if not (root / MARKER).exists():
+        raise CannotStart(f"{root} is not a ZapFS data directory: it has no {MARKER}")
+    _check_marker(root)
+    try:
+        lock = take_lock(root)
+    except DataDirInUse:
+        yield False
+        return
+    try:
+        yield True
+    finally:
+        os.close(lock)
+
+
+def create_directories(directory: DataDir) -> None:
+    """Create the directories, and empty `run`. Raises CannotStart."""
+    try:
+        shutil.rmtree(directory.run, ignore_errors=True)
+        for path in (
+            directory.database.parent,
+            directory.device.parent,
+            directory.cluster,
+            directory.metrics,
+            directory.reads,
+        ):
+            path.mkdir(parents=True, exist_ok=True)
+        directory.secrets.mkdir(mode=0o700, exist_ok=True)
+        directory.secrets.chmod(0o700)
+        sync_directory(directory.root)  # a new directory must be durable before files in it can be
+    except PermissionError as error:
+        user = f"{os.geteuid()}:{os.getegid()}"
+        raise InvalidSetting(
+            f"{error.filename} is not accessible to this user, possibly because the server was once started as root. "
+            f"Run chown -R {user} {directory.root}"
+        ) from error
+    except OSError as error:
+        raise CannotStart(f"data directory {directory.root} is not writable: {error.strerror}") from error
+
+
+def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
+    """Create or replace a small file atomically; it is durable when this returns. Raises OSError."""
+    fresh = path.with_name(path.name + ".tmp")
+    fresh.unlink(missing_ok=True)
+    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    fresh.replace(path)
+    sync_directory(path.parent)
+
+
+@contextmanager
+def tolerating_full_disk() -> Iterator[None]:
+    """For writes that a start does not need: a server must start on a full disk, so that objects can be deleted."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+
+
+def _check_writable(root: Path) -> None:
+    try:
+        root.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise CannotStart(f"data directory {root} cannot be created: {error.strerror}") from error
+    if not os.access(root, os.W_OK | os.X_OK):
+        raise CannotStart(f"data directory {root} is not writable: {_why_not_writable(root)}")
+
+
+def _why_not_writable(root: Path) -> str:
+    """The likely cause and the next step."""
+    owner, own = root.stat().st_uid, os.geteuid()
+    if own in (0, owner):
+        return "its file system or its permissions do not allow writing"
+    return (
+        f"it belongs to user {owner}, but the server runs as user {own}. Run `chown -R {own} {root}`, or start the "
+        "server as the owner"
+    )
+
+
+def _check_marker(root: Path) -> bool:
+    """Whether the directory is new and needs a marker. Raises CannotStart."""
+    marker = root / MARKER
+    try:
+        content = json.loads(marker.read_bytes())
+    except FileNotFoundError:
+        others = sorted(path.name for path in root.iterdir() if path.name not in _TOLERATED)
+        if RESTORING in others:
+            raise InvalidSetting(
+                f"data directory {root} has an unfinished restore: repeat `zapfs backup restore` to complete it"
+            ) from None
+        if others == ["metadata"] and DataDir(root).database.exists():
+            return True  # the database of a server that becomes a cluster: docs/disks.md
+        if others:
+            raise InvalidSetting(
+                f"data directory {root} is not empty and not a ZapFS data directory: it contains {others[0]} but no "
+                f"{MARKER}. Choose an empty directory"
+            ) from None
+        return True
+    except OSError as error:
+        raise CannotStart(f"{marker} cannot be read: {error}") from error
+    except ValueError as error:
+        raise InvalidSetting(f"{marker} cannot be read: {error}") from error
+    if not isinstance(content, dict) or content.get("format") != "zapfs":
+        raise InvalidSetting(f"{root} is not a ZapFS data directory: {marker} belongs to another program")
+    version = content.get("version")
+    if not isinstance(version, int) or version > FORMAT_VERSION:
+        raise InvalidSetting(
+            f"data directory {root} was written by a later release of ZapFS (format {version}; this release reads up "
+            f"to {FORMAT_VERSION}). Start that release, or restore the backup from before the upgrade"
+        )
+    return False
+
+
+def _check_owner(root: Path, owner: str) -> None:
+    """A node must not use the files of another: votes, known devices, running reads. Raises CannotStart."""
+    content = json.loads((root / MARKER).read_bytes())
+    found = str(content.get("owner", ""))
+    if found != owner and (found or content.get("cluster_id")):
+        whose = found or "a `zapfs server`"
+        raise InvalidSetting(f"data directory {root} belongs to {whose}, not to {owner or 'a `zapfs server`'}")
+
+
+def take_lock(root: Path) -> int:
+    """The descriptor of the directory's lock. Raises CannotStart."""
+    try:
+        fd = os.open(root / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as error:
+        raise CannotStart(f"data directory {root} is not writable: {error.strerror}") from error
+    for _ in range(_LEFTOVER_TRIES):
+        if _locked(fd):
+            if why_lost(root, fd):  # the directory was replaced after the file was opened
+                os.close(fd)
+                return take_lock(root)
+            with tolerating_full_disk():  # the process id is for operators only
+                os.ftruncate(fd, os.pwrite(fd, f"{os.getpid()}\n".encode(), 0))
+            return fd
+        holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
+        if Path("/proc", holder or "?").exists():
+            break
+        # The holder is dead; the kernel is still ending its child processes.
+        time.sleep(_LEFTOVER_SECONDS / _LEFTOVER_TRIES)
+    os.close(fd)
+    raise DataDirInUse(f"data directory {root} is in use by another server (process {holder or 'unknown'})")
+
+
+def _locked(fd: int) -> bool:
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
+
+
+def _upgrade_marker(root: Path) -> None:
+    """Note this release's format before anything is written in it, so that an older release refuses the directory."""
+    content = json.loads((root / MARKER).read_bytes())
+    if content["version"] < FORMAT_VERSION:
+        _write_marker(root, content)
+
+
+def _write_marker(root: Path, content: Mapping[str, object]) -> None:
+    marked = {**content, "version": FORMAT_VERSION}
+    try:
+        write_durably(root / MARKER, json.dumps(marked, indent=1).encode() + b"\n", 0o644)
+    except OSError as error:
+        raise CannotStart(f"data directory {root} is not writable: {error.strerror}") from error

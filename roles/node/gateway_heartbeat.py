@@ -1,0 +1,100 @@
+"""The heartbeat of a gateway: where it serves, whether it can, and how safe its database is."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from time import monotonic
+
+from app.adapters.cluster.client import RemoteCluster
+from app.config.settings import Settings
+from app.core import limits
+from app.core.backup.database_backups import BackupRecord
+from app.core.placement.cluster_map import NodeReport
+from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
+from roles.node.gateway_urls import OwnUrls
+from roles.node.process import WorkerProcess, now_ms
+
+
+class GatewayHeartbeat:
+    """Starts at once. The checks run in tasks of their own, so that a database that hangs delays no heartbeat."""
+
+    def __init__(self, running: WorkerProcess, cluster: RemoteCluster) -> None:
+        self._running = running
+        self._cluster = cluster
+        self._urls = OwnUrls(running.config)
+        self._unready = "it is starting"
+        self._checking_since: float | None = None
+        self._database = ""
+        self._replicas = 0
+        self._observed = DatabaseReport()
+        self._observed_s = float("-inf")
+        self._backup = _configured_backup(running.config.settings)
+        running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
+
+    def watch(self, unready: Callable[[], str]) -> None:
+        """Report the database from now on, and `unready()`: the reason of /ready, "" while the gateway is ready."""
+
+        def check() -> None:
+            self._checking_since = monotonic()
+            self._unready = unready()
+            self._checking_since = None
+
+        self._running.run_every("readiness", limits.HEARTBEAT_SECONDS, check).run_now()
+        self._running.run_every("replicas", limits.DATABASE_OBSERVE_SECONDS, self._observe_database).run_now()
+
+    def watch_backups(self, record: Callable[[], BackupRecord]) -> None:
+        """Report the scheduled database backups. While `record()` fails, the last known backup keeps growing older."""
+
+        def read() -> None:
+            found, most = record(), limits.NODE_NAME_CHARS_MAX
+            self._backup = replace(
+                self._backup, last_ms=max(0, found.last_ms), error=found.error[:most], host=found.host[:most]
+            )
+
+        self._running.run_job("database backup status", limits.DATABASE_OBSERVE_SECONDS, read).run_now()
+
+    def _observe_database(self) -> None:
+        settings, began_s = self._running.config.settings, monotonic()
+        if not settings.metadata_url:
+            self._database = f"SQLite on {settings.node_id}"
+            self._observed = DatabaseReport(members=(DatabaseMember(settings.node_id, SYNCED, is_writer=True),))
+            self._observed_s = began_s
+            return
+        from app.adapters.metadata import mysql, mysql_replicas  # 11 MiB that a gateway on SQLite does not need
+
+        address = mysql.parse_mysql_url(settings.metadata_url)
+        replication, members, replicas = mysql_replicas.observe_database(address)
+        if settings.metadata_replicas and all(member.state in (SYNCED, UNKNOWN) for member in members):
+            replicas = settings.metadata_replicas
+        self._database, self._replicas = str(address), replicas
+        self._observed, self._observed_s = DatabaseReport(replication, members), began_s
+
+    def _beat(self) -> None:
+        settings, unready = self._running.config.settings, self._unready
+        if self._checking_since is not None and monotonic() - self._checking_since > limits.HEARTBEAT_SECONDS_MAX:
+            unready = "the database does not respond"
+        is_recent = monotonic() - self._observed_s <= limits.DATABASE_OBSERVATION_SECONDS_MAX
+        observed = replace(self._observed if is_recent else DatabaseReport(), backup=self._backup)
+        epoch, address = self._cluster.state().placement.current.epoch, settings.advertise or str(settings.s3_bind)
+        report = NodeReport(settings.node_id, "metadata", now_ms(), epoch, address, **self._urls.find()._asdict())
+        self._cluster.send_heartbeat(
+            replace(
+                report,
+                directory=bool(settings.ldap_url),
+                node_tls=settings.node_tls,
+                unready=unready[: limits.NODE_NAME_CHARS_MAX],
+                database=self._database[: limits.NODE_NAME_CHARS_MAX],
+                database_replicas=self._replicas if is_recent else 0,
+                database_report=observed,
+            )
+        )
+
+
+def _configured_backup(settings: Settings) -> BackupReport:
+    if not settings.database_backup_to:
+        return BackupReport()
+    report = BackupReport(
+        settings.database_backup_to[: limits.NODE_NAME_CHARS_MAX], settings.database_backup_interval_s
+    )
+    if settings.metadata_url:
+        return report
+    return replace(report, last_ms=0, error="database_backup_to requires metadata_url; SQLite is not backed up")

@@ -1,0 +1,192 @@
+"""Facilities common to all worker processes: clock, IDs, thread pool, log, periodic tasks and graceful shutdown."""
+
+import os
+import ssl
+import time
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+from ssl import SSLContext
+from typing import Any, Final, Unpack
+
+import gevent
+
+from app.api.wsgi import TrustedProxies
+from app.core import limits
+from app.core.errors import Full, S3Error, StoreError, Unavailable
+from app.core.model import make_id
+from app.runtime.tasks import PeriodicTask, ThreadPool
+from app.runtime.telemetry import metrics
+from app.runtime.telemetry.log import FailureFields, Log
+from app.runtime.telemetry.work import TaskRecord
+from app.services.auth.viewers import ViewerSeal
+from app.services.context import ClockAndIds
+from roles.node import server_address, tls
+from roles.node.data_dir import DataDir
+from roles.node.inherited_config import InheritedConfig
+
+
+def now_ms() -> int:
+    """Milliseconds since the epoch, UTC."""
+    return time.time_ns() // 1_000_000
+
+
+def new_id() -> bytes:
+    """16 bytes, time-ordered, unique."""
+    return make_id(time.time_ns() // 1_000_000, os.urandom(10))
+
+
+CLOCK_AND_IDS: Final = ClockAndIds(now_ms, new_id)
+
+
+_HAS_MORE: Final = object()  # returned by the step of a task that has more to do
+
+
+class WorkerProcess:
+    """One worker process, from its fork to its end."""
+
+    def __init__(self, config: InheritedConfig, threads: int) -> None:
+        self.config = config
+        self.log = Log(config.settings.log_level, now_ms)
+        self.offload = ThreadPool(threads)
+        self.tasks: dict[str, TaskRecord] = {}
+        self.readings: list[Callable[[], metrics.Readings]] = []  # further metrics of this process
+        self._periodic: list[PeriodicTask] = []
+        self._begun: dict[str, float] = {}  # task -> when it began the work that it has not finished
+        self._at_end: list[Callable[[], object]] = []
+        hub = gevent.get_hub()
+        # Whoever waits for a greenlet gets its error. Without this gevent would print a traceback too.
+        hub.NOT_ERROR = (*hub.NOT_ERROR, StoreError, S3Error)
+        metrics.reserve_files(Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]))
+        self.run_every("log", limits.LOG_FLUSH_SECONDS, self.log.flush)
+        self.run_every("metrics", limits.METRICS_FLUSH_SECONDS, metrics.flush)
+        if config.settings.tls_certificates:
+            self._watch_certificates()
+        self.log.write("info", "worker started", role=config.role, pid=os.getpid())
+
+    def _watch_certificates(self) -> None:
+        hub = gevent.get_hub()
+        # gunicorn's own worker class leaves failed handshakes to gevent, which would print a traceback of each.
+        hub.NOT_ERROR = (*hub.NOT_ERROR, ssl.SSLError, ConnectionError)
+        settings, role = self.config.settings, self.config.role
+        directory = DataDir(settings.data_dir)
+        changed = partial(server_address.replace_certificate, directory) if tls.is_admin(role) else str
+        watch = tls.CertificateWatch(settings, role, self.log, changed)
+        self.run_every("certificates", limits.CERTIFICATE_LOOK_SECONDS, watch.step)
+
+    def run_every(self, name: str, interval_s: float, step: Callable[[], object]) -> PeriodicTask:
+        """Start a periodic task. A failure is logged and counted, and the task runs again at its next turn."""
+
+        def turn() -> None:
+            self._begun.setdefault(name, time.monotonic())
+            if step() is not _HAS_MORE:
+                self._begun.pop(name, None)
+
+        metrics.expect_task(name)
+        record = self.tasks[name] = TaskRecord(name, interval_s)
+        periodic = PeriodicTask(name, interval_s, record.watch(turn, now_ms), self._task_failed)
+        periodic.start()
+        self._periodic.append(periodic)
+        return periodic
+
+    def run_job(self, name: str, interval_s: float, step: Callable[[], object]) -> PeriodicTask:
+        """As `run_every`, but the task backs off while it fails. Not for heartbeats and health checks, which must
+        notice a recovery at once."""
+        periodic = self.run_every(name, interval_s, step)
+        periodic.backoff_s_max = limits.TASK_BACKOFF_SECONDS_MAX
+        return periodic
+
+    def run_every_until_idle(self, name: str, interval_s: float, step: Callable[[], bool]) -> None:
+        """As `run_job`, but a step that returns True has more to do and runs again at once."""
+
+        def turn() -> object:
+            if not step():
+                return None
+            periodic.run_now()
+            return _HAS_MORE
+
+        periodic = self.run_job(name, interval_s, turn)
+
+    def failure_reporter(self, task: str, event: str) -> Callable[[str], None]:
+        """Reports the failure of one bucket, key or target within a task that continues with the others: in the log as
+        `event`, in the task's status and in the metrics."""
+
+        def report(reason: str) -> None:
+            self.log.write("warning", event, task=task, reason=reason)
+            self.tasks[task].note_failure(reason, now_ms())
+            metrics.count_task_failure(task)
+
+        return report
+
+    def unfinished_tasks(self) -> dict[str, float]:
+        """Every periodic task, and for how many seconds it has been at work without finishing it: because there is much
+        to do, because it fails, or because it hangs. 0 while it has nothing to do."""
+        now = time.monotonic()
+        return {periodic.name: now - self._begun.get(periodic.name, now) for periodic in self._periodic}
+
+    def at_end(self, close: Callable[[], object]) -> None:
+        """Call `close` at the end of the process; the last one added is called first."""
+        self._at_end.append(close)
+
+    def close(self) -> None:
+        """Stop periodic tasks, close everything added with `at_end`, flush metrics and log. Every step is tried."""
+        for step in [periodic.stop for periodic in self._periodic] + self._at_end[::-1] + [self.offload.close]:
+            try:
+                step()
+            except Exception as error:  # noqa: BLE001 -- the end of a process: the next step must still be tried
+                self._log_failure("closing not finished", "closing failed", error)
+        metrics.flush()
+        self.log.write("info", "worker ended", role=self.config.role, pid=os.getpid())
+        self.log.flush()
+
+    def _task_failed(self, name: str, error: BaseException) -> None:
+        metrics.count_task_failure(name)
+        self._log_failure("task deferred", "task failed", error, task=name)
+
+    def _log_failure(self, deferred: str, failed: str, error: BaseException, **fields: Unpack[FailureFields]) -> None:
+        if isinstance(error, Unavailable | Full):  # a store that is unreachable for a while is no fault of this process
+            self.log.write("warning", deferred, reason=f"{type(error).__name__}: {error}", **fields)
+        else:
+            self.log.failure(failed, error, **fields)
+
+
+StartResponse = Callable[..., Any]
+Wsgi = Callable[[dict[str, Any], StartResponse], Iterable[Any]]
+
+
+class Application:
+    """A WSGI application that can be closed; what builders return.
+
+    Every listener passes through it, so `call` sees the client's address and scheme, not a trusted proxy's. `viewers`:
+    for listeners to which the web console sends requests. Over TLS it adds Strict-Transport-Security, if the settings
+    ask for it. `optional_tls`: see LeanWorker.
+    """
+
+    __slots__ = ("_call", "_proxies", "_running", "optional_tls")
+
+    def __init__(self, call: Wsgi, running: WorkerProcess, viewers: ViewerSeal | None = None) -> None:
+        settings = running.config.settings
+        self._call = _with_hsts(call, settings.hsts_max_age_s) if settings.hsts_max_age_s else call
+        self._proxies = TrustedProxies(settings.trusted_proxies, viewers)
+        self._running = running
+        self.optional_tls: SSLContext | None = None
+
+    def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[Any]:
+        self._proxies.resolve(environ)
+        return self._call(environ, start_response)
+
+    def close(self) -> None:
+        """End the worker, after its last request."""
+        self._running.close()
+
+
+def _with_hsts(call: Wsgi, seconds: int) -> Wsgi:
+    """See RFC 6797, section 7.2: the header is not sent over plain HTTP."""
+    header = ("Strict-Transport-Security", f"max-age={seconds}")
+
+    def answer(environ: dict[str, Any], start_response: StartResponse) -> Iterable[Any]:
+        if environ["wsgi.url_scheme"] != "https":
+            return call(environ, start_response)
+        return call(environ, lambda status, headers, *rest: start_response(status, [*headers, header], *rest))
+
+    return answer

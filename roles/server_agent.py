@@ -1,0 +1,157 @@
+"""Builds the manager process of `zapfs server`: admin API, control state, garbage collection, background work."""
+
+from collections.abc import Callable
+from functools import partial
+
+from app.adapters.cluster.local import StateFileWriter
+from app.adapters.kms.local import Sealer
+from app.adapters.metadata.store import SqlStore
+from app.adapters.shared_counters import FileReadTracker
+from app.adapters.standby.files import CONTROL_STATE
+from app.api.admin import permissions, system
+from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.cluster_database import cluster_database_endpoints
+from app.api.admin.endpoints import Endpoint
+from app.api.admin.garbage_collection import garbage_collection_endpoints
+from app.api.admin.iam import account_endpoints, identity_endpoints
+from app.core import limits
+from app.core.cluster.key_deletion import key_deletion_warning
+from app.ports.metadata import MetadataStore
+from app.ports.storage import ChunkStore
+from app.services.background.garbage_collection import GarbageCollector
+from app.services.backup.chunks import HeldReads
+from app.services.backup.isolation import IsolatedRemotes, is_isolated
+from app.services.cluster.database_binding import DatabaseBinding
+from app.services.context import CommandSubmitter
+from app.services.iam.iam import Accounts, Iam
+from app.services.kms import KmsKeys
+from app.services.storage.storage_classes import ProfileSelector
+from roles.admin import admin_api, console, live, node_metrics
+from roles.admin.admin_api import Readiness
+from roles.admin.console import ConsoleDeps, nodes_of_server
+from roles.backup import schedules
+from roles.backup.source import MetadataSource
+from roles.control import control_plane, credentials
+from roles.control.key_services import background_encryption, build_key_services
+from roles.database import gateway_database
+from roles.jobs import background
+from roles.jobs.replication import remotes_and_own_store
+from roles.jobs.transfers import BackgroundDeps
+from roles.node.data_dir import DataDir
+from roles.node.inherited_config import InheritedConfig
+from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
+from roles.node.server_places import copied_files
+from roles.storage import manager_disks, server_disks, stores
+from roles.storage.server_notices import ServerNotices
+
+_THREADS = 2  # one collects garbage while the other writes the control state
+
+
+def build(config: InheritedConfig) -> Application:
+    """The admin application of this process. Raises StoreError when a store cannot be opened."""
+    settings, directory = config.settings, DataDir(config.settings.data_dir)
+    running = WorkerProcess(config, _THREADS)
+    sealer = credentials.build_sealer(running)
+    cluster = _open_control_state(running)
+    store, binding = _open_database(running, cluster)
+    storage = server_disks.open_storage(running, cluster)
+    chunks, reads = storage.chunks, HeldReads(FileReadTracker(directory.reads))
+    gc = _collect_garbage(running, store, chunks, reads)
+    key_services = build_key_services(running, cluster.state)
+    encryption = background_encryption(sealer, cluster.state, key_services)
+    profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
+    remotes, own = remotes_and_own_store(running, cluster, sealer)
+    deps = BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles)
+    work = background.start(running, deps, is_muted=partial(is_isolated, store))
+    copies = schedules.start(MetadataSource(running, store, cluster, sealer), storage, reads, remotes)
+
+    authenticator = admin_api.build_authenticator(running, cluster, sealer)
+    submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
+    kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
+    owns = partial(_owns_buckets, store)
+    backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
+    readiness = Readiness(config, store, str if binding is None else binding.unbound_reason)
+    notices = _notices(readiness, cluster, gc.warning, copies.warning)
+    disks = manager_disks.start(running, submitter, store, storage, notices)
+    parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
+    warning = lambda: "; ".join(filter(None, (disks.warning(), *notices.warnings())))  # noqa: E731
+    api = AdminApi(
+        Probes(readiness.reason, node_metrics.exposition(running, readiness.reason, *parts), warning),
+        [
+            *_identity_endpoints(submitter, sealer, kms_keys),
+            *garbage_collection_endpoints(gc, gc.run),
+            *([] if binding is None else cluster_database_endpoints(binding)),
+            *work.endpoints,
+            *admin_api.diagnostic_endpoints(running, cluster, store),
+            *disks.endpoints,
+            *backups.endpoints,
+            *copies.endpoints,
+            *admin_api.command_endpoints(submitter, sealer, remotes),
+            *admin_api.bucket_summary_endpoints(store, cluster, work.sweep),
+            *admin_api.settings_endpoints(settings),
+            *admin_api.bearer_token_endpoints(cluster, sealer),
+            *live.s3_node_endpoints(running, cluster, store, chunks, *parts),
+        ],
+    )
+    flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
+    console.add(flask, running, ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_server(config)))
+    return Application(flask.wsgi_app, running)
+
+
+def _notices(readiness: Readiness, cluster: StateFileWriter, *warnings: Callable[[], str]) -> ServerNotices:
+    def deletions() -> str:
+        return key_deletion_warning(cluster.state(), CLOCK_AND_IDS.now_ms())
+
+    return ServerNotices(readiness.reason, (readiness.space_warning, *warnings, deletions))
+
+
+def _identity_endpoints(submitter: CommandSubmitter, sealer: Sealer, kms_keys: KmsKeys) -> list[Endpoint]:
+    accounts, iam = Accounts(submitter, sealer.seal), Iam(submitter)
+    return [
+        *account_endpoints(accounts, iam),
+        *identity_endpoints(iam, accounts),
+        *permissions.permission_endpoints(iam),
+        *system.kms_endpoints(kms_keys),
+    ]
+
+
+def _collect_garbage(
+    running: WorkerProcess, store: MetadataStore, chunks: ChunkStore, reads: HeldReads
+) -> GarbageCollector:
+    settings = running.config.settings
+    gc = background.garbage_collector(running, store, chunks, reads)
+    running.run_every_until_idle("gc", settings.gc_interval_s, lambda: gc.run().more)
+    running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
+    return gc
+
+
+def _open_control_state(running: WorkerProcess) -> StateFileWriter:
+    settings = running.config.settings
+    copy = copied_files(settings, CONTROL_STATE)
+    cluster = StateFileWriter(DataDir(settings.data_dir).cluster, running.offload.call, copy=copy)
+    running.at_end(cluster.close)
+    running.run_every("state files", limits.STATE_FILES_LOOK_SECONDS, partial(_repair_state_files, running, cluster))
+    control_plane.serve_commands(running, cluster)
+    return cluster
+
+
+def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[SqlStore, DatabaseBinding | None]:
+    """MySQL or MariaDB is bound and verified as in a cluster. The front process has verified an SQLite database."""
+    settings = running.config.settings
+    if not settings.metadata_url:
+        store = stores.open_metadata(settings)
+        running.at_end(store.close)
+        return store, None
+    store, verified = gateway_database.open_verified(settings, cluster.state)
+    running.at_end(store.close)  # first, so that it runs after the binding's last use of the store
+    return store, gateway_database.start_binding(running, verified, cluster)
+
+
+def _repair_state_files(running: WorkerProcess, cluster: StateFileWriter) -> None:
+    if cluster.repair():
+        reason = "the files of the control state were damaged, deleted or replaced; they were rewritten from memory"
+        running.log.write("error", "control state repaired", reason=reason)
+
+
+def _owns_buckets(store: MetadataStore, owner: str) -> bool:
+    return bool(store.buckets_scan(owner, "", "", 1))

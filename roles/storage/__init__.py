@@ -1,0 +1,1 @@
+"""Opens the stores, and prepares and monitors the disks of a node."""

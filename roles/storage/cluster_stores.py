@@ -1,0 +1,86 @@
+"""Opens the devices of all file hosts, and the chunk store over them."""
+
+from collections.abc import Callable, Mapping
+from time import monotonic
+from typing import NamedTuple
+
+from app.adapters.storage import codecs
+from app.adapters.storage.codecs import Zstd
+from app.adapters.storage.remote_device import DeviceDirectory
+from app.adapters.storage.repair_queue import RemoteRepairQueue
+from app.core import limits
+from app.core.placement.cluster_map import NodeHealth, Placement
+from app.ports.storage import DeviceStore, RepairQueue
+from app.runtime.tasks import ThreadPool
+from app.services.placement.fragments import PlacementDeps
+from app.services.placement.store import ClusterChunkStore
+from roles.node.process import WorkerProcess
+from roles.storage.node_credentials import node_identity
+
+Health = Callable[[], Mapping[str, NodeHealth]]
+
+
+def no_health() -> Mapping[str, NodeHealth]:
+    """For workers, which do not know the health of nodes."""
+    return {}
+
+
+class ClusterStores(NamedTuple):
+    """The devices of a cluster, and the chunk store over them."""
+
+    hosts: DeviceDirectory
+    chunks: ClusterChunkStore
+
+
+def open_device_directory(
+    running: WorkerProcess, placement: Callable[[], Placement], local: Mapping[str, DeviceStore] | None = None
+) -> DeviceDirectory:
+    """Connections to the devices of all nodes. `local`: the devices of this node."""
+    identity = node_identity(
+        running.config.settings,
+        lambda address: running.log.write("warning", "file host does not offer TLS; using plaintext", reason=address),
+    )
+    directory = DeviceDirectory(placement, identity, running.offload, local)
+    running.at_end(directory.close)
+    return directory
+
+
+def open_cluster_stores(
+    running: WorkerProcess, placement: Callable[[], Placement], health: Health = no_health
+) -> ClusterStores:
+    """The devices and the chunk store, for a gateway."""
+    devices = open_device_directory(running, placement)
+    repair_queue = RemoteRepairQueue(placement, devices)
+    running.run_every("suspects", limits.REPAIR_REPORT_SECONDS, repair_queue.send_waiting)
+    chunks = open_chunk_store(devices, placement, repair_queue, running.offload, health)
+    running.at_end(chunks.close)
+    return ClusterStores(devices, chunks)
+
+
+def open_chunk_store(
+    devices: DeviceDirectory,
+    placement: Callable[[], Placement],
+    suspects: RepairQueue,
+    offload: ThreadPool,
+    health: Health = no_health,
+) -> ClusterChunkStore:
+    """The chunk store. Close it before the devices."""
+
+    def up(number: int) -> bool:
+        device = placement().devices.get(number)
+        health_of_node = None if device is None else health().get(device.node_id)
+        return (health_of_node is None or health_of_node.up) and devices.is_node_up(number)
+
+    return ClusterChunkStore(
+        PlacementDeps(
+            placement=placement,
+            device=devices.device,
+            codec=codecs.codec_for,
+            compressor=Zstd(),
+            repair_queue=suspects,
+            offload=offload,
+            now_s=monotonic,
+            is_local=devices.is_local,
+            is_node_up=up,
+        )
+    )

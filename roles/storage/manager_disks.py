@@ -1,0 +1,251 @@
+"""Builds disk repair, disk monitoring and the admin API for disks in the manager process of `zapfs server`."""
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from importlib.metadata import version
+from time import monotonic
+from typing import Any, NamedTuple
+
+import gevent
+
+from app.adapters.standby.files import ROOT
+from app.adapters.storage.only_device import OnlyDevice
+from app.api.admin import buckets
+from app.api.admin.cluster import cluster_endpoints
+from app.api.admin.disks import ChangedDisks, disk_endpoints
+from app.api.admin.endpoints import Endpoint
+from app.config.settings import Settings
+from app.core import limits
+from app.core.cluster.state import FORMATS
+from app.core.model import BlobId
+from app.core.placement.cluster_map import (
+    DRAINING,
+    IN,
+    NodeHealth,
+    NodeRelease,
+    NodeReport,
+    Placement,
+    profile_number_of,
+)
+from app.core.placement.local_disks import NODE_ID
+from app.ports.metadata import MetadataStore
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP
+from app.runtime import disk_space
+from app.runtime.tasks import Throttle
+from app.runtime.telemetry.metrics import Readings
+from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
+from app.services.cluster.admin import ClusterChanges, ClusterStatus, safety_gauges
+from app.services.cluster.disk_status import DiskStatus, readiness_warning, single_disk_summary
+from app.services.cluster.disks import DiskChanges, DiskWatch
+from app.services.cluster.metadata_status import metadata_of_server
+from app.services.cluster.rehearsal import Rehearsal
+from app.services.context import CommandSubmitter
+from app.services.healing.census import ChunkCensus, FindAbsent, absent_blobs
+from app.services.healing.redundancy import BucketRedundancyChecker, ClusterDeps, ClusterView
+from app.services.placement.former_disk import FormerChunks, GrownChunkStore
+from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
+from roles.node import server_places
+from roles.node.data_dir import DataDir
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.storage import redundancy_file, stores
+from roles.storage.database_status import metadata_copies
+from roles.storage.node_devices import NodeDevices
+from roles.storage.server_disks import ServerDisks, ServerStorage
+from roles.storage.server_notices import ServerNotices
+
+_WATCH_SECONDS = 1.0
+_REMOVAL_SECONDS = 5.0
+_SETTLE_SECONDS = 2 * limits.DEVICE_LOOK_SECONDS + limits.CLUSTER_POLL_SECONDS
+_EMPTY_SECONDS = 10.0
+_RESERVE_SECONDS = 5.0
+
+
+class DiskParts(NamedTuple):
+    """`warning`: a line for /ready, "" for none."""
+
+    endpoints: list[Endpoint]
+    gauges: Callable[[], Readings] = dict
+    warning: Callable[[], str] = str
+
+
+def start(
+    running: WorkerProcess,
+    commands: CommandSubmitter,
+    store: MetadataStore,
+    storage: ServerStorage,
+    notices: ServerNotices,
+) -> DiskParts:
+    """Start the work on the disks; without any there is only one line to show."""
+    running.run_every("log reserve", _RESERVE_SECONDS, partial(_reserve_log, running.config.settings)).run_now()
+    if storage.disks is None:
+        assert isinstance(storage.chunks, OnlyDevice)
+        return _only_disk(running, store, storage.chunks, notices)
+    cluster, disks = commands.cluster, storage.disks
+
+    def placement() -> Placement:
+        return cluster.state().placement
+
+    census = _start_census(running, store, partial(_absent_from_disks, storage, placement))
+    own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census)
+    running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
+    own.devices.start_healing(
+        ClusterDeps(
+            placement=placement,
+            own=own.devices.numbers,
+            health=own.health,
+            is_placement_confirmed=lambda: True,
+            submit=cluster.submit,
+            repair_queue=stores.repair_queue(running.config.settings),
+        ),
+        disks.device,
+    )
+    disks.after_change = server_places.copied_files(running.config.settings, ROOT)
+    copies = partial(metadata_copies, running.config.settings)
+    changes = DiskChanges(commands, disks, _wait_for_workers, copies)
+    _watch(running, commands, disks, changes.finish_removals, own)
+    if isinstance(storage.chunks, GrownChunkStore):
+        _empty_former_disk(running, placement, store, storage.chunks)
+    status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
+    shown = DiskStatus(status, disks)
+    running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
+    rehearsal = Rehearsal(commands, own, wide=False)
+    changed = ChangedDisks(changes, partial(rehearsal.disks, disks, copies=copies), disks.candidates)
+    endpoints = [
+        *disk_endpoints(notices.added_to(shown.summary), changed),
+        *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
+        *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
+        *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
+    ]
+    gauges = partial(_gauges, own, status, shown)
+    return DiskParts(endpoints, gauges, lambda: readiness_warning(shown.summary()))
+
+
+def _gauges(own: "_OwnNode", status: ClusterStatus, shown: DiskStatus) -> Readings:
+    text = "1 while every change of the database is durable on a second disk too."
+    of_copy = {"zapfs_database_copied": (text, float(status.metadata().losses_survived > 0))}
+    return {**own.devices.gauges(), **status.gauges(), **shown.gauges(), **of_copy}
+
+
+def _reserve_log(settings: Settings) -> None:
+    """Keep space allocated behind the end of SQLite's log. A deletion is a write too, and must work after another
+    program has filled the file system. SQLite holds no locks on this file, so closing it here releases none."""
+    with suppress(OSError), open(f"{DataDir(settings.data_dir).database}-wal", "r+b") as log:
+        disk_space.reserve(log.fileno(), os.fstat(log.fileno()).st_size, limits.WAL_RESERVE_BYTES)
+
+
+def _view(own: "_OwnNode", placement: Callable[[], Placement]) -> ClusterView:
+    return ClusterView(placement(), own.devices.numbers(), own.health())
+
+
+def _wait_for_workers() -> None:
+    """Until every worker has opened a disk that is new."""
+    gevent.sleep(_SETTLE_SECONDS)
+
+
+class _OwnNode:
+    """app.ports.cluster.HeartbeatClient for the only node there is, which needs no heartbeats."""
+
+    def __init__(self, devices: NodeDevices, is_up: Callable[[int], bool], census: ChunkCensus) -> None:
+        self.devices = devices
+        self._is_up = is_up
+        self._census = census
+        self._health: dict[str, NodeHealth] = {}
+
+    def refresh(self) -> None:
+        """Take a new report, with the chunks that only the census can find. Called as often as a node of a cluster
+        sends one."""
+        report = self.devices.report("")
+        ledger = dict(report.ledger)
+        for blob_id in self._census.lost():
+            number = str(profile_number_of(blob_id))
+            number = number if number in ledger else next(iter(ledger))  # stored before there were disks
+            ledger[number] = replace(ledger[number], lost=ledger[number].lost + 1)
+        report = replace(report, ledger=ledger)
+        self._health = {NODE_ID: NodeHealth(NODE_ID, True, now_ms(), report, NodeRelease(version("zapfs"), FORMATS))}
+
+    def health(self) -> Mapping[str, NodeHealth]:
+        """See HeartbeatClient. A disk that has failed since the last report is down at once."""
+        own = self._health.get(NODE_ID)
+        if own is None or own.report is None:
+            return self._health
+        devices = tuple(
+            replace(one, status=DEVICE_DOWN) if one.status == DEVICE_UP and not self._is_up(one.number) else one
+            for one in own.report.devices
+        )
+        return {NODE_ID: replace(own, report=replace(own.report, devices=devices))}
+
+    def send_heartbeat(self, report: NodeReport) -> None:
+        """See HeartbeatClient. Nobody waits for one."""
+
+
+def _watch(
+    running: WorkerProcess,
+    commands: CommandSubmitter,
+    disks: ServerDisks,
+    finish_removals: Callable[[NodeReport], list[str]],
+    own: _OwnNode,
+) -> None:
+    watch = DiskWatch(commands, disks, monotonic, running.config.settings.node_out_after_s)
+
+    def log(lines: list[str]) -> None:
+        for line in lines:
+            running.log.write("warning", "disks changed", reason=line)
+
+    running.run_every("disk moves", _WATCH_SECONDS, disks.record_moves)
+    running.run_every("disk watch", _WATCH_SECONDS, lambda: log(watch.step()))
+    running.run_every("disk removals", _REMOVAL_SECONDS, lambda: log(finish_removals(own.devices.report(""))))
+
+
+def _empty_former_disk(
+    running: WorkerProcess, placement: Callable[[], Placement], store: MetadataStore, chunks: GrownChunkStore
+) -> None:
+    """Move the chunks from before there were disks, at the rate of repair."""
+    settings, profiles = running.config.settings, ProfileSelector(placement)
+    rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000)
+    throttle = Throttle(lambda: settings.heal_bytes_per_s, monotonic, gevent.sleep)
+    emptier = FormerDiskEmptier(store, chunks.former, rewriter, profiles, throttle)
+    running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step)
+
+
+def _start_census(running: WorkerProcess, store: MetadataStore, find_absent: FindAbsent) -> ChunkCensus:
+    census = ChunkCensus(store, find_absent)
+    running.run_every("census", limits.CENSUS_SECONDS, census.step)
+    return census
+
+
+def _absent_from(store: OnlyDevice | FormerChunks, blob_ids: Sequence[BlobId]) -> list[BlobId]:
+    return [blob_id for blob_id, held in zip(blob_ids, store.has_many(blob_ids), strict=True) if not held]
+
+
+def _absent_from_disks(
+    storage: ServerStorage, placement: Callable[[], Placement], blob_ids: Sequence[BlobId]
+) -> list[BlobId]:
+    """See FindAbsent. While a disk is down nothing is found, and the status shows the disk."""
+    disks, now = storage.disks, placement()
+    serving = [number for number, device in now.devices.items() if device.state in (IN, DRAINING)]
+    if disks is None or not all(map(disks.is_up, serving)):
+        return []
+    if isinstance(storage.chunks, GrownChunkStore):
+        blob_ids = _absent_from(storage.chunks.former, blob_ids)
+    return absent_blobs(now, disks.device, serving, blob_ids)
+
+
+def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice, notices: ServerNotices) -> DiskParts:
+    settings = running.config.settings
+    census = _start_census(running, store, partial(_absent_from, device))
+
+    def summary() -> Mapping[str, Any]:
+        path = settings.data_dir.absolute()
+        space = os.statvfs(path)
+        sizes = {"bytes_total": space.f_blocks * space.f_frsize, "bytes_free": space.f_bavail * space.f_frsize}
+        row = {"path": str(path), "why": device.problem, **sizes}
+        return single_disk_summary(row, metadata_of_server(metadata_copies(settings)), len(census.lost()))
+
+    def gauges() -> Readings:
+        told = summary()
+        return safety_gauges(told["redundancy"], told["metadata"])
+
+    return DiskParts(disk_endpoints(notices.added_to(summary), None), gauges, lambda: readiness_warning(summary()))

@@ -1,0 +1,171 @@
+"""Builds healing, maintenance and status reporting for the devices of one node."""
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from time import monotonic
+from typing import Final
+
+import gevent
+
+from app.adapters.storage import codecs, segments
+from app.adapters.storage.device import IsolatedDevice
+from app.core.errors import StoreError
+from app.core.placement.cluster_map import DeviceReport, NodeReport, Placement
+from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
+from app.runtime.telemetry import metrics
+from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
+from app.services.healing.scheduler import HealingDefaults, HealingScheduler
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+
+_TURN_SECONDS: Final = {"suspects": 0.5, "compare": 1.0, "repair": 1.0, "strays": 1.0, "scrub": 5.0}
+_UPKEEP_SECONDS: Final = 10.0
+
+
+class NodeDevices:
+    """`opened`: the devices of this node by device id; it may grow and shrink."""
+
+    def __init__(
+        self,
+        running: WorkerProcess,
+        node_id: str,
+        opened: Mapping[str, IsolatedDevice],
+        placement: Callable[[], Placement],
+    ) -> None:
+        self._running = running
+        self._node_id = node_id
+        self._opened = opened
+        self._placement = placement
+        self._healing: HealingScheduler | None = None
+
+    def start_healing(self, cluster: ClusterDeps, device: Callable[[int], DeviceStore]) -> None:
+        """Start healing and maintenance. `device`: any device of the layout by its number."""
+        running, settings = self._running, self._running.config.settings
+        healing = self._healing = HealingScheduler(
+            cluster,
+            DataDeps(device, codecs.codec_for, running.offload, _Cursor(settings.data_dir / "scrub")),
+            TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep),
+            HealingDefaults(settings.heal_bytes_per_s, settings.scrub_days),
+        )
+        for name, turn in (
+            ("suspects", healing.repair_queue_turn),
+            ("compare", healing.compare_turn),
+            ("repair", healing.repair_turn),
+            ("strays", healing.rebalance_turn),
+            ("scrub", healing.scrub_turn),
+        ):
+            running.run_every(name, _TURN_SECONDS[name], turn)
+        running.run_every("upkeep", _UPKEEP_SECONDS, self._maintain)
+
+    def numbers(self) -> frozenset[int]:
+        """The numbers of the devices in the layout."""
+        known = self._numbers_by_id()
+        return frozenset(known[device_id] for device_id in self._opened if device_id in known)
+
+    def is_any_up(self) -> bool:
+        return any(map(is_up, self._opened.values()))
+
+    def report(self, address: str) -> NodeReport:
+        """The state of the devices, of all that they hold, and of healing."""
+        known = self._numbers_by_id()
+        devices = [self._device_report(known[i], one) for i, one in list(self._opened.items()) if i in known]
+        healing = self._healing
+        return NodeReport(
+            self._node_id,
+            "file",
+            now_ms(),
+            self._placement().current.epoch,
+            address,
+            tuple(devices),
+            {} if healing is None else healing.ledger(),
+            () if healing is None else healing.work(),
+        )
+
+    def gauges(self) -> metrics.Readings:
+        """All devices together, and each by its path."""
+        report, known = self.report(""), self._numbers_by_id()
+        paths = {known[device_id]: str(one.root) for device_id, one in self._opened.items() if device_id in known}
+        return {**device_gauges(report), **_gauges_by_path({paths[one.number]: one for one in report.devices})}
+
+    def _numbers_by_id(self) -> dict[str, int]:
+        return {one.device_id: number for number, one in self._placement().devices.items()}
+
+    def _device_report(self, number: int, device: IsolatedDevice) -> DeviceReport:
+        health = device.health()
+        status, healing = health.status, self._healing
+        if status == DEVICE_UP and healing is not None and healing.is_failing(number):
+            status = DEVICE_FAILING
+        errors = health.errors + (0 if healing is None else healing.device_errors(number))
+        try:
+            stats = device.stats()
+        except StoreError:
+            return DeviceReport(number, status, 0, 0, 0, errors)
+        return DeviceReport(
+            number, status, stats.bytes_allocated + stats.bytes_free, stats.bytes_free, stats.blobs, errors
+        )
+
+    def _maintain(self) -> None:
+        """Maintain all devices at the same time: one that hangs does not delay the others."""
+        gevent.joinall([gevent.spawn(device.maintain) for device in self._opened.values() if is_up(device)])
+
+
+def device_gauges(report: NodeReport) -> Mapping[str, tuple[str, float]]:
+    """Metrics of a node's devices: name -> (help, value)."""
+    errors = ("Device errors since start-up.", float(sum(one.errors for one in report.devices)))
+    found = {
+        "zapfs_devices_up": ("Devices that are up.", float(sum(one.status == DEVICE_UP for one in report.devices))),
+        "zapfs_device_errors": errors,  # a gauge: a new scrub pass forgives errors
+        "zapfs_device_free_bytes": (
+            "Bytes that can still be stored on the devices.",
+            float(sum(d.bytes_free for d in report.devices)),
+        ),
+    }
+    for one in report.work:
+        done = (f"Fragments processed by {one.kind} since start-up.", float(one.done))
+        found |= metrics.counters({f"zapfs_{one.kind}_done": done})
+        found[f"zapfs_{one.kind}_waiting"] = (f"Fragments waiting for {one.kind}.", float(one.waiting))
+    return found
+
+
+def _gauges_by_path(devices: Mapping[str, DeviceReport]) -> metrics.Readings:
+    def each(value: Callable[[DeviceReport], float]) -> dict[metrics.Labels, float]:
+        return {(("path", path),): float(value(one)) for path, one in devices.items()}
+
+    return {
+        "zapfs_device_up": ("1 while a device is up.", each(lambda one: one.status == DEVICE_UP)),
+        "zapfs_device_size_bytes": ("Size of a device; 0 while it is down.", each(lambda one: one.bytes_total)),
+        "zapfs_device_used_bytes": (
+            "Bytes of a device that are in use.",
+            each(lambda one: one.bytes_total - one.bytes_free),
+        ),
+        "zapfs_device_faults": (
+            "Failed operations and damaged fragments of a device; a new scrub pass resets the count of damaged "
+            "fragments.",
+            each(lambda one: one.errors),
+        ),
+    }
+
+
+def is_up(device: IsolatedDevice) -> bool:
+    return device.health().status == DEVICE_UP
+
+
+class _Cursor:
+    """The position of the scrub, in a small file."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def load(self) -> bytes:
+        """See app.services.healing."""
+        try:
+            return self._path.read_bytes()
+        except OSError:
+            return b""
+
+    def store(self, document: bytes) -> None:
+        """See app.services.healing."""
+        try:
+            segments.write_file(self._path, document)
+        except OSError as error:
+            if not segments.is_full(error):  # on a full disk the scrub continues, and repeats a part after a restart
+                raise

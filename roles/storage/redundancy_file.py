@@ -1,0 +1,28 @@
+"""Persists the time at which redundancy became reduced, so that a restart does not reset it."""
+
+import json
+from contextlib import suppress
+from typing import Final
+
+from app.services.cluster.redundancy_history import RedundancyHistory, Spells
+from roles.node.data_dir import tolerating_full_disk, write_durably
+from roles.node.process import WorkerProcess, now_ms
+
+_FILE: Final = "redundancy.json"
+
+
+def open_history(running: WorkerProcess) -> RedundancyHistory:
+    """The history that the last process on this data directory wrote; a new one if it cannot be read."""
+    path = running.config.settings.data_dir / _FILE
+    spells: Spells = {}
+    with suppress(OSError, ValueError, TypeError, AttributeError):
+        found = json.loads(path.read_bytes())
+        spells = {
+            str(subject): [int(since_ms), int(most), int(at_ms)] for subject, (since_ms, most, at_ms) in found.items()
+        }
+
+    def keep(current: Spells) -> None:
+        with tolerating_full_disk():
+            running.offload.call(write_durably, path, json.dumps(current).encode())
+
+    return RedundancyHistory(now_ms, spells, keep)
