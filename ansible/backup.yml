@@ -1,12 +1,13 @@
 ---
-# Copies what a cluster cannot make anew into a new folder of backups/ beside the inventory: the names of all objects,
-# accounts with layout, and secrets. Clients go on. Objects themselves are on the file hosts, in several copies.
-- name: Folder of the backup
+# Backs up the database, the control state and the secrets into a new directory under backups/, next to the inventory.
+# The cluster continues to serve clients. Object data is not copied: it is stored redundantly on the file hosts.
+- name: Backup directory
   hosts: managers[0]
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Create it
+    - name: Create the backup directory
       ansible.builtin.file:
         path: "{{ folder }}"
         state: directory
@@ -15,7 +16,7 @@
         folder: "{{ inventory_dir }}/backups/{{ '%Y-%m-%d-%H%M%S' | strftime }}"
       register: backup_made
       delegate_to: localhost
-    - name: Copy the file of the secrets as it is
+    - name: Copy the secrets file
       ansible.builtin.copy:
         src: "{{ inventory_dir }}/group_vars/zapfs_vault.yml"
         dest: "{{ backup_made.path }}/"
@@ -23,26 +24,37 @@
         decrypt: false
       delegate_to: localhost
 
-- name: Database
+- name: Source of the database backup
   hosts: database
   gather_facts: false
-  any_errors_fatal: true
   tasks:
-    - name: Copy all tables as of one moment
+    - name: Find a current database
+      ansible.builtin.include_role:
+        name: backup
+        tasks_from: find_source
+
+- name: Database
+  hosts: "{{ groups.zapfs_current | default([]) | first | default([]) }}"
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Dump a consistent snapshot of the database
       ansible.builtin.include_role:
         name: backup
         tasks_from: fetch
       vars:
         backup_folder: "{{ hostvars[groups.managers[0]].backup_made.path }}"
         backup_file: database.sql.gz
-        backup_command: mariadb-dump --single-transaction --quick --hex-blob zapfs | gzip >
+        backup_command: mariadb-dump {{ backup_client }} --single-transaction --quick --hex-blob zapfs | gzip >
 
 - name: Control state
   hosts: managers[0]
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Copy accounts and layout, encrypted with the master key
+    - name: Back up the control state, encrypted with the master key
       ansible.builtin.include_role:
         name: backup
         tasks_from: fetch
@@ -50,6 +62,6 @@
         backup_folder: "{{ hostvars[groups.managers[0]].backup_made.path }}"
         backup_file: control.backup
         backup_command: /opt/zapfs/.venv/bin/zapfs admin backup
-    - name: Say where the backup is
+    - name: Show the backup location
       ansible.builtin.debug:
-        msg: "The backup is in {{ backup_made.path }}. Keep it in another place"
+        msg: "The backup is in {{ backup_made.path }}. Store it in another location"

@@ -1,30 +1,27 @@
 ---
-# Gives up a host or disk that is lost, with new ones in its place in the inventory: -e lost=NAME of the host, or the
-# number of the disk in `zapfs admin cluster devices`. What it stored is made anew from the other copies.
-- name: Inventory
-  hosts: localhost
-  connection: local
-  gather_facts: false
-  roles:
-    - role: zapfs
+# Replaces a lost host or disk with the new ones in the inventory. Pass -e lost=NAME for a host, or the device number
+# from `zapfs admin cluster devices` for a disk. Its data is rebuilt from the remaining copies.
+- name: Inventory and platforms
+  ansible.builtin.import_playbook: check.yml
 
-- name: Managers that are left
+- name: Remaining managers
   hosts: managers
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Refuse to give up a host of the inventory
+    - name: Fail if the lost host is still in the inventory
       ansible.builtin.fail:
         msg: >-
-          {{ 'which host or disk is lost? Add -e lost=NAME, or the number of a disk' if lost | default('') | string | length == 0
-          else lost ~ ' is still in the inventory: write the new host in its place' }}
+          {{ 'specify the lost host or device number with -e lost=NAME' if lost | default('') | string | length == 0
+          else lost ~ ' is still in the inventory: replace it with the new host' }}
       when: lost | default('') | string | length == 0 or lost | string in groups.all
-    - name: Look for managers that have begun
+    - name: Find initialized managers
       ansible.builtin.stat:
         path: /var/lib/zapfs/raft
       register: manager_log
-    - name: Remember them
+    - name: Group the managers by whether they are initialized
       ansible.builtin.group_by:
         key: "{{ 'zapfs_begun' if manager_log.stat.exists else 'zapfs_fresh' }}"
       changed_when: false
@@ -34,8 +31,9 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Remove it from the others
+    - name: Remove the lost manager from the cluster
       ansible.builtin.include_role:
         name: manager
         tasks_from: remove
@@ -50,24 +48,25 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Add new disks, which are known since their hosts restarted
+    - name: Add the new disks that the restarted hosts have registered
       ansible.builtin.include_role:
         name: manager
         tasks_from: add_devices
       vars:
         manager_nodes: "{{ zapfs_cluster.file_nodes }}"
-    - name: Give up the lost ones
+    - name: Declare the devices lost
       ansible.builtin.include_role:
         name: manager
         tasks_from: give_up
       vars:
         manager_lost: "{{ lost }}"
-    - name: Wait until every object has all of its copies again
+    - name: Wait for full redundancy
       ansible.builtin.include_role:
         name: manager
         tasks_from: wait_until_healed
-    - name: Forget the lost ones
+    - name: Remove the lost devices
       ansible.builtin.include_role:
         name: manager
         tasks_from: give_up

@@ -1,17 +1,20 @@
 ---
-# Restarts services that are older than their settings, one host after another; the first that fails stops it.
+# Restarts services whose settings have changed, one host at a time. Stops at the first failure.
+# Plays with serial must not set any_errors_fatal, with which Ansible continues after an unreachable host. Other plays
+# need max_fail_percentage in addition.
 - name: Services with new settings
-  hosts: managers:file_hosts:gateways:servers
+  hosts: managers:file_hosts:gateways:database:servers
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Look for them
+    - name: Find services that need a restart
       ansible.builtin.include_role:
         name: service
         tasks_from: find_old
         public: true
-    - name: Remember their hosts
+    - name: Record the hosts of those services
       ansible.builtin.group_by:
         key: zapfs_old_{{ item }}
       loop: "{{ service_old.stdout_lines }}"
@@ -22,7 +25,6 @@
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
     - name: Restart the manager
       ansible.builtin.include_role:
@@ -36,7 +38,6 @@
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
     - name: Restart the file host
       ansible.builtin.include_role:
@@ -50,7 +51,6 @@
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
     - name: Restart the gateway
       ansible.builtin.include_role:
@@ -59,12 +59,33 @@
       vars:
         service_name: metadata
 
-- name: Single machines
+# After the gateways, which must have the address of a new member before it can become the writer.
+- name: Database members
+  hosts: zapfs_old_database
+  serial: 1
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Wait for the other members
+      ansible.builtin.include_role:
+        name: database
+        tasks_from: wait_for_others
+    - name: Restart the member
+      ansible.builtin.include_role:
+        name: service
+        tasks_from: restart
+      vars:
+        service_name: database
+    - name: Wait for the member
+      ansible.builtin.include_role:
+        name: database
+        tasks_from: wait
+
+- name: Standalone servers
   hosts: zapfs_old_server
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
     - name: Restart the server
       ansible.builtin.include_role:

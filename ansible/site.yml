@@ -1,27 +1,18 @@
 ---
-# From an inventory to a running cluster, or to single machines. Run it again after each change of the inventory: what is
-# as it should be stays untouched, and services restart one host after another.
-# On this machine, because an inventory with a mistake may have no hosts for the plays below.
-- name: Inventory
-  hosts: localhost
-  connection: local
-  gather_facts: false
-  roles:
-    - role: zapfs
+# Deploys a cluster or standalone servers from an inventory. Run it again after each change to the inventory. It is
+# idempotent, and restarts services one host at a time.
+- name: Inventory and platforms
+  ansible.builtin.import_playbook: check.yml
 
-- name: Checks before anything is changed
+- name: Preflight checks
   hosts: managers:file_hosts:gateways:database:balancers:servers
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
     - name: Check the inventory
       ansible.builtin.include_role:
         name: zapfs
-    - name: Check the hosts
-      ansible.builtin.include_role:
-        name: common
-        tasks_from: check
-      when: group_names | intersect(['managers', 'file_hosts', 'gateways', 'servers']) | length > 0
     - name: Check the disks
       ansible.builtin.include_role:
         name: disks
@@ -39,14 +30,16 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: firewall
 
-- name: Every host of ZapFS
-  hosts: managers:file_hosts:gateways:servers
+- name: All ZapFS hosts
+  hosts: managers:file_hosts:gateways:zapfs_members:servers
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: common
 
@@ -55,6 +48,7 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: disks
 
@@ -63,6 +57,7 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: database
 
@@ -71,6 +66,7 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: manager
 
@@ -79,6 +75,7 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: file_host
 
@@ -87,17 +84,31 @@
   become: true
   gather_facts: false
   tasks:
-    - name: Add them
+    - name: Add the devices
       ansible.builtin.include_role:
         name: manager
         tasks_from: first_devices
       when: not ansible_check_mode
+
+- name: Redundancy
+  hosts: managers[0]
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Set the redundancy
+      ansible.builtin.include_role:
+        name: manager
+        tasks_from: redundancy
+      when: not ansible_check_mode and not manager_adding | default(false)
 
 - name: Gateways
   hosts: gateways
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: gateway
 
@@ -108,7 +119,14 @@
   roles:
     - role: balancer
 
-- name: Single machines
+- name: Virtual address
+  hosts: managers:file_hosts:gateways:database:balancers
+  become: true
+  gather_facts: false
+  roles:
+    - role: virtual_address
+
+- name: Standalone servers
   hosts: servers
   become: true
   gather_facts: false
@@ -118,16 +136,44 @@
 - name: Services with new settings
   ansible.builtin.import_playbook: restart.yml
 
+# A limited run leaves its hosts at prefer, because the other hosts may not have reached it.
+- name: TLS between nodes
+  hosts: gateways:file_hosts
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Finish a change of zapfs_node_tls
+      ansible.builtin.include_role:
+        name: node_tls
+      when: groups.zapfs_tls_changing | default([]) | length > 0 and ansible_limit is not defined and not ansible_check_mode
+
+- name: Services with the final node_tls
+  ansible.builtin.import_playbook: restart.yml
+
+- name: Former database members
+  hosts: managers:file_hosts:gateways:balancers:!database
+  serial: 1
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Stop a former member
+      ansible.builtin.include_role:
+        name: database
+        tasks_from: retire
+      when: groups.database | default([]) | length > 1
+
 - name: Result
   hosts: managers:file_hosts:gateways:database:balancers:servers
   gather_facts: false
   roles:
     - role: zapfs
   tasks:
-    - name: Say where S3 is
+    - name: Show the S3 address
       ansible.builtin.debug:
         msg:
           - "S3: {{ zapfs_urls | join(' ') }}"
-          - "Root's credentials are zapfs_root_access_key and zapfs_root_secret_key in {{ zapfs_secrets_file }}"
-          - "{{ zapfs_made.encrypted | ternary('ansible-vault view shows it', 'It is not encrypted: ansible-vault encrypt does it') }}"
+          - "The root credentials are zapfs_root_access_key and zapfs_root_secret_key in {{ zapfs_secrets_file }}"
+          - "{{ zapfs_made.encrypted | ternary('Read the file with ansible-vault view', 'The file is not encrypted: run ansible-vault encrypt') }}"
       run_once: true # noqa: run-once[task]

@@ -1,24 +1,39 @@
 ---
-# Takes the release of the wheelhouse into use, one host after another, while clients go on. The first service that does
-# not start ends it, and returns to the release before. Run it again to go on.
-- name: New release beside the old one
-  hosts: managers:file_hosts:gateways:servers
+# Performs a rolling upgrade to the release in the wheelhouse. If a service does not start, it is rolled back to the
+# previous release and the run stops. Run the playbook again to continue.
+- name: Installed database
+  hosts: database
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Find the installed database
+      ansible.builtin.include_role:
+        name: database
+        tasks_from: find
+    - name: Compare it with the inventory
+      ansible.builtin.include_role:
+        name: database
+        tasks_from: check
+
+- name: Install the new release alongside the old one
+  hosts: managers:file_hosts:gateways:zapfs_members:servers
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Install it
+    - name: Install the new release
       ansible.builtin.include_role:
         name: upgrade
         tasks_from: install
 
-# First, because they have to know everything that newer nodes ask of them.
+# Managers go first, because they must understand the requests of newer nodes.
 - name: Managers
   hosts: managers
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
     - name: Upgrade the manager
       ansible.builtin.include_role:
@@ -26,14 +41,35 @@
       vars:
         upgrade_service: manager
 
-# Gateways of the old release go on with the new tables, and cannot start any more.
-- name: Tables of the database
+- name: Database members
+  hosts: zapfs_members
+  serial: 1
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Wait for the other members
+      ansible.builtin.include_role:
+        name: database
+        tasks_from: wait_for_others
+    - name: Upgrade the member
+      ansible.builtin.include_role:
+        name: upgrade
+      vars:
+        upgrade_service: database
+    - name: Wait for the member
+      ansible.builtin.include_role:
+        name: database
+        tasks_from: wait
+
+# Running gateways of the old release work with the new schema, but can no longer start.
+- name: Schema migration
   hosts: gateways[0]
   become: true
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
-    - name: Update them
+    - name: Migrate the database schema
       ansible.builtin.include_role:
         name: gateway
         tasks_from: migrate
@@ -46,7 +82,6 @@
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
     - name: Upgrade the gateway
       ansible.builtin.include_role:
@@ -59,9 +94,8 @@
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
-    - name: Wait until the others have every object
+    - name: Wait until every object is available from other hosts
       ansible.builtin.include_role:
         name: manager
         tasks_from: wait_until_healed
@@ -73,12 +107,11 @@
       vars:
         upgrade_service: file
 
-- name: Single machines
+- name: Standalone servers
   hosts: servers
   serial: 1
   become: true
   gather_facts: false
-  any_errors_fatal: true
   tasks:
     - name: Upgrade the server
       ansible.builtin.include_role:

@@ -14,7 +14,8 @@ from typing import Any, Final
 from ansible.plugins.action import ActionBase
 
 CLUSTER: Final = ("managers", "file_hosts", "gateways")
-GROUPS: Final = (*CLUSTER, "database", "balancers", "servers")
+CLUSTER_HOSTS: Final = (*CLUSTER, "database", "balancers")
+GROUPS: Final = (*CLUSTER_HOSTS, "servers")
 
 
 class InventoryError(Exception):
@@ -45,17 +46,19 @@ class Inventory:
                 raise InventoryError(f"{host}: zapfs_address must be an IPv4 address, not {given}")
         if _is_ipv4(host):
             return host
-        raise InventoryError(f"{host}: zapfs_address is needed, its IPv4 address in the network of the cluster")
+        raise InventoryError(f"{host}: zapfs_address is required: set it to the IPv4 address on the cluster network")
 
     def check(self, known: frozenset[str]) -> None:
         """Raises InventoryError for the first mistake. `known` has the variables that there are."""
         self._check_names(known)
         cluster = self.hosts(*CLUSTER)
         if not cluster and not self.hosts("servers"):
-            raise InventoryError("no host has a part: the groups are managers, file_hosts and gateways, or servers")
+            raise InventoryError("no host has a role: use the groups managers, file_hosts and gateways, or servers")
         for host in self.hosts("servers"):
             if host in cluster:
-                raise InventoryError(f"{host}: a host of the group servers runs alone and cannot be part of a cluster")
+                raise InventoryError(
+                    f"{host}: a host in the group servers is standalone and cannot be part of a cluster"
+                )
         self._check_hosts()
         if cluster:
             self._check_cluster()
@@ -71,7 +74,7 @@ class Inventory:
                 if not name.startswith("zapf") or name in known:
                     continue
                 near = difflib.get_close_matches(name, known, n=1)
-                hint = f"; did you mean {near[0]}?" if near else "; roles/zapfs/defaults/main.yml has all of them"
+                hint = f"; did you mean {near[0]}?" if near else "; roles/zapfs/defaults/main.yml lists all variables"
                 raise InventoryError(f"{host}: there is no variable {name}{hint}")
 
     def _check_hosts(self) -> None:
@@ -81,54 +84,102 @@ class Inventory:
             for own in (self.address(host), _node_name(host)):
                 other = owners.setdefault(own, host)
                 if other != host:
-                    raise InventoryError(f"{other} and {host} are both {own}: a host has one name and one address")
+                    raise InventoryError(f"{other} and {host} are both {own}: names and addresses must be unique")
             self._check_values(host)
+            self._check_cluster_values(host)
 
     def _check_values(self, host: str) -> None:
-        for variable in ("zapfs_tls", "zapfs_firewall"):
+        for variable in ("zapfs_tls", "zapfs_node_tls", "zapfs_firewall"):
             if str(self.value(host, variable) or False).lower() not in ("true", "false", "yes", "no", "0", "1"):
                 raise InventoryError(f"{host}: {variable} must be true or false, not {self.value(host, variable)}")
         if bool(self.value(host, "zapfs_tls_certificate")) != bool(self.value(host, "zapfs_tls_key")):
-            raise InventoryError("zapfs_tls_certificate and zapfs_tls_key belong together: set both or none")
+            raise InventoryError("zapfs_tls_certificate and zapfs_tls_key must be set together")
         examples = {"zapfs_disks": {"a": "/dev/sdb"}, "zapfs_devices": ["/disks/a/zapfs"]}
         for variable, example in examples.items():
             given = self.value(host, variable)
             if given and not isinstance(given, type(example)):
-                raise InventoryError(f"{host}: {variable} must be like {json.dumps(example)}, not {given}")
+                raise InventoryError(f"{host}: {variable} must have the form {json.dumps(example)}, not {given}")
         for name, device in (self.value(host, "zapfs_disks") or {}).items():
             if not re.fullmatch(r"[A-Za-z0-9_-]{1,6}", str(name)) or not str(device).startswith("/dev/"):
                 raise InventoryError(
-                    f"{host}: zapfs_disks must have names of 1 to 6 letters and digits with devices below /dev, "
+                    f"{host}: zapfs_disks must have names of 1 to 6 letters and digits with devices under /dev, "
                     f"not {name}: {device}"
                 )
 
         for device in self.value(host, "zapfs_devices") or ():
             if not str(device).startswith("/disks/"):
-                raise InventoryError(f"{host}: zapfs_devices must be below /disks, where ZapFS may write, not {device}")
+                raise InventoryError(f"{host}: zapfs_devices must be under /disks, where ZapFS can write, not {device}")
+
+    def _check_cluster_values(self, host: str) -> None:
+        redundancy = self.value(host, "zapfs_redundancy")
+        if redundancy and not re.fullmatch(r" *[1-9]\d* *(\+ *[1-9]\d* *)?", str(redundancy)):
+            raise InventoryError(
+                f"{host}: zapfs_redundancy must be a number of copies such as 3, or DATA+PARITY such as 4+2, "
+                f"not {redundancy}"
+            )
+        for variable in ("zapfs_gateway_settings", "zapfs_file_settings"):
+            if "node_tls" in (self.value(host, variable) or ()):
+                raise InventoryError(f"{host}: remove node_tls from {variable}, and set zapfs_node_tls instead")
+        destination = str(self.value(host, "zapfs_database_backup_to") or "")
+        if destination.startswith("/") and not destination.startswith("/var/lib/zapfs/"):
+            raise InventoryError(
+                f"{host}: a directory in zapfs_database_backup_to must be mounted under /var/lib/zapfs, "
+                f"where gateways can write, not {destination}"
+            )
+        keys = (self.value(host, "zapfs_backup_access_key"), self.value(host, "zapfs_backup_secret_key"))
+        if destination.startswith("http") and not all(keys):
+            raise InventoryError(
+                "a URL in zapfs_database_backup_to requires zapfs_backup_access_key and zapfs_backup_secret_key"
+            )
 
     def _check_cluster(self) -> None:
         for group, need in (("managers", "1, 3 or 5"), ("file_hosts", "at least one"), ("gateways", "at least one")):
             if not self.hosts(group):
                 raise InventoryError(f"the group {group} is empty: a cluster needs {need}")
-        managers = len(self.hosts("managers"))
-        if managers not in (1, 3, 5):
-            why = "the loss of either stops changes" if managers == 2 else "another one bears no more losses"
-            raise InventoryError(f"there are {managers} managers, and there must be 1, 3 or 5: {why}")
+        _check_quorum(len(self.hosts("managers")), "managers")
         self._check_database()
+        self._check_virtual_address()
+
+    def _check_virtual_address(self) -> None:
+        balancers = self.hosts("balancers")
+        given = {str(self.value(host, "zapfs_virtual_address") or "").strip() for host in self.hosts(*CLUSTER_HOSTS)}
+        if given == {""}:
+            return
+        if len(given) > 1:
+            raise InventoryError("zapfs_virtual_address must be the same on all hosts: set it for the group all")
+        try:
+            address = self.virtual_address()
+        except ValueError:
+            raise InventoryError(
+                f"zapfs_virtual_address must be an IPv4 address such as 10.0.0.100 or 10.0.0.100/24, not {given.pop()}"
+            ) from None
+        if len(balancers) < 2:
+            raise InventoryError(
+                f"zapfs_virtual_address needs at least 2 hosts in the group balancers, which has {len(balancers)}"
+            )
+        for host in self.hosts(*GROUPS):
+            if address in (self.address(host), self.value(host, "ansible_host")):
+                raise InventoryError(f"zapfs_virtual_address {address} belongs to {host}: choose an unused address")
+
+    def virtual_address(self) -> str:
+        """The address that the load balancers share, without a prefix length. It is empty if there is none."""
+        given = [self.value(host, "zapfs_virtual_address") for host in self.hosts(*CLUSTER_HOSTS)]
+        text = str(next(iter(given), "") or "").strip()
+        return text and str(ipaddress.IPv4Interface(text).ip)
 
     def _check_database(self) -> None:
         own = self.value(self.hosts("gateways")[0], "zapfs_metadata_url")
         hosts = self.hosts("database")
         if own and hosts:
-            raise InventoryError(f"zapfs_metadata_url names a database, and the group database makes one on {hosts[0]}")
+            raise InventoryError(
+                f"zapfs_metadata_url is set, but the group database also installs a database on {hosts[0]}"
+            )
         if not own and not hosts:
             raise InventoryError(
-                "the gateways need a database: put one host into the group database, or set zapfs_metadata_url"
+                "the gateways need a database: put 1, 3 or 5 hosts into the group database, or set zapfs_metadata_url"
             )
-        if len(hosts) > 1:
-            raise InventoryError(
-                f"the group database has {len(hosts)} hosts and can have one; for replicas set zapfs_metadata_url"
-            )
+        if hosts:
+            _check_quorum(len(hosts), "database members")
 
     def parts(self, host: str) -> dict[str, Any]:
         """What the roles need to know of the whole."""
@@ -141,18 +192,25 @@ class Inventory:
             "file_nodes": [f"file-{_node_name(node)}" for node in self.hosts("file_hosts")],
             "nodes": [self.address(node) for node in self.hosts(*CLUSTER)],
             "balancers": [self.address(balancer) for balancer in self.hosts("balancers")],
-            "database": next(map(self.address, self.hosts("database")), ""),
+            "database": [self.address(member) for member in self.hosts("database")],
+            "virtual_address": self.virtual_address(),
             "servers": [self.address(server) for server in self.hosts("servers")],
             "tls_names": self._tls_names(entrances + self.hosts("servers")),
         }
 
     def _tls_names(self, hosts: list[str]) -> list[str]:
         """What clients may call these hosts."""
-        names = {"localhost", "127.0.0.1"}
+        names = {"localhost", "127.0.0.1", self.virtual_address()} - {""}
         for host in hosts:
             names |= {host, self.address(host), str(self.value(host, "ansible_host") or host)}
             names |= set(map(str, self.value(host, "zapfs_tls_names") or ()))
         return sorted(names)
+
+
+def _check_quorum(count: int, what: str) -> None:
+    if count not in (1, 3, 5):
+        why = "losing either one loses the quorum" if count == 2 else "use an odd number of at most five"
+        raise InventoryError(f"there are {count} {what}, and there must be 1, 3 or 5: {why}")
 
 
 def _is_ipv4(text: object) -> bool:

@@ -48,6 +48,9 @@ SECRETS: Final[Mapping[str, Callable[[], str]]] = {
     "zapfs_database_migration_password": _password,
     "zapfs_metrics_token": _password,
 }
+_CURRENT: Final = "zapfs_cluster_secret"
+_NEXT: Final = "zapfs_cluster_secret_next"
+_PREVIOUS: Final = "zapfs_cluster_secret_previous"
 AUTHORITY_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 820
 """The most that clients of Apple accept. A certificate is renewed when half of it is over."""
@@ -55,6 +58,27 @@ _HEAD: Final = """\
 # The secrets of this cluster, made once. Keep a copy in another place: without zapfs_iam_master_key no stored secret
 # can be read. zapfs_root_access_key and zapfs_root_secret_key are root's credentials for S3 and `zapfs admin`.
 """
+
+
+def rotated(known: Mapping[str, str], step: str) -> dict[str, str]:
+    """The secrets after one step of a rotation: accept, use or retire. Every node must apply it before the next step.
+
+    A step that is already done changes nothing, so an interrupted rotation resumes when all steps are run again.
+    """
+    after = dict(known)
+    if step == "accept" and _NEXT not in known and _PREVIOUS not in known:
+        after[_NEXT] = _key()
+    elif step == "use" and _NEXT in known:
+        after[_PREVIOUS], after[_CURRENT] = known[_CURRENT], after.pop(_NEXT)
+    elif step == "retire":
+        after.pop(_PREVIOUS, None)
+    return after
+
+
+def completed(known: Mapping[str, str]) -> dict[str, str]:
+    """`known` with the secrets that it lacks. A new cluster also gets TLS between its nodes."""
+    new_cluster = {} if known else {"zapfs_node_tls": "true"}
+    return {**known, **{name: make() for name, make in SECRETS.items() if not known.get(name)}, **new_cluster}
 
 
 def certificates(known: Mapping[str, str], names: list[str], now: datetime) -> dict[str, str]:
@@ -126,12 +150,12 @@ _Dumper.add_representer(
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]
-    """`zapfs_secrets: {path: FILE, tls_names: [NAME]}`. Check mode writes nothing.
+    """`zapfs_secrets: {path: FILE, tls_names: [NAME], rotation: STEP}`. Check mode writes nothing.
 
     With names, the file also gets a certificate for them and its authority; zapfs_ca.pem beside it is for clients.
     """
 
-    _VALID_ARGS = frozenset({"path", "tls_names"})
+    _VALID_ARGS = frozenset({"path", "tls_names", "rotation"})
 
     def run(self, tmp: str | None = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         result: dict[str, Any] = super().run(tmp, task_vars)
@@ -139,17 +163,17 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         names = self._task.args.get("tls_names") or []
         found = self._loader.load_from_file(str(path)) if path.exists() else None
         known = {str(name): str(value) for name, value in (found or {}).items()}  # without tags of ansible
-        missing = {name: make() for name, make in SECRETS.items() if not known.get(name)}
+        wanted = rotated(completed(known), self._task.args.get("rotation", ""))
         if names:
-            missing |= certificates(known, names, datetime.now(UTC))
+            wanted |= certificates(known, names, datetime.now(UTC))
         vault = self._loader._vault
-        result.update(changed=bool(missing), path=str(path), encrypted=bool(vault.secrets))
-        if self._task.check_mode or not missing:
+        result.update(changed=wanted != known, path=str(path), encrypted=bool(vault.secrets))
+        if self._task.check_mode or wanted == known:
             return result
-        text = _HEAD + yaml.dump({**known, **missing}, Dumper=_Dumper, width=1000)
+        text = _HEAD + yaml.dump(wanted, Dumper=_Dumper, width=1000)
         _write(path, vault.encrypt(text) if vault.secrets else text.encode(), 0o600)
         if names:
-            authority = (known | missing)["zapfs_authority_certificate"]
+            authority = wanted["zapfs_authority_certificate"]
             _write(path.with_name("zapfs_ca.pem"), authority.encode(), 0o644)
         return result
 
@@ -163,3 +187,8 @@ def _write(path: Path, content: bytes, mode: int) -> None:
         file.flush()
         os.fsync(file.fileno())
     part.rename(path)
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

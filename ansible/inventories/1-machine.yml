@@ -1,4 +1,4 @@
-# One machine: S3 from one disk, without a cluster. Without zapfs_disks the data is in /var/lib/zapfs.
+# A standalone server with one disk. Without zapfs_disks, the data is stored in /var/lib/zapfs.
 all:
   vars:
     ansible_user: debian

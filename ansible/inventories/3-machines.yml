@@ -1,8 +1,13 @@
-# Three machines, each with every part. Objects and changes survive the loss of one; the database is on the first, so
-# nothing is served without it. For more, set zapfs_metadata_url to a database with replicas.
+# Three machines that each run every role. S3 remains available when any one machine fails.
 all:
   vars:
     ansible_user: debian
+    # The S3 address for clients: an unused address in the machines' network.
+    zapfs_virtual_address: 10.0.0.100
+    # Scheduled database backups, to a bucket on another S3 server. Encrypt the secret key with `ansible-vault encrypt_string`.
+    # zapfs_database_backup_to: https://s3.example.com/zapfs-backups
+    # zapfs_backup_access_key: ACCESS_KEY
+    # zapfs_backup_secret_key: SECRET_KEY
   children:
     managers:
       hosts:
@@ -11,5 +16,5 @@ all:
         zapfs-3: {ansible_host: 10.0.0.3, zapfs_disks: {a: /dev/sdb}}
     file_hosts: {children: {managers: {}}}
     gateways: {children: {managers: {}}}
-    database: {hosts: {zapfs-1: {}}}
-    balancers: {hosts: {zapfs-1: {}}}
+    database: {children: {managers: {}}}
+    balancers: {children: {managers: {}}}

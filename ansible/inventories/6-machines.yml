@@ -1,12 +1,11 @@
-# Six file hosts in three racks store objects as 4+2 fragments. Three of them are managers too, two others are gateways,
-# each with a balancer: give clients a name with both addresses. The database is yours.
+# Six file hosts in three racks store objects with 4+2 erasure coding. Three of them are also managers and database
+# members, and two others run a gateway and a load balancer each. Point the DNS name at the virtual address.
 all:
   vars:
     ansible_user: debian
     zapfs_tls: true
     zapfs_tls_names: [s3.example.com]
-    # A secret: `ansible-vault encrypt_string` makes what belongs here.
-    zapfs_metadata_url: mysql://zapfs:PASSWORD@10.0.1.1:3306/zapfs
+    zapfs_virtual_address: 10.0.0.100
   children:
     file_hosts:
       vars:
@@ -19,5 +18,6 @@ all:
         zapfs-5: {ansible_host: 10.0.0.5, zapfs_zone: rack-b}
         zapfs-6: {ansible_host: 10.0.0.6, zapfs_zone: rack-c}
     managers: {hosts: {zapfs-1: {}, zapfs-2: {}, zapfs-3: {}}}
+    database: {children: {managers: {}}}
     gateways: {hosts: {zapfs-4: {}, zapfs-5: {}}}
     balancers: {hosts: {zapfs-4: {}, zapfs-5: {}}}

@@ -1,13 +1,14 @@
 ---
-# Runs backup_command as root, with the file backup_file in backup_room as its last word, and copies it to backup_folder.
-- name: Create a directory for it
+# Runs backup_command as root, with backup_room/backup_file as its last argument, and fetches that file to
+# backup_folder.
+- name: Create a temporary directory
   ansible.builtin.file:
     path: "{{ backup_room }}"
     state: directory
     mode: "0700"
   changed_when: false
 
-- name: Write it
+- name: Write the backup file
   ansible.builtin.shell:
     cmd: |
       set -e -o pipefail
@@ -19,13 +20,13 @@
   become: true
   changed_when: true
 
-- name: Copy it here
+- name: Fetch the backup file
   ansible.builtin.fetch:
     src: "{{ backup_room }}/{{ backup_file }}"
     dest: "{{ backup_folder }}/"
     flat: true
 
-- name: Remove the directory
+- name: Remove the temporary directory
   ansible.builtin.file:
     path: "{{ backup_room }}"
     state: absent

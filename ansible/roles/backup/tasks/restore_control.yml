@@ -1,12 +1,12 @@
 ---
-- name: Copy the backup there
+- name: Copy the backup to the host
   ansible.builtin.copy:
     src: "{{ backup }}/control.backup"
     dest: /run/zapfs-control.backup
     mode: "0600"
 
-# Refused as a whole where there are accounts or devices already.
-- name: Restore it
+# The restore is rejected if the cluster already has accounts or devices.
+- name: Restore the control state
   ansible.builtin.command:
     argv: [/opt/zapfs/.venv/bin/zapfs, admin, restore, /run/zapfs-control.backup]
   environment: "{{ backup_environment }}"

@@ -15,7 +15,7 @@
   notify: Reload HAProxy
   when: zapfs_tls | bool and balancer_known
 
-- name: Write its settings
+- name: Write the HAProxy configuration
   ansible.builtin.template:
     src: haproxy.cfg
     dest: /etc/haproxy/haproxy.cfg
@@ -24,9 +24,12 @@
   notify: Reload HAProxy
   when: balancer_known
 
-- name: Start it
+- name: Start HAProxy
   ansible.builtin.systemd_service:
     name: haproxy
     state: started
     enabled: true
   when: balancer_known
+
+- name: Load a changed configuration before keepalived checks it
+  ansible.builtin.meta: flush_handlers

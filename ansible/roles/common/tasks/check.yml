@@ -1,10 +1,14 @@
 ---
-# What a fresh host must have, before anything is changed on any of them.
-- name: Look for the release in use
+# Checks the requirements of a host before any host is changed.
+- name: Check the platform
+  ansible.builtin.include_tasks: platform.yml
+
+- name: Find the active release
   ansible.builtin.stat:
     path: /opt/zapfs/.venv/bin/zapfs
   register: common_in_use
+  when: common_runs_zapfs
 
-- name: Compare the wheelhouse and the host
+- name: Check that the wheelhouse matches the host
   ansible.builtin.include_tasks: wheelhouse.yml
-  when: not common_in_use.stat.exists
+  when: common_runs_zapfs and not common_in_use.stat.exists

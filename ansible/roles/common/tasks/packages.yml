@@ -1,6 +1,6 @@
 ---
-# common_packages: what has to be there. Hosts that have it need no way to a registry.
-- name: Look for packages
+# common_packages lists the required packages. A host that already has them needs no access to a package mirror.
+- name: Check the installed packages
   ansible.builtin.command:
     argv: "{{ ['dpkg-query', '--show', '--showformat', '${db:Status-Status} '] + common_packages }}"
   register: common_found

@@ -1,15 +1,15 @@
 ---
-# Installs the release of the wheelhouse beside those that are there, and does not take it into use: the path is
-# common_release_path afterwards. The host needs neither a compiler nor a way to a registry.
-- name: Look into the wheelhouse
+# Installs the release from the wheelhouse alongside existing releases, without activating it. Sets common_release_path
+# to its directory. The host needs neither a compiler nor access to a package index.
+- name: Inspect the wheelhouse
   ansible.builtin.include_tasks: wheelhouse.yml
 
-- name: Look for this release on the host
+- name: Check whether the release is installed
   ansible.builtin.stat:
     path: "{{ common_release_path }}/installed"
   register: common_installed
 
-- name: Install it
+- name: Install the release
   when: not common_installed.stat.exists
   block:
     - name: Create directories
@@ -33,8 +33,8 @@
         dest: "{{ common_release_path }}.wheels"
       when: not ansible_check_mode
 
-    # --clear: what an interrupted run left is not trusted.
-    - name: Create the environment
+    # --clear discards anything that an interrupted run left behind.
+    - name: Create the virtual environment
       ansible.builtin.command:
         argv: ["{{ zapfs_python }}", -m, venv, --clear, "{{ common_release_path }}"]
       changed_when: true

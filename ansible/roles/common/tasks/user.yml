@@ -1,6 +1,6 @@
 ---
-# As the release in use wants them; a fresh host has none in check mode.
-- name: Copy what systemd needs to know
+# These files come from the active release. In check mode, a new host has none.
+- name: Install the sysusers and tmpfiles configuration
   ansible.builtin.copy:
     src: /opt/zapfs/.venv/share/zapfs/systemd/zapfs.{{ item }}.conf
     dest: /usr/lib/{{ item }}.d/zapfs.conf
@@ -9,5 +9,5 @@
   loop: [sysusers, tmpfiles]
   notify: [Create the user, Create the directories]
 
-- name: Create them now
+- name: Apply the sysusers and tmpfiles configuration
   ansible.builtin.meta: flush_handlers

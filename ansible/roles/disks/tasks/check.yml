@@ -6,14 +6,14 @@
   changed_when: false
   check_mode: false
 
-- name: Refuse a file host without disks
+- name: Fail if a file host has no disks
   ansible.builtin.fail:
-    msg: "{{ inventory_hostname }} needs zapfs_disks or zapfs_devices; blank disks there: {{ disks_blank }}"
+    msg: "{{ inventory_hostname }} needs zapfs_disks or zapfs_devices; blank disks on this host: {{ disks_blank }}"
   when:
     - zapfs_disks | length + zapfs_devices | length == 0
     - "'file_hosts' in group_names"
 
-- name: Look at the disks that have no file system of ZapFS yet
+- name: Inspect disks that have no ZapFS file system yet
   ansible.builtin.shell:
     cmd: |
       set -o pipefail
@@ -21,7 +21,7 @@
           if blkid --match-token "LABEL=zapfs-$name" > /dev/null; then continue; fi
           if ! test -b "$disk"; then echo "there is no disk $disk"
           elif test -n "$(wipefs --no-act --parsable "$disk")" || test "$(lsblk --noheadings "$disk" | wc --lines)" != 1; then
-              echo "$disk is not blank, and is left as it is"
+              echo "$disk is not blank and was not changed"
           fi
       done
     executable: /bin/bash
@@ -31,9 +31,9 @@
   check_mode: false
   when: zapfs_disks | length > 0
 
-- name: Refuse those that are not blank
+- name: Fail if a disk is not blank
   ansible.builtin.fail:
     msg: >-
-      {{ inventory_hostname }}: {{ disks_refused.stdout_lines | join('; ') }}. Blank disks there: {{ disks_blank }}.
-      For a file system of yours set zapfs_devices
+      {{ inventory_hostname }}: {{ disks_refused.stdout_lines | join('; ') }}. Blank disks on this host: {{ disks_blank }}.
+      To use an existing file system, set zapfs_devices
   when: disks_refused.stdout | default('') | length > 0

@@ -1,7 +1,7 @@
 ---
-# disks_item: a name of the operator's and a block device. The file system has the label zapfs-NAME, by which it is found
-# from then on: kernels number disks anew at each start.
-- name: Look for the file system
+# disks_item is a name chosen by the operator and a block device. The file system is labelled zapfs-NAME and is found by
+# that label from then on, because device names can change at each boot.
+- name: Check for an existing file system
   ansible.builtin.command:
     argv: [blkid, --match-token, "LABEL=zapfs-{{ disks_item.key }}", --output, device]
   register: disks_formatted
@@ -16,10 +16,10 @@
   changed_when: true
   when: disks_formatted.rc == 2
 
-- name: Mount it
+- name: Mount the file system
   when: disks_formatted.rc == 0 or not ansible_check_mode
   block:
-    - name: Read its UUID
+    - name: Read the file system UUID
       ansible.builtin.command:
         argv: [blkid, --match-token, "LABEL=zapfs-{{ disks_item.key }}", --match-tag, UUID, --output, value]
       register: disks_uuid
@@ -32,8 +32,8 @@
         state: directory
         mode: "0755"
 
-    # nofail: a host starts without a disk that is broken.
-    - name: Mount it at each start
+    # nofail lets the host boot when a disk has failed.
+    - name: Add the file system to fstab
       ansible.builtin.lineinfile:
         path: /etc/fstab
         regexp: "\\s/disks/{{ disks_item.key }}\\s"
@@ -41,7 +41,7 @@
         create: true
         mode: "0644"
 
-    - name: Look whether it is mounted
+    - name: Check whether the file system is mounted
       ansible.builtin.command:
         argv: [findmnt, --mountpoint, "/disks/{{ disks_item.key }}"]
       register: disks_mounted
@@ -49,13 +49,13 @@
       failed_when: false
       check_mode: false
 
-    - name: Mount it now
+    - name: Mount the file system now
       ansible.builtin.command:
         argv: [mount, "/disks/{{ disks_item.key }}"]
       when: disks_mounted.rc != 0
       changed_when: true
 
-    # Below the mount point, so that an unmounted disk is not taken for an empty device.
+    # A subdirectory of the mount point, so that an unmounted disk cannot be mistaken for an empty device.
     - name: Create the device's directory
       ansible.builtin.file:
         path: "/disks/{{ disks_item.key }}/zapfs"

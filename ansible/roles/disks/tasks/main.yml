@@ -1,5 +1,5 @@
 ---
-- name: Install the tools of the file system
+- name: Install the file system tools
   ansible.builtin.include_role:
     name: common
     tasks_from: packages
@@ -14,7 +14,7 @@
     loop_var: disks_item
     label: "{{ disks_item.key }}: {{ disks_item.value }}"
 
-- name: Create the directories on file systems of the operator's
+- name: Create the device directories on existing file systems
   ansible.builtin.file:
     path: "{{ item }}"
     state: directory

@@ -1,5 +1,5 @@
 ---
-# A table of its own, beside any other firewall of the host: what it drops is closed, and all else is left to the others.
+# A separate table, alongside any other firewall on the host. It only drops traffic and leaves the rest to the others.
 - name: Install nftables
   ansible.builtin.include_role:
     name: common
@@ -17,12 +17,12 @@
   notify: Load the rules
   when: zapfs_firewall | bool
 
-- name: Look for rules of an earlier run
+- name: Check for rules from an earlier run
   ansible.builtin.stat:
     path: "{{ firewall_files['zapfs-firewall.service'] }}"
   register: firewall_unit
 
-- name: Load them at each start
+- name: Load the rules at boot
   ansible.builtin.systemd_service:
     name: zapfs-firewall
     state: "{{ 'started' if zapfs_firewall | bool else 'stopped' }}"

@@ -1,17 +1,8 @@
 ---
-- name: Prepare the gateway
-  ansible.builtin.include_role:
-    name: service
-  vars:
-    service_name: metadata
-    service_credentials:
-      metrics_token: "{{ zapfs_metrics_token }}"
-      cluster_secret: "{{ zapfs_cluster_secret }}"
-      iam_master_key: "{{ zapfs_iam_master_key }}"
-      metadata_url: "{{ gateway_metadata_url }}"
-    service_settings: "{{ gateway_settings | combine(tls_settings, zapfs_gateway_settings) }}"
+- name: Configure the gateway
+  ansible.builtin.import_tasks: prepare.yml
 
-- name: Update the tables
+- name: Migrate the database schema
   ansible.builtin.include_tasks: migrate.yml
   run_once: true # noqa: run-once[task]
 

@@ -7,9 +7,22 @@ gateway_settings:
   advertise: "{{ zapfs_cluster.address }}:{{ zapfs_s3_port }}"
   ops_bind: "{{ zapfs_cluster.address }}:8085"
   trusted_proxies: "{{ zapfs_cluster.balancers }}"
-gateway_installed_url: "@{{ zapfs_cluster.database }}:3306/zapfs"
+# During a conversion the single database is listed first, because gateways accept it only in that position.
+gateway_single_database: "{{ groups.zapfs_single | default([]) | map('extract', hostvars, ['zapfs_cluster', 'address']) }}"
+gateway_installed_url: "@{{ (gateway_single_database + zapfs_cluster.database) | unique | join(':3306,') }}:3306/zapfs"
 gateway_metadata_url: "{{ zapfs_metadata_url or 'mysql://zapfs:' ~ zapfs_database_password ~ gateway_installed_url }}"
 gateway_migration_url: >-
   {{ zapfs_metadata_migration_url or zapfs_metadata_url or 'mysql://zapfs_migrate:' ~ zapfs_database_migration_password ~ gateway_installed_url }}
-# The program that updates the tables.
+# The program that runs the schema migration.
 gateway_release: /opt/zapfs/.venv
+gateway_backup_settings: >-
+  {{ {'database_backup_to': zapfs_database_backup_to, 'backup_access_key': zapfs_backup_access_key, 'backup_secret_key': zapfs_backup_secret_key}
+  | dict2items | selectattr('value') | items2dict }}
+# Shell commands that move the database URL from standard input into a temporary file, so that no command line shows it.
+gateway_read_url: |-
+  set -e
+  umask 077
+  ZAPFS_METADATA_URL_FILE=$(mktemp --tmpdir=/run)
+  trap 'rm "$ZAPFS_METADATA_URL_FILE"' EXIT
+  export ZAPFS_METADATA_URL_FILE
+  cat > "$ZAPFS_METADATA_URL_FILE"

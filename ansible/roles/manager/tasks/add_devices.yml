@@ -1,5 +1,6 @@
 ---
-# Adds what waits on manager_nodes, a list of file hosts' node ids. What an operator drained stays as it is.
+# Adds the waiting devices of manager_nodes, a list of file host node IDs. Devices that an operator drained are not
+# added.
 - name: Add the devices
   ansible.builtin.command:
     argv: "{{ ['/opt/zapfs/.venv/bin/zapfs', 'admin', 'cluster', 'add-devices', '--waiting'] + manager_nodes }}"

@@ -10,19 +10,19 @@
         state: directory
         mode: "0755"
 
-    - name: Say how it begins
+    - name: Configure the manager to bootstrap or join
       ansible.builtin.copy:
         content: "[Service]\nEnvironment={{ manager_beginning }}\n"
         dest: /etc/systemd/system/zapfs-manager.service.d/begin.conf
         mode: "0644"
 
-    - name: Start it for the first time
+    - name: Start the manager for the first time
       ansible.builtin.systemd_service:
         name: zapfs-manager
         state: restarted
         daemon_reload: true
 
-    - name: Forget how it began
+    - name: Remove the first-start configuration
       ansible.builtin.file:
         path: /etc/systemd/system/zapfs-manager.service.d/begin.conf
         state: absent

@@ -1,5 +1,5 @@
 ---
-# The devices of the host manager_lost are emptied, and then removed.
+# Drains the devices of the host manager_lost, then removes them.
 - name: List the devices
   ansible.builtin.command:
     argv: [/opt/zapfs/.venv/bin/zapfs, admin, cluster, devices, --json]
@@ -7,17 +7,17 @@
   register: manager_devices
   changed_when: false
 
-- name: Drain them
+- name: Drain the devices
   ansible.builtin.command:
     argv: "{{ ['/opt/zapfs/.venv/bin/zapfs', 'admin', 'cluster', 'drain-devices'] + manager_lost_devices }}"
   environment: "{{ manager_admin }}"
   changed_when: true
   when: manager_lost_devices | length > 0
 
-- name: Wait until they are empty
+- name: Wait until the devices are empty
   ansible.builtin.include_tasks: wait_until_healed.yml
 
-- name: Remove them
+- name: Remove the devices
   ansible.builtin.command:
     argv: "{{ ['/opt/zapfs/.venv/bin/zapfs', 'admin', 'cluster', 'remove-devices'] + manager_lost_devices }}"
   environment: "{{ manager_admin }}"

@@ -1,5 +1,5 @@
 ---
-# manager_lost, a host or the number of a device, is given up. Its data is made anew from other copies meanwhile.
+# Declares manager_lost, a host or a device number, lost. Its data is rebuilt from the remaining copies.
 - name: List the devices
   ansible.builtin.command:
     argv: [/opt/zapfs/.venv/bin/zapfs, admin, cluster, devices, --json]
@@ -7,7 +7,7 @@
   register: manager_devices
   changed_when: false
 
-- name: Give up the lost ones
+- name: Declare the devices lost
   ansible.builtin.command:
     argv: "{{ ['/opt/zapfs/.venv/bin/zapfs', 'admin', 'cluster', 'remove-devices', '--lost'] + manager_lost_devices }}"
   environment: "{{ manager_admin }}"

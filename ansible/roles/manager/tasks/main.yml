@@ -12,7 +12,7 @@
       root_secret_key: "{{ zapfs_root_secret_key }}"
     service_settings: "{{ manager_settings | combine(zapfs_manager_settings) }}"
 
-- name: Look for managers that have begun
+- name: Find initialized managers
   ansible.builtin.command:
     cmd: sh -c 'test -d /var/lib/zapfs/raft && test ! -e /etc/systemd/system/zapfs-manager.service.d/begin.conf'
   loop: "{{ groups.managers }}"
@@ -25,8 +25,8 @@
   failed_when: manager_logs.rc not in [0, 1]
   check_mode: false
 
-# Only the first manager of a new cluster starts one; all others join it. How a manager began is no setting: with an
-# empty disk it would begin again.
+# Only the first manager of a new cluster bootstraps, and all others join it. That choice is not stored in the settings,
+# because a manager with an empty disk would then bootstrap again.
 - name: Start the first manager of a new cluster
   ansible.builtin.include_tasks: begin.yml
   vars:
@@ -35,7 +35,7 @@
     - manager_members | length == 0
     - inventory_hostname == groups.managers[0]
 
-- name: Join the managers that run
+- name: Join the existing managers
   ansible.builtin.include_tasks: begin.yml
   vars:
     manager_beginning: ZAPFS_JOIN_MANAGER={{ manager_joined }}

@@ -1,5 +1,5 @@
 ---
-# The others go on without the manager of manager_lost, a host by its name in the inventory. Nothing happens if it had none.
+# Removes the manager on the inventory host manager_lost from the cluster. Does nothing if that host had no manager.
 - name: List the managers
   ansible.builtin.command:
     argv: [/opt/zapfs/.venv/bin/zapfs, admin, cluster, manager, list, --json]

@@ -1,6 +1,6 @@
 ---
-# Until all copies and fragments are where they belong, so that another file host can be missed.
-- name: Wait until all data is redundant
+# Waits until all copies and fragments are in place, so that another file host can go offline.
+- name: Wait until all data has full redundancy
   ansible.builtin.command:
     argv: [/opt/zapfs/.venv/bin/zapfs, admin, cluster, status, --json]
   environment: "{{ manager_admin }}"
@@ -11,9 +11,9 @@
   delay: 3
   failed_when: false
 
-- name: Refuse to go on without redundancy
+- name: Fail if redundancy was not restored
   ansible.builtin.fail:
     msg: >-
-      The cluster is not healed after {{ manager_heal_minutes }} minutes:
+      The cluster has not regained full redundancy after {{ manager_heal_minutes }} minutes:
       {{ (manager_status.stdout | from_json).not_healed_because | join('; ') if manager_status.rc == 0 else manager_status.stderr }}
   when: manager_status.rc != 0 or not (manager_status.stdout | from_json).healed

@@ -1,10 +1,10 @@
 ---
 # service_old.stdout_lines: services of this host that are older than their settings, secrets, unit or release.
-- name: Look for files that are newer than the services
+- name: Find files that changed since the services started
   ansible.builtin.shell:
     cmd: |
       set -o pipefail
-      for unit in /etc/systemd/system/zapfs-{manager,file,metadata,server}.service; do
+      for unit in /etc/systemd/system/zapfs-{manager,file,metadata,database,server}.service; do
           test -e "$unit" || continue
           name=$(basename "$unit" .service)
           started=$(systemctl show --timestamp=us+utc --property=ExecMainStartTimestamp --value "$name")

@@ -1,6 +1,6 @@
 ---
-# One of ZapFS's services: its secrets, its settings, its unit. A service that runs is not restarted here: restart.yml.
-# service_name: server, manager, metadata or file; service_settings; service_credentials: names and values.
+# Installs the secrets, settings and unit of one service. A running service is restarted by restart.yml, not here.
+# service_name: server, manager, metadata, file or database; service_settings; service_credentials: names and values.
 - name: Write the secrets
   ansible.builtin.copy:
     content: "{{ item.value }}\n"
@@ -16,7 +16,9 @@
   ansible.builtin.template:
     src: settings.toml
     dest: /etc/zapfs/{{ service_name }}.toml
-    mode: "0644"
+    group: "{{ 'zapfs' if service_has_secret_settings else 'root' }}"
+    mode: "{{ '0640' if service_has_secret_settings else '0644' }}"
+  no_log: "{{ service_has_secret_settings }}"
   when: service_known
 
 - name: Install the unit

@@ -1,10 +1,10 @@
 ---
 # Restarts service_name if it is older than its settings, secrets, unit or release. Run it on one host after another.
-- name: Look for files that are newer than the service
+- name: Find files that changed since the service started
   ansible.builtin.include_tasks: find_old.yml
 
 # systemd returns when the service is ready.
-- name: Restart it
+- name: Restart the service
   ansible.builtin.systemd_service:
     name: zapfs-{{ service_name }}
     state: restarted

@@ -1,6 +1,6 @@
 ---
 # systemd returns when the service is ready.
-- name: Start it
+- name: Start the service
   ansible.builtin.systemd_service:
     name: zapfs-{{ service_name }}
     state: started

@@ -1,5 +1,5 @@
 ---
-# Balancers encrypt for the gateways behind them.
+# Load balancers terminate TLS for the gateways behind them.
 tls_here: "{{ zapfs_tls | bool and ('servers' in group_names or zapfs_cluster.balancers | length == 0) }}"
 tls_settings: "{{ tls_files if tls_here else {} }}"
 tls_files:

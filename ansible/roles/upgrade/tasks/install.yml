@@ -1,14 +1,14 @@
 ---
-# The release of the wheelhouse is installed beside the one in use: upgrade_release is its directory from then on.
-- name: Look for the release in use
+# Installs the release from the wheelhouse alongside the active one, and sets upgrade_release to its directory.
+- name: Find the active release
   ansible.builtin.stat:
     path: /opt/zapfs/.venv
   register: upgrade_link
 
-- name: Refuse a host without a release, or with one that site.yml did not install
+- name: Fail if site.yml has not installed a release on the host
   ansible.builtin.fail:
     msg: >-
-      {{ inventory_hostname }}: /opt/zapfs/.venv is {{ 'a directory: docs/upgrading.md has the steps for it' if upgrade_link.stat.exists
+      {{ inventory_hostname }}: /opt/zapfs/.venv is {{ 'a directory: follow the steps in docs/upgrading.md' if upgrade_link.stat.exists
       else 'missing: run site.yml, which installs the new release there' }}
   when: not upgrade_link.stat.islnk | default(false)
 
@@ -18,12 +18,12 @@
     tasks_from: release
     public: true
 
-- name: Try its command
+- name: Test the zapfs command of the new release
   ansible.builtin.command:
     argv: ["{{ common_release_path }}/bin/zapfs", --version]
   changed_when: false
   when: not ansible_check_mode
 
-- name: Remember its directory
+- name: Record the release directory
   ansible.builtin.set_fact:
     upgrade_release: "{{ common_release_path }}"

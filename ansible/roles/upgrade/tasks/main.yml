@@ -1,7 +1,7 @@
 ---
-# One service of this host takes the new release: upgrade_service is manager, metadata, file or server. If it does not
-# start, it returns to the release before, and the run ends here.
-- name: Find the release that it runs
+# Upgrades one service of this host. upgrade_service is manager, database, metadata, file or server. If the service
+# does not start, it is rolled back to the previous release and the run stops.
+- name: Find the release that the service runs
   ansible.builtin.shell:
     cmd: |
       pid=$(systemctl show --property=MainPID --value zapfs-{{ upgrade_service }})
@@ -17,7 +17,7 @@
     upgrade_take: "{{ upgrade_release }}"
   when: upgrade_before.stdout != upgrade_release
 
-- name: Return to the release before
+- name: Roll back to the previous release
   ansible.builtin.include_tasks: back.yml
   when:
     - upgrade_before.stdout != upgrade_release

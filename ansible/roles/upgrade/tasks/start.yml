@@ -1,12 +1,12 @@
 ---
-# Starts upgrade_service with the release in upgrade_take. Other services of this host go on with theirs until they restart.
-- name: Take the release into use
+# Starts upgrade_service with the release in upgrade_take. Other services on this host keep theirs until they restart.
+- name: Activate the release
   ansible.builtin.file:
     src: "{{ upgrade_take }}"
     path: /opt/zapfs/.venv
     state: link
 
-- name: Install its unit
+- name: Install the unit of the release
   ansible.builtin.copy:
     src: "{{ upgrade_take }}/share/zapfs/systemd/zapfs-{{ upgrade_service }}.service"
     dest: /etc/systemd/system/zapfs-{{ upgrade_service }}.service
@@ -14,7 +14,7 @@
     mode: "0644"
   when: not ansible_check_mode
 
-# systemd returns when the service is ready; a manager may wait for others without end. Only a failure has a message.
+# systemd returns when the service is ready. A manager can wait indefinitely for others. Only a failure sets a message.
 - name: Restart the service
   ansible.builtin.systemd_service:
     name: zapfs-{{ upgrade_service }}

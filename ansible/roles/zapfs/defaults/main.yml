@@ -1,65 +1,92 @@
 ---
-# Every variable of the playbooks with its default. Set them in the inventory; a name that is not here is refused.
+# All variables of the playbooks, with their defaults. Set them in the inventory. Unknown names are rejected.
 
 # --- hosts
-# IPv4 address in the network of the cluster. Without it: ansible_host, when that is one.
+# IPv4 address on the cluster network. Defaults to ansible_host if that is an IPv4 address.
 zapfs_address: ""
-# Failure zone of a file host, such as its rack. Copies are spread over zones.
+# Failure zone of a file host, such as its rack. Copies are spread across zones.
 zapfs_zone: default
-# Disks of a file host, by a name of yours: {a: /dev/sdb, b: /dev/sdc}. A blank one is formatted, any other refused.
+# Disks of a file host, under names that you choose: {a: /dev/sdb, b: /dev/sdc}. Blank disks are formatted, and other
+# disks are rejected.
 zapfs_disks: {}
-# Instead of disks: directories on file systems of your own, mounted below /disks: [/disks/a/zapfs].
+# An alternative to zapfs_disks: directories on file systems that you have mounted under /disks: [/disks/a/zapfs].
 zapfs_devices: []
+# Redundancy of new objects in the storage class STANDARD: a number of copies such as 3, or DATA+PARITY fragments such as
+# 4+2 (docs/cluster.md). If it is empty, the playbooks do not change the redundancy.
+zapfs_redundancy: ""
+# TLS for the traffic to file hosts. It is on in clusters that 0.3.0 or later created, and off in older ones.
+zapfs_node_tls: "{{ zapfs_vault.zapfs_node_tls | default(false) }}"
 
 # --- release
-# Wheels of the release, on this machine: `make wheelhouse` collects them.
+# Directory on the control node with the wheels of the release. `make wheelhouse` builds it.
 zapfs_wheelhouse: "{{ playbook_dir }}/../build/wheelhouse"
-# Python of the hosts. The wheelhouse has to be made for the same minor version.
+# Python interpreter on the hosts, 3.11 to 3.14. The wheelhouse must be built for the same minor
+# version and CPU architecture.
 zapfs_python: python3
 
 # --- secrets
-# File of the secrets, made by the first run and encrypted when there is a vault password.
+# The secrets file. The first run creates it, and encrypts it if you supply a vault password.
 zapfs_secrets_file: "{{ inventory_dir }}/group_vars/zapfs_vault.yml"
 zapfs_root_access_key: "{{ zapfs_vault.zapfs_root_access_key | default('') }}"
 zapfs_root_secret_key: "{{ zapfs_vault.zapfs_root_secret_key | default('') }}"
 zapfs_cluster_secret: "{{ zapfs_vault.zapfs_cluster_secret | default('') }}"
+# A second cluster secret that nodes accept but do not use. rotate_secret.yml sets it temporarily.
+zapfs_cluster_secret_secondary: "{{ zapfs_vault.zapfs_cluster_secret_next | default(zapfs_vault.zapfs_cluster_secret_previous) | default('') }}"
 zapfs_iam_master_key: "{{ zapfs_vault.zapfs_iam_master_key | default('') }}"
-# With it, Prometheus reads /metrics.
+# Bearer token with which Prometheus reads /metrics.
 zapfs_metrics_token: "{{ zapfs_vault.zapfs_metrics_token | default('') }}"
 zapfs_database_password: "{{ zapfs_vault.zapfs_database_password | default('') }}"
 zapfs_database_migration_password: "{{ zapfs_vault.zapfs_database_migration_password | default('') }}"
 
 # --- database
-# Your own MySQL or MariaDB instead of the group `database`: mysql://USER:PASSWORD@HOST:PORT/NAME. It is a secret.
+# An external MySQL or MariaDB, instead of the group `database`: mysql://USER:PASSWORD@HOST:PORT/NAME. This is a secret.
 zapfs_metadata_url: ""
-# The same database for a user who may change tables; without it zapfs_metadata_url.
+# URL of the same database for a user that can alter tables. Defaults to zapfs_metadata_url.
 zapfs_metadata_migration_url: ""
-# Memory for the rows of an installed database.
+# InnoDB buffer pool size of the bundled database.
 zapfs_database_memory: 1G
+# How long the playbooks wait for database members to be synced. A new member copies the entire database.
+zapfs_database_wait_minutes: 30
+# Destination of scheduled database backups (docs/database-backups.md): the URL of a bucket on another S3 server, or a
+# network file system that all gateways mount under /var/lib/zapfs. If it is empty, there are no scheduled backups.
+zapfs_database_backup_to: ""
+# Credentials for that bucket. The secret key is a secret.
+zapfs_backup_access_key: ""
+zapfs_backup_secret_key: ""
 
 # --- settings of docs/settings.md, for each role: {log_level: warning}
+# Encrypt secret settings, such as oidc_client_secret, ldap_bind_password and backup_secret_key, with ansible-vault.
 zapfs_manager_settings: {}
 zapfs_file_settings: {}
 zapfs_gateway_settings: {}
 zapfs_server_settings: {}
+# Applies only to a database with three or five members.
+zapfs_database_settings: {}
 
 # --- clients
-# Port of S3 on gateways and single machines.
+# S3 port on gateways and standalone servers.
 zapfs_s3_port: 8082
-# Port of S3 on balancers; without it 80, or 443 with TLS.
+# S3 port on load balancers. 0 means 80, or 443 with TLS.
 zapfs_balancer_port: 0
-# Encrypt connections of clients: at the balancers, without any at the gateways; a single machine does it itself.
+# An unused IPv4 address that keepalived assigns to one working load balancer: 10.0.0.100. It needs at least two load
+# balancers on one layer 2 network.
+zapfs_virtual_address: ""
+# Network interface for the virtual address. Defaults to the interface that has the host's zapfs_address.
+zapfs_virtual_interface: ""
+# Serve S3 over TLS. The load balancers terminate it, or the gateways if there are none. A standalone server terminates
+# it itself.
 zapfs_tls: false
-# Files on this machine, PEM: your certificate with its chain, and its key. Without them the first run makes an
-# authority, whose certificate clients need: zapfs_ca.pem beside the file of the secrets.
+# PEM files on the control node: your certificate with its chain, and its key. Without them, the first run creates a
+# certificate authority. Clients then need its certificate, zapfs_ca.pem, which is next to the secrets file.
 zapfs_tls_certificate: ""
 zapfs_tls_key: ""
-# Names that made certificates have besides names and addresses of the hosts: [s3.example.com, "*.s3.example.com"]
+# Names to add to generated certificates, besides the hosts' names and addresses: [s3.example.com, "*.s3.example.com"]
 zapfs_tls_names: []
 
 # --- firewall
-# Close ZapFS's own ports to all but those who need them. Other ports, such as ssh, are never touched.
+# Restrict ZapFS's ports to the hosts that need them. Other ports, such as SSH, are not affected.
 zapfs_firewall: true
-# Networks that may use S3, and those that may reach the admin API and metrics besides the cluster's hosts.
+# zapfs_clients lists the networks that can use S3. zapfs_admins lists the networks that can reach the admin API and
+# metrics, in addition to the cluster's hosts.
 zapfs_clients: [0.0.0.0/0, "::/0"]
 zapfs_admins: []

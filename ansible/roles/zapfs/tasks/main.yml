@@ -1,5 +1,5 @@
 ---
-# Each play begins here: the inventory is checked, and zapfs_cluster has what the roles need to know of it.
+# Every play starts here. This validates the inventory and sets zapfs_cluster, which describes it to the other roles.
 - name: Check the inventory
   zapfs_inventory:
   register: zapfs_cluster

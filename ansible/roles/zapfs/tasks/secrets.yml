@@ -1,6 +1,6 @@
 ---
-# New secrets would lock a cluster out of what it has encrypted, so a missing or wrong file is no reason to make some.
-- name: Look for the secrets of the hosts
+# With new secrets, a cluster could not decrypt its data. A missing or wrong file must therefore not cause new ones.
+- name: Check the secrets on the hosts
   ansible.builtin.shell:
     cmd: cd /etc/zapfs/credentials 2>/dev/null && sha256sum cluster_secret iam_master_key 2>/dev/null
   register: zapfs_found
@@ -9,18 +9,19 @@
   check_mode: false
   become: true
 
-- name: Refuse the secrets of another cluster
+- name: Fail if a host has the secrets of another cluster
   ansible.builtin.fail:
     msg: >-
-      {{ inventory_hostname }} belongs to a cluster whose secrets are not in {{ zapfs_secrets_file }}. Bring that file back from its copy.
-      If nobody needs the cluster, remove /etc/zapfs and /var/lib/zapfs on its hosts
+      {{ inventory_hostname }} belongs to a cluster whose secrets are not in {{ zapfs_secrets_file }}. Restore that file from your backup.
+      If you no longer need the cluster, remove /etc/zapfs and /var/lib/zapfs* on its hosts
   when: zapfs_found.stdout_lines | reject('in', zapfs_own) | length > 0
   vars:
     zapfs_own:
       - "{{ (zapfs_cluster_secret ~ '\n') | hash('sha256') }}  cluster_secret"
+      - "{{ (zapfs_cluster_secret_secondary ~ '\n') | hash('sha256') }}  cluster_secret" # during a rotation
       - "{{ (zapfs_iam_master_key ~ '\n') | hash('sha256') }}  iam_master_key"
 
-- name: Create the secrets that do not exist yet
+- name: Create missing secrets
   zapfs_secrets:
     path: "{{ zapfs_secrets_file }}"
     tls_names: "{{ zapfs_cluster.tls_names if zapfs_tls | bool and not zapfs_tls_certificate else [] }}"
