@@ -1,8 +1,9 @@
-"""What ZapFS needs of the operating system, before anything of its own is installed: `python deploy/needs.py run test`.
-`python deploy/needs.py rank` says how good this Python is for it.
+"""Checks the system packages that a make target needs: `python deploy/needs.py run test-system`.
+`python deploy/needs.py rank` rates this Python for ZapFS, and `cache` prints the cache directory.
 
-Runs in a bare Python, for the Makefile. What is missing is installed by root on Debian, named in one line elsewhere.
-None of these packages starts a service; of one that would, only the program is taken.
+The Makefile runs this before any Python package is installed. For root on Debian, missing packages are listed and
+installed; anyone else gets the command to run. No service is started: from a package that has one, only the program is
+extracted, into the cache directory of the tests.
 """
 
 from __future__ import annotations
@@ -18,15 +19,24 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-_PATH: Final = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin"
+
+def cache_directory() -> Path:
+    """Where the tests keep downloaded programs. It can be deleted at any time."""
+    caches = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")  # Path's raises without a home
+    return Path(os.environ.get("ZAPFS_TESTS_CACHE") or Path(caches, "zapfs-tests"))
+
+
+_EXTRACTED: Final = cache_directory() / "bin"
+PATH: Final = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin:{_EXTRACTED}"
+"""Where programs are looked for."""
 _VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 _PYTHON: Final = f"python{_VERSION}"
-PYTHONS: Final = ("3.11", "3.12", "3.13")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
 """Versions of Python that ZapFS runs on."""
 
 
 def _program(name: str) -> Callable[[], bool]:
-    return lambda: shutil.which(name, path=_PATH) is not None
+    return lambda: shutil.which(name, path=PATH) is not None
 
 
 RUN: Final[Mapping[str, Callable[[], bool]]] = {
@@ -38,11 +48,20 @@ RUN: Final[Mapping[str, Callable[[], bool]]] = {
 }
 """Debian's package -> whether what it brings is here."""
 
-TEST: Final[Mapping[str, Callable[[], bool]]] = {
+SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "curl": _program("curl"),
+    "git": _program("git"),  # checks out earlier releases
     "mariadb-server-core": _program("mariadbd"),
     "mariadb-client-core": _program("mariadb"),
+    # The replicated database.
+    "mariadb-server": _program("wsrep_sst_mariabackup"),
+    "galera-4": lambda: Path("/usr/lib/galera/libgalera_smm.so").exists(),
+    "mariadb-backup": _program("mariadb-backup"),
+    "socat": _program("socat"),
+    "openssl": _program("openssl"),
+    "iproute2": _program("ss"),
     "e2fsprogs": _program("mkfs.ext4"),  # disks that fail or hang
+    "rsync": _program("rsync"),  # the documented file copy of a server
     # Applications that keep their data in S3.
     "barman-cli-cloud": _program("barman-cloud-wal-archive"),
     "pgbackrest": _program("pgbackrest"),
@@ -82,30 +101,37 @@ BROKERS: Final[Mapping[str, Callable[[], bool]]] = {
 
 SERVICES: Final[Mapping[str, tuple[str, ...]]] = {
     "docker-registry": (),
+    "mariadb-server": (),
     "nginx": (),
     "haproxy": ("liblua5.3-0", "libopentracing-c-wrapper0"),
     "caddy": (),
     "prometheus": (),
     "nats-server": (),
 }
-"""Packages that would start a service: their program alone goes to /usr/local/bin. The values are the packages of the
-libraries that it needs and that a small Debian does not have."""
+"""Packages that would start a service, of which only the program is extracted. The values are the packages of the
+libraries that it needs and that a minimal Debian does not have."""
 
-_PROGRAMS: Final = {"prometheus": "promtool"}
+_PROGRAMS: Final = {"prometheus": "promtool", "mariadb-server": "wsrep_sst_*"}
 """The program of such a package, where it has another name."""
 
 
-def commands(missing: list[str]) -> list[list[str]]:
-    """What root runs on Debian to get these packages."""
+def installation(missing: list[str]) -> list[list[str]]:
+    """The commands that root runs on Debian. Extracting a program needs the package lists too."""
     packages = [found for package in missing for found in SERVICES.get(package, (package,))]
     install = ["apt-get", "install", "--yes", "--no-install-recommends", *packages]
-    taken = [
-        f"room=$(mktemp -d) && cd $room && apt-get download {package} && dpkg-deb --extract {package}_*.deb . "
-        f"&& install usr/*bin/{_PROGRAMS.get(package, package)} /usr/local/bin && rm -r $room"
+    return [["apt-get", "update"], *([install] if packages else [])]
+
+
+def extraction(missing: list[str]) -> list[list[str]]:
+    """The commands that extract the programs of SERVICES into the cache directory. Any user can run them."""
+    scripts = [
+        f'work=$(mktemp -d) && cd "$work" && apt-get download {package} && dpkg-deb --extract {package}_*.deb . '
+        f"&& install -D -t {shlex.quote(str(_EXTRACTED))} usr/*bin/{_PROGRAMS.get(package, package)} "
+        '&& rm -r "$work"'
         for package in missing
         if package in SERVICES
     ]
-    return [["apt-get", "update"], *([install] if packages else []), *(["sh", "-c", each] for each in taken)]
+    return [["sh", "-c", script] for script in scripts]
 
 
 def rank() -> str:
@@ -131,20 +157,24 @@ def _can_install() -> bool:
 
 
 def main(what: list[str]) -> int:
-    """`what`: run, test, rollout, brokers. 0 when everything is there, or is by now."""
+    """`what`: run, test-system, rollout, brokers. Returns 0 once everything is installed."""
     if _VERSION not in PYTHONS:
         say(f"{sys.executable} is Python {_VERSION}; ZapFS runs on {', '.join(PYTHONS)}")
         return 1
-    packages = {"run": RUN, "test": TEST, "rollout": ROLLOUT, "brokers": BROKERS}
+    packages = {"run": RUN, "test-system": SYSTEM_TESTS, "rollout": ROLLOUT, "brokers": BROKERS}
     missing = _missing({name: is_here for each in what for name, is_here in packages[each].items()})
     if not missing:
         return 0
     if not _can_install():
-        say(f"first, as on Debian 12: {' && '.join(f'sudo {shlex.join(each)}' for each in commands(missing))}")
+        lines = [*(["sudo", *each] for each in installation(missing)), *extraction(missing)]
+        say(f"system packages are missing. On Debian 12, run: {' && '.join(map(shlex.join, lines))}")
         return 1
-    say(f"installing from Debian, this once: {' '.join(missing)}")
+    if installed := [package for package in missing if package not in SERVICES]:
+        say(f"installing Debian packages: {' '.join(installed)}")
+    if extracted := [package for package in missing if package in SERVICES]:
+        say(f"extracting programs from Debian packages into {_EXTRACTED}: {' '.join(extracted)}")
     environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
-    for command in commands(missing):
+    for command in (*installation(missing), *extraction(missing)):
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)  # noqa: S603 -- ours
         if done.returncode != 0:
             say(f"`{' '.join(command)}` failed: {done.stderr.strip()}")
@@ -161,5 +191,7 @@ def say(line: str) -> None:
 if __name__ == "__main__":
     if sys.argv[1:] == ["rank"]:
         sys.stdout.write(f"{rank()}\n")
+    elif sys.argv[1:] == ["cache"]:
+        sys.stdout.write(f"{cache_directory()}\n")
     else:
         sys.exit(main(sys.argv[1:]))

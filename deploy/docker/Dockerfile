@@ -1,18 +1,20 @@
-# Every role of ZapFS. From the top of the checkout: docker build -f deploy/docker/Dockerfile -t zapfs .
-# Another base is possible if it is a Debian, with or without a Python: --build-arg BASE=docker.io/library/python:3.13-slim
+# One image for all ZapFS roles. From the repository root: docker build -f deploy/docker/Dockerfile -t zapfs .
+# The image for database members also contains MariaDB: add --target database, and use -t zapfs-database.
+# Any Debian-based image works as the base, with or without Python:
+# --build-arg BASE=docker.io/library/python:3.13-slim
 ARG BASE=docker.io/library/debian:12-slim
 
-# Debian's Python is built with all optimisations, as is the one of the official images. Data may be written by any user
-# of group 0 too, which is how OpenShift runs containers.
+# Debian's Python is fully optimized, as is the Python of the official images. /data is also writable by group 0,
+# because OpenShift runs containers as an arbitrary user in that group.
 FROM ${BASE} AS python
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates $(command -v python3 >/dev/null || echo python3) \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/apt /var/log/dpkg.log \
     && groupadd --gid 10001 zapfs \
     && useradd --uid 10001 --gid zapfs --home-dir /tmp --no-create-home --shell /usr/sbin/nologin zapfs \
-    && install --directory --owner=zapfs --group=root --mode=0770 /data
+    && install --directory --owner=zapfs --group=root --mode=0770 /data /backups
 
-# gunicorn's HTTP parser comes as C source.
+# gunicorn's HTTP parser is distributed as C source.
 FROM python AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev \
@@ -20,21 +22,22 @@ RUN apt-get update \
 RUN python3 -m venv /build && python3 -m venv --without-pip /opt/zapfs/.venv
 WORKDIR /src
 COPY requirements.txt .
-# Two packages have 26 MB of debugging symbols. Libraries that were changed for a wheel do not survive strip.
+# Two packages contain 26 MB of debugging symbols. Strip only those: strip breaks libraries that were patched for a
+# wheel.
 RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir --requirement requirements.txt \
     && cd /opt/zapfs/.venv/lib/python3*/site-packages && strip --strip-debug zstandard/*.so _awscrt*.so
 COPY . .
-# The extras are clients of message brokers: 20 MB that nobody could add to the image later.
+# The extras are message broker clients (20 MB). They are included because they cannot be added at run time.
 RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir '.[amqp,kafka,nats,redis]'
 
-FROM python
+FROM python AS zapfs
 COPY --from=build /opt/zapfs /opt/zapfs
 LABEL org.opencontainers.image.title="ZapFS" \
       org.opencontainers.image.description="An S3-compatible object store" \
       org.opencontainers.image.licenses="Apache-2.0"
-# Clients and other nodes are accepted on all addresses of the container. The admin API and the operations address stay
-# on its loopback until they are set. A secret in a file of /run/secrets is the setting of that name. A stop takes less
-# than the 10 s after which an engine kills.
+# S3 and the cluster ports listen on all addresses of the container. The admin API and the operations port listen on
+# loopback unless configured otherwise. Each file in /run/secrets supplies the setting of the same name. The shutdown
+# timeout is below the 10 s after which container engines send SIGKILL.
 ENV PATH=/opt/zapfs/.venv/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     CREDENTIALS_DIRECTORY=/run/secrets \
@@ -52,3 +55,26 @@ EXPOSE 8082
 HEALTHCHECK --interval=30s --timeout=10s --start-period=60s CMD ["zapfs", "health"]
 ENTRYPOINT ["zapfs"]
 CMD ["server"]
+
+# MariaDB's official image also works as the base, and already has these programs. The user and the volume are the same
+# as in that image, so that a single server's volume can be converted. Debian's package creates a database in the
+# volume's directory, which must not be copied into new volumes.
+FROM zapfs AS database
+USER root
+RUN apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends --no-upgrade \
+        mariadb-server galera-4 mariadb-backup socat openssl iproute2 \
+    && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/apt /var/log/dpkg.log \
+    && find /var/lib/mysql -mindepth 1 -delete \
+    && install --directory --owner=999 --group=root --mode=0770 /var/lib/mysql
+COPY deploy/docker/start_database.py /opt/zapfs/start_database.py
+RUN chmod 0644 /opt/zapfs/start_database.py
+USER 999:999
+VOLUME /var/lib/mysql
+EXPOSE 3306
+HEALTHCHECK --interval=30s --timeout=15s --start-period=120s CMD ["zapfs", "database", "members", "--local"]
+ENTRYPOINT ["python3", "/opt/zapfs/start_database.py"]
+CMD ["/var/lib/mysql"]
+
+# The last stage is the default target.
+FROM zapfs

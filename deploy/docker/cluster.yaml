@@ -1,22 +1,25 @@
-# A cluster on one machine: three managers, three file hosts, two gateways, MariaDB and a balancer.
+# A cluster on one machine: three managers, three file hosts, two gateways, the database and a load balancer.
 #   deploy/docker/make-secrets
 #   docker compose -f deploy/docker/cluster.yaml up -d
-# S3 is on port 8082. Root's keys are in deploy/docker/secrets.
+# S3 is on port 8082. The root credentials are in deploy/docker/secrets.
 #
-# Managers and file hosts find each other whenever they start. None waits for another one to be healthy: a manager is so
-# only when a majority runs.
+# make-secrets gives a new project three database members and TLS between its nodes, in the file .env. Without that file,
+# the project has one MariaDB server and no TLS, as in release 0.2.0.
+#
+# Managers and file hosts can start in any order. None waits for another to be healthy, because a manager becomes
+# healthy only when a majority of managers is running.
 name: zapfs-cluster
 
 x-node: &node
   image: ${ZAPFS_IMAGE:-zapfs}
-  environment:
+  environment: &environment
     ZAPFS_MANAGERS: manager-1:8050,manager-2:8050,manager-3:8050
     ZAPFS_ADMIN_BIND: 0.0.0.0:8060
     ZAPFS_OPS_BIND: 0.0.0.0:8085
     ZAPFS_DEVICES: /data/device
-    # Of a gateway. None of its ports is published, so only the balancer comes from these networks.
-    ZAPFS_TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
-    # The managers share processors and a disk with everything else, and must not take a slow one for dead.
+    ZAPFS_NODE_TLS: ${ZAPFS_NODE_TLS:-off}
+    # The managers share CPUs and a disk with all other services, so a slow manager must not be mistaken for a failed
+    # one.
     ZAPFS_RAFT_ELECTION_MS: 1000
     ZAPFS_SHUTDOWN_TIMEOUT_S: 30
   restart: unless-stopped
@@ -28,15 +31,21 @@ x-node: &node
 
 x-manager: &manager
   <<: *node
-  secrets: [cluster_secret, iam_master_key, root_access_key, root_secret_key]
+  secrets: [cluster_secret, cluster_secret_secondary, iam_master_key, root_access_key, root_secret_key]
 
 x-file: &file
   <<: *node
-  secrets: [cluster_secret]
+  secrets: [cluster_secret, cluster_secret_secondary]
 
 x-gateway: &gateway
   <<: *node
-  secrets: [cluster_secret, iam_master_key, metadata_url]
+  environment:
+    <<: *environment
+    # The container engine assigns the load balancer's address. Any peer in these networks can claim any client address,
+    # so never publish a gateway's port, and attach no other container to this project's network.
+    ZAPFS_TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+    ZAPFS_DATABASE_BACKUP_TO: ${ZAPFS_DATABASE_BACKUP_TO:-/backups}
+  secrets: [cluster_secret, cluster_secret_secondary, iam_master_key, metadata_url]
   depends_on:
     migration: {condition: service_completed_successfully}
 
@@ -67,14 +76,14 @@ services:
     command: file --node-id file-3 --advertise file-3:8081
     volumes: ["file-3:/data"]
 
-  # Ends when the devices of all file hosts store data. Later starts change nothing.
+  # Exits once the devices of all file hosts have been added. Later runs change nothing.
   devices:
     <<: *manager
     command: admin cluster add-devices --waiting file-1 file-2 file-3 --endpoint http://manager-1:8060
     tmpfs: [/tmp, /data]
     restart: on-failure
 
-  # Ends when the database has the tables of this release.
+  # Exits once the schema migration for this release is complete.
   migration:
     <<: *node
     command: migrate --data-dir /tmp
@@ -86,27 +95,25 @@ services:
   gateway-1:
     <<: *gateway
     command: metadata --node-id gateway-1 --advertise gateway-1:8082
-    volumes: ["gateway-1:/data"]
+    volumes: ["gateway-1:/data", "database-backups:/backups"]
   gateway-2:
     <<: *gateway
     command: metadata --node-id gateway-2 --advertise gateway-2:8082
-    volumes: ["gateway-2:/data"]
+    volumes: ["gateway-2:/data", "database-backups:/backups"]
 
-  # Names of all objects: keep replicas and backups (docs/database.md).
+  # Stores all object names.
   database:
-    image: ${MARIADB_IMAGE:-docker.io/library/mariadb:11.8}
-    command: --max-connections=500
-    environment:
-      MARIADB_DATABASE: zapfs
-      MARIADB_USER: zapfs
-      MARIADB_PASSWORD_FILE: /run/secrets/mariadb_password
-      MARIADB_ROOT_PASSWORD_FILE: /run/secrets/mariadb_root_password
-      MARIADB_ROOT_HOST: localhost
-      MARIADB_AUTO_UPGRADE: 1
+    extends: {file: "database-${DATABASE:-single}.yaml", service: database}
+    environment: {ZAPFS_ADVERTISE: "database:3306"}
     volumes: ["database:/var/lib/mysql"]
-    secrets: [mariadb_password, mariadb_root_password]
-    restart: unless-stopped
-    stop_grace_period: 2m
+  database-2:
+    extends: {file: "database-${DATABASE:-single}.yaml", service: other-member}
+    environment: {ZAPFS_ADVERTISE: "database-2:3306"}
+    volumes: ["database-2:/var/lib/mysql"]
+  database-3:
+    extends: {file: "database-${DATABASE:-single}.yaml", service: other-member}
+    environment: {ZAPFS_ADVERTISE: "database-3:3306"}
+    volumes: ["database-3:/var/lib/mysql"]
 
   balancer:
     image: ${HAPROXY_IMAGE:-docker.io/library/haproxy:3.2}
@@ -126,9 +133,15 @@ volumes:
   gateway-1:
   gateway-2:
   database:
+  database-2:
+  database-3:
+  database-backups:
 
 secrets:
   cluster_secret: {file: ./secrets/cluster_secret}
+  # An empty file, except while the cluster secret is being rotated.
+  cluster_secret_secondary: {file: "${SECONDARY_SECRET_FILE:-./no-secret}"}
+  database_password: {file: ./secrets/mariadb_password}
   iam_master_key: {file: ./secrets/iam_master_key}
   metadata_url: {file: ./secrets/metadata_url}
   root_access_key: {file: ./secrets/root_access_key}

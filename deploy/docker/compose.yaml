@@ -1,5 +1,6 @@
-# One machine: docker compose -f deploy/docker/compose.yaml up --wait
-# S3 is on port 8082. Root's generated credentials: docker compose … exec zapfs cat /data/secrets/root-credentials
+# A single server: docker compose -f deploy/docker/compose.yaml up --wait
+# S3 is on port 8082. Generated root credentials: docker compose … exec zapfs cat /data/secrets/root-credentials
+# The web console is at http://127.0.0.1:8060/. It has no TLS, so it is published only on loopback.
 name: zapfs
 
 services:
@@ -10,8 +11,12 @@ services:
       dockerfile: deploy/docker/Dockerfile
     environment:
       ZAPFS_SHUTDOWN_TIMEOUT_S: 30
+      ZAPFS_ADMIN_BIND: 0.0.0.0:8060
+      # The S3 address in the console's links. Compose passes it through if it is set in your environment.
+      ZAPFS_PUBLIC_S3_URL:
     ports:
       - "${S3_PORT:-8082}:8082"
+      - "${CONSOLE_ADDRESS:-127.0.0.1}:${CONSOLE_PORT:-8060}:8060"
     volumes:
       - data:/data
     restart: unless-stopped

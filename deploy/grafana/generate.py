@@ -1,7 +1,7 @@
-"""Writes the dashboards beside this file: `python deploy/grafana/generate.py`.
+"""Generates the dashboards in this directory: `python deploy/grafana/generate.py`.
 
-A panel is a line or two here, and sixty in Grafana's format. Thresholds are those of the alerts in
-deploy/prometheus/zapfs.rules.yml, and queries take the worst that any node says, as the alerts do.
+A panel takes a line or two here, and sixty in Grafana's format. Thresholds match the alerts in
+deploy/prometheus/zapfs.rules.yml. Like the alerts, queries use the worst value that any node reports.
 """
 
 import json
@@ -213,7 +213,7 @@ def filled(labels: str, chosen: str = "{}") -> str:
 REDUNDANCY: Final = Panel(
     "Redundancy",
     {"": f"max({worst({'full': 0, 'unknown': 0.5, 'reduced': 1, 'critical': 2, 'lost': 3})})"},
-    "Critical: the next failure may lose objects. Checking: objects are compared or moved.",
+    "Critical: the next failure can lose objects. Checking: fragments are being compared or moved.",
     words={
         0: ("full", GREEN),
         0.5: ("checking", ORANGE),
@@ -227,14 +227,14 @@ REDUNDANCY: Final = Panel(
 CLUSTER: Final = [
     REDUNDANCY,
     Panel(
-        "May fail at once",
+        "Failures tolerated",
         {
             "disks": 'min(zapfs_disk_losses_survived{job="$job"})',
             "hosts": 'min(zapfs_host_losses_survived{job="$job"})',
             "metadata": 'min(zapfs_metadata_losses_survived{job="$job"})',
         },
-        "How many, whichever they are, without losing an object or the metadata. Metadata: the database and the "
-        "control state alone.",
+        "How many disks or hosts can fail simultaneously without the loss of objects or metadata. The metadata value "
+        "covers only the database and the control state.",
         nothing="none",
         named=True,
         **STAT,
@@ -242,18 +242,18 @@ CLUSTER: Final = [
     Panel(
         "Nodes down",
         {"": 'count(up{job="$job"}) - (sum(zapfs_ready{job="$job"}) or vector(0))'},
-        "Prometheus cannot read their metrics, or they are not ready.",
+        "Nodes that Prometheus cannot scrape or that are not ready.",
         steps=[(1, RED)],
         **STAT,
     ),
     Panel(
-        "Disks that fail",
+        "Failed disks",
         {"": 'count(zapfs_device_up{job="$job"} == 0) or vector(0)'},
         steps=[(1, RED)],
         **STAT,
     ),
     Panel(
-        "Space left",
+        "Free space",
         {
             "": 'max(zapfs_cluster_free_bytes{job="$job"} / zapfs_cluster_size_bytes{job="$job"}) '
             'or min(zapfs_data_dir_free_bytes{job="$job"} / zapfs_data_dir_size_bytes{job="$job"})'
@@ -263,9 +263,9 @@ CLUSTER: Final = [
         **STAT,
     ),
     Panel(
-        "Newest backup",
+        "Control state backup age",
         {"": 'min(zapfs_backup_age_seconds{job="$job"})'},
-        "Of accounts, policies, keys and layout. Orange after two of the usual intervals.",
+        "Age of the newest backup of accounts, policies, keys and the layout. Orange after two default intervals.",
         unit="s",
         steps=[(7200, ORANGE)],
         nothing="none",
@@ -282,40 +282,80 @@ CLUSTER: Final = [
         nothing="objects have 1 copy",
     ),
     Panel(
-        "Healing",
+        "Repair, rebalance and scrub throughput",
         {"{{kind}}": 'max by (kind) (zapfs_cluster_healing_bytes_per_second{job="$job"})'},
-        "Repair restores what is missing, rebalance moves data to its place, scrub verifies every byte.",
+        "Repair rebuilds missing fragments, rebalance moves data to its assigned disks, and scrub verifies all data.",
         unit="binBps",
         nothing="objects have 1 copy",
     ),
     Panel(
-        "Disks that fail, and the fullest",
+        "Failed and fullest disks",
         {"{{instance}} {{path}}": filled('job="$job"', "topk(8, {})")},
         nothing="objects are in the data directory",
         **DISKS,
     ),
     Panel("Nodes", {"": 'zapfs_ready{job="$job"}'}, kind="table", words={1: ("yes", GREEN), 0: ("no", RED)}),
     Panel(
-        "Waiting in the background",
+        "Background queues",
         {
             "events": 'max(zapfs_notifications_waiting{job="$job"})',
             "deleted chunks": 'max(zapfs_gc_waiting_blobs{job="$job"})',
             "deleted objects": 'max(zapfs_gc_waiting_contents{job="$job"})',
-            "fragments to restore": 'max(zapfs_cluster_healing_waiting{job="$job", kind="repair"})',
+            "fragments to repair": 'max(zapfs_cluster_healing_waiting{job="$job", kind="repair"})',
             "fragments to move": 'max(zapfs_cluster_healing_waiting{job="$job", kind="rebalance"})',
         },
-        "Deleted chunks stay for their grace period.",
+        "Deleted chunks remain until their grace period ends.",
     ),
     Panel(
-        "Space",
+        "Capacity",
         {
             "used": 'max(zapfs_cluster_size_bytes{job="$job"} - zapfs_cluster_free_bytes{job="$job"}) '
             'or max(zapfs_data_dir_size_bytes{job="$job"} - zapfs_data_dir_free_bytes{job="$job"})',
             "size": 'max(zapfs_cluster_size_bytes{job="$job"}) or max(zapfs_data_dir_size_bytes{job="$job"})',
         },
-        "Of the disks that work. Copies and fragments are counted, so an object uses more than its size.",
+        "Raw capacity of the working disks. It includes copies and parity, so an object uses more than its size.",
         unit="bytes",
         colors={"size": "text"},
+    ),
+    Panel(
+        "Database members",
+        {"{{state}}": 'max by (state) (zapfs_database_members{job="$job"}) > 0'},
+        "Members of Galera or Group Replication by state. Only synced members count as replicas.",
+        stacked=True,
+        colors={"synced": GREEN, "joining|donor|unknown": ORANGE, "unreachable|partitioned|unusable": RED},
+        nothing="the database is not replicated",
+    ),
+    Panel(
+        "Database lag",
+        {"transactions": 'max(zapfs_database_lag_transactions{job="$job"})'},
+        "Transactions that the slowest member has received but not applied.",
+    ),
+    Panel(
+        "Database writer",
+        {"{{member}}": 'max by (member) (zapfs_database_writer{job="$job"}) > 0'},
+        kind="stat",
+        size=(8, 4),
+        words={1: ("writer", GREEN)},
+        named=True,
+    ),
+    Panel(
+        "Database backup age",
+        {"": 'min(zapfs_database_backup_age_seconds{job="$job"})'},
+        "Age of the newest verified database backup. Orange after two default intervals.",
+        unit="s",
+        kind="stat",
+        size=(8, 4),
+        steps=[(43_200, ORANGE)],
+        nothing="none",
+    ),
+    Panel(
+        "Single points of failure",
+        {"{{component}}": 'max by (component) (zapfs_single_point_of_failure{job="$job"})'},
+        "`zapfs admin cluster status` describes each one.",
+        kind="stat",
+        size=(8, 4),
+        words={0: ("no", GREEN), 1: ("yes", ORANGE)},
+        named=True,
     ),
 ]
 
@@ -323,7 +363,7 @@ RATE: Final = "[$__rate_interval]"
 
 
 def slowest(share: float, operations: str, also: str = "") -> str:
-    """PromQL: the time within which this share of the requests was answered."""
+    """PromQL: this quantile of the request latency."""
     series = f'zapfs_request_seconds_bucket{{job="$job", operation=~"{operations}"{also}}}'
     return f"histogram_quantile({share}, sum by (le) (rate({series}{RATE})))"
 
@@ -342,15 +382,15 @@ UNSUCCESSFUL: Final = (
 S3: Final = [
     Panel("Requests", {"": ANSWERED}, unit="reqps", **STAT),
     Panel(
-        "Failed",
+        "Error rate",
         {"": f"clamp_min(round(({FAILED}) / {ANSWERED}, 0.0001), 0)"},
-        "Answered 5xx, without those that a rate limit refused.",
+        "Share of 5xx responses, excluding requests rejected by a rate limit.",
         unit="percentunit",
         steps=[(0.01, RED)],
         **STAT,
     ),
-    Panel("99 % of downloads within", {"": slowest(0.99, "GetObject")}, unit="s", **STAT),
-    Panel("99 % of uploads within", {"": slowest(0.99, "PutObject|UploadPart")}, unit="s", **STAT),
+    Panel("Download latency (p99)", {"": slowest(0.99, "GetObject")}, unit="s", **STAT),
+    Panel("Upload latency (p99)", {"": slowest(0.99, "PutObject|UploadPart")}, unit="s", **STAT),
     Panel("Sent", {"": f"sum(rate(zapfs_sent_bytes_total{{{CLIENTS}}}{RATE}))"}, unit="binBps", **STAT),
     Panel("Received", {"": f"sum(rate(zapfs_received_bytes_total{{{CLIENTS}}}{RATE}))"}, unit="binBps", **STAT),
     Panel(
@@ -360,37 +400,37 @@ S3: Final = [
         stacked=True,
     ),
     Panel(
-        "Requests that did not succeed",
+        "Errors by operation",
         {"{{operation}} {{status}}": UNSUCCESSFUL},
-        "4xx is a client's mistake, or something that is not there; 5xx is the server's.",
+        "4xx responses are client errors, including missing objects. 5xx responses are server errors.",
         unit="reqps",
         stacked=True,
         nothing="none",
         colors={"5xx": RED},
     ),
     Panel(
-        "Time of downloads",
-        {"half": slowest(0.5, "GetObject"), "95 %": slowest(0.95, "GetObject"), "99 %": slowest(0.99, "GetObject")},
+        "Download latency",
+        {"median": slowest(0.5, "GetObject"), "p95": slowest(0.95, "GetObject"), "p99": slowest(0.99, "GetObject")},
         unit="s",
     ),
     Panel(
-        "Time of uploads",
+        "Upload latency",
         {
-            "half": slowest(0.5, "PutObject|UploadPart"),
-            "95 %": slowest(0.95, "PutObject|UploadPart"),
-            "99 %": slowest(0.99, "PutObject|UploadPart"),
+            "median": slowest(0.5, "PutObject|UploadPart"),
+            "p95": slowest(0.95, "PutObject|UploadPart"),
+            "p99": slowest(0.99, "PutObject|UploadPart"),
         },
         unit="s",
     ),
     Panel(
-        "Where requests spend their time",
+        "Request time by stage",
         {"{{stage}}": f'sum by (stage) (rate(zapfs_stage_seconds_total{{job="$job"}}{RATE})) / scalar({ANSWERED}) > 0'},
-        "In an average request.",
+        "Average time per request.",
         unit="s",
         stacked=True,
     ),
     Panel(
-        "Refused by quotas and rate limits",
+        "Rejected by quotas and rate limits",
         {"{{scope}}: {{of}}": f'sum by (scope, of) (rate(zapfs_requests_limited_total{{job="$job"}}{RATE})) > 0'},
         unit="reqps",
         stacked=True,
@@ -404,23 +444,23 @@ NODE_PANELS: Final = [
         "Ready", {"{{role}} {{release}}": f"zapfs_ready{{{OWN}}}"}, words={1: ("yes", GREEN), 0: ("no", RED)}, **STAT
     ),
     Panel(
-        "Disk of the data directory",
+        "Data directory free space",
         {"": f"zapfs_data_dir_free_bytes{{{OWN}}} / zapfs_data_dir_size_bytes{{{OWN}}}"},
-        "Free.",
+        "Free space on the file system that holds the data directory.",
         unit="percentunit",
         steps=[(0, RED), (0.1, GREEN)],
         **STAT,
     ),
     Panel(
-        "Copy of the database",
+        "Database standby",
         {"": f"zapfs_database_copied{{{OWN}}}"},
-        "On a second disk of this machine.",
-        words={1: ("complete", GREEN), 0: ("missing", RED)},
+        "Whether a second disk of this machine has a current copy of the database.",
+        words={1: ("current", GREEN), 0: ("missing", RED)},
         nothing="none",
         **STAT,
     ),
     Panel(
-        "Certificates end in",
+        "Certificate expires in",
         {"": f"min(zapfs_tls_certificate_expiry_timestamp_seconds{{{OWN}}}) - time()"},
         unit="s",
         steps=[(0, RED), (14 * 86400, GREEN)],
@@ -428,7 +468,7 @@ NODE_PANELS: Final = [
         **STAT,
     ),
     Panel(
-        "Without a manager for",
+        "Time since manager contact",
         {"": f"zapfs_control_unconfirmed_seconds{{{OWN}}}"},
         unit="s",
         steps=[(300, RED)],
@@ -436,24 +476,24 @@ NODE_PANELS: Final = [
         **STAT,
     ),
     Panel(
-        "Log entries behind",
+        "Raft log lag",
         {"": f"zapfs_raft_entries_behind{{{OWN}}}"},
-        "Of this manager. Anything but a moment's thousands is a slow disk.",
+        "Log entries that this manager has not applied yet. A sustained lag of thousands indicates a slow disk.",
         steps=[(1000, RED)],
         nothing="none",
         **STAT,
     ),
     Panel(
-        "How full each disk is",
+        "Disk usage",
         {"{{path}}": filled(OWN)},
-        nothing="no disks for objects",
+        nothing="no devices",
         **DISKS,
     ),
     Panel(
-        "Faults of disks",
+        "Disk faults",
         {"{{path}}": f"zapfs_device_faults{{{OWN}}}"},
-        "Failed calls and damaged fragments.",
-        nothing="no disks for objects",
+        "Failed I/O operations and damaged fragments.",
+        nothing="no devices",
     ),
     Panel(
         "Requests",
@@ -462,7 +502,7 @@ NODE_PANELS: Final = [
         stacked=True,
     ),
     Panel(
-        "Bytes",
+        "Throughput",
         {
             "sent": f"sum(rate(zapfs_sent_bytes_total{{{OWN}}}{RATE}))",
             "received": f"sum(rate(zapfs_received_bytes_total{{{OWN}}}{RATE}))",
@@ -470,24 +510,24 @@ NODE_PANELS: Final = [
         unit="binBps",
     ),
     Panel(
-        "Background tasks at work",
+        "Unfinished background tasks",
         {"{{task}}": f"zapfs_task_unfinished_seconds{{{OWN}}} > 60"},
-        "For how long a task has not come to an end: it has much to do, fails or hangs.",
+        "How long a task has been working through a backlog, failing or hung.",
         unit="s",
-        nothing="all are done",
+        nothing="none",
     ),
     Panel(
-        "Background tasks that fail",
+        "Background task failures",
         {"{{task}}": f"increase(zapfs_task_failures_total{{{OWN}}}[5m]) > 0"},
-        "Failed runs in 5 minutes.",
+        "Failed runs in the last 5 minutes.",
         nothing="none",
     ),
 ]
 
 DASHBOARDS: Final = {
-    "cluster": dashboard("cluster", "ZapFS: objects and machines", [JOB], CLUSTER),
+    "cluster": dashboard("cluster", "ZapFS: cluster", [JOB], CLUSTER),
     "s3": dashboard("s3", "ZapFS: S3", [JOB], S3),
-    "node": dashboard("node", "ZapFS: one node", [JOB, NODE], NODE_PANELS),
+    "node": dashboard("node", "ZapFS: node", [JOB, NODE], NODE_PANELS),
 }
 
 

@@ -1,20 +1,20 @@
-# Alerts for ZapFS. They find it by jobs whose names contain "zapfs": one job for each cluster, or server of its own.
-# docs/monitoring.md explains how to use this file, and what to do about each alert.
+# Alerts for ZapFS. They select jobs whose names contain "zapfs". Use one job per cluster or standalone server.
+# docs/monitoring.md explains how to use this file and how to respond to each alert.
 groups:
   - name: zapfs
     rules:
-      # --- clients notice
+      # --- clients are affected
 
       - alert: ZapfsNotServing
         expr: group by (job) (up{job=~".*zapfs.*"}) unless on (job) zapfs_ready{role=~"server|metadata"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} does not serve S3"
+          summary: "{{ $labels.job }} is not serving S3"
           description: >-
-            No server or gateway of {{ $labels.job }} is ready. /ready of each says why; where nothing answers, start
-            the service or the machine.
-          runbook_url: docs/monitoring.md#clients-notice
+            No server or gateway of {{ $labels.job }} is ready. Check /ready on each node for the reason. If a node does
+            not respond, start its service or machine.
+          runbook_url: docs/monitoring.md#clients-are-affected
 
       - alert: ZapfsRequestsFail
         expr: >-
@@ -25,11 +25,11 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
+          summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.job }} are failing"
           description: >-
-            They are answered 5xx, not counting those that a rate limit refused. The log has the reason of each:
-            look for "status": 5 and the code.
-          runbook_url: docs/monitoring.md#clients-notice
+            These requests return 5xx. Requests rejected by a rate limit are not counted. Search the log for "status": 5
+            to find the error code and reason of each.
+          runbook_url: docs/monitoring.md#clients-are-affected
 
       # --- objects are at risk
 
@@ -40,10 +40,10 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Objects of {{ $labels.job }} cannot be read"
+          summary: "Objects in {{ $labels.job }} are unreadable"
           description: >-
-            Too many of their copies or fragments are on disks that are away. Bring back any of these disks: do not give
-            them up as lost.
+            Too many of their copies or fragments are on unavailable disks. Bring back any of those disks, and do not
+            declare them lost.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsRedundancyCritical
@@ -53,10 +53,10 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "The next failure may lose objects of {{ $labels.job }}"
+          summary: "The next failure can lose objects in {{ $labels.job }}"
           description: >-
-            Some chunks have no copy or fragment to spare. Bring back the disks and hosts that are down,
-            and replace none that works.
+            Some chunks have no redundancy left. Bring back the disks and hosts that are down, and do not replace
+            working ones.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsRedundancyReduced
@@ -64,10 +64,10 @@ groups:
         for: 6h
         labels: {severity: warning}
         annotations:
-          summary: "The redundancy of {{ $labels.job }} has been reduced for hours"
+          summary: "The redundancy of {{ $labels.job }} has been reduced for 6 hours"
           description: >-
-            {{ $value }} chunks lack copies or fragments, and healing has not restored them. It may be slow, or have no
-            room on the disks that work.
+            {{ $value }} chunks are missing copies or fragments, and repair has not rebuilt them. Repair may be too
+            slow, or the working disks may be full.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseNotCopied
@@ -75,10 +75,10 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The database of {{ $labels.instance }} is on one disk only"
+          summary: "The database of {{ $labels.instance }} has no standby"
           description: >-
-            If that disk fails, the names of all objects, accounts and keys are lost. The server copies them as soon as
-            another disk works and has room.
+            The database is on one disk only. If that disk fails, all object names, accounts and keys are lost. The
+            server creates a standby as soon as another working disk has enough space.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsMetadataProblem
@@ -88,7 +88,7 @@ groups:
         annotations:
           summary: "The database of {{ $labels.job }} is damaged, or a gateway cannot serve"
           description: >-
-            `zapfs admin status` names the problem and the next step; in a cluster, `zapfs admin cluster status`.
+            `zapfs admin status` shows the problem and the next step. In a cluster, use `zapfs admin cluster status`.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsMetadataSingleCopy
@@ -100,8 +100,60 @@ groups:
         annotations:
           summary: "The database or the manager of {{ $labels.job }} is a single point of failure"
           description: >-
-            Object data survives the loss of a host, but the metadata does not. Add a synchronous replica of the
-            database, and run three managers.
+            Object data tolerates the loss of a host, but the metadata does not. Add a synchronous database replica, and
+            run three managers.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsSinglePointOfFailure
+        expr: max by (job, component) (zapfs_single_point_of_failure{component!="database"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has a single point of failure: {{ $labels.component }}"
+          description: >-
+            The lines of `zapfs admin cluster status` that begin with `risk` describe it.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsDatabaseMemberDown
+        expr: max by (job) (zapfs_database_members{state!~"synced|unknown"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A database member of {{ $labels.job }} is not synced"
+          description: >-
+            The failure of another member may stop all S3 requests. `zapfs admin cluster status` shows the members.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsDatabaseLag
+        expr: max by (job) (zapfs_database_lag_transactions) > 1000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A database member of {{ $labels.job }} is {{ $value }} transactions behind"
+          description: >-
+            A failover to this member waits until it has applied them. Check its disk and its CPU load.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsDatabaseBackupOld
+        expr: >-
+          min by (job) (zapfs_database_backup_age_seconds)
+          > 2 * (max by (job) (zapfs_database_backup_interval_seconds) > 0)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no recent database backup"
+          description: >-
+            No database backup has been verified for two intervals. `zapfs admin cluster status` shows the last error.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsDatabaseBackupFailing
+        expr: max by (job) (zapfs_database_backup_failed) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Database backups of {{ $labels.job }} are failing"
+          description: >-
+            `zapfs admin cluster status` shows the error, such as a full or unreachable destination.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsBackupOld
@@ -110,9 +162,9 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has had no backup for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }} has had no control state backup for {{ $value | humanizeDuration }}"
           description: >-
-            Backups of accounts, policies, keys and layout fail. `zapfs admin backups` names the reason.
+            Backups of accounts, policies, keys and the layout are failing. `zapfs admin backups` shows the reason.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsServerBackupFailing
@@ -123,7 +175,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Scheduled backups of {{ $labels.instance }} fail or are overdue"
+          summary: "Scheduled backups of {{ $labels.instance }} are failing or overdue"
           description: >-
             `zapfs backup status` shows the reason.
           runbook_url: docs/monitoring.md#objects-are-at-risk
@@ -147,7 +199,7 @@ groups:
         annotations:
           summary: "The database of {{ $labels.instance }} failed its integrity check"
           description: >-
-            No checkpoints or backups are made, and garbage collection is paused. /ready shows the damage.
+            No checkpoints or backups are being created, and garbage collection is paused. /ready describes the damage.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsServerIsolated
@@ -158,7 +210,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} was restored from a backup and is still isolated"
           description: >-
-            It makes no backups and does not replicate. If it replaces the original, run `zapfs backup promote`.
+            The server does not create backups or replicate. If it replaces the original, run `zapfs backup promote`.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseSuspect
@@ -168,7 +220,8 @@ groups:
         annotations:
           summary: "The database of {{ $labels.job }} does not match the stored data"
           description: >-
-            It may be empty, old or damaged. The data that it does not know is kept. See `zapfs admin gc status`.
+            The database may be empty, out of date or damaged. Data that it does not record is being kept. See `zapfs
+            admin gc status`.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsClockJumped
@@ -188,7 +241,7 @@ groups:
         annotations:
           summary: "Garbage collection of {{ $labels.job }} is paused"
           description: >-
-            Deleted objects keep their space. `zapfs admin gc status` shows the reason.
+            The space of deleted objects is not being freed. `zapfs admin gc status` shows the reason.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       # --- a machine needs attention
@@ -200,8 +253,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is down"
           description: >-
-            Prometheus cannot read its metrics, or it is not ready. The others serve; /ready of this node says why it
-            does not.
+            Prometheus cannot scrape the node, or the node is not ready. Check its /ready for the reason.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsDiskFails
@@ -209,10 +261,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk at {{ $labels.path }} of {{ $labels.instance }} fails"
+          summary: "The disk at {{ $labels.path }} on {{ $labels.instance }} is failing"
           description: >-
-            It does not work, or calls failed or returned damaged data in the last 6 hours. Its data is restored from the
-            others. Check the mount, the cable and smartctl, and replace the disk.
+            The disk is down, or it had I/O errors or returned damaged data in the last 6 hours. Its data is rebuilt
+            from the other disks. Check the mount, the cable and smartctl, and replace the disk.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsSpaceLow
@@ -220,9 +272,10 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has {{ $value | humanizePercentage }} of its space left"
+          summary: "{{ $labels.job }} has {{ $value | humanizePercentage }} of its capacity free"
           description: >-
-            Without room there is no healing after a failure, and in the end no upload. Add disks or hosts, or delete.
+            Without free space, repair after a failure is impossible, and uploads eventually fail. Add disks or hosts,
+            or delete objects.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsDataDirFull
@@ -230,31 +283,40 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The data directory of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left"
+          summary: "The data directory of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space"
           description: >-
-            A full disk stops uploads, and on a manager changes of accounts. Free space, or move the directory to a
-            larger disk.
+            A full disk blocks uploads. On a manager, it blocks changes to accounts. Free some space, or move the
+            directory to a larger disk.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsCertificateExpires
         expr: zapfs_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.certificate }} of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.certificate }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            Clients refuse an expired certificate. Renew the file; the server reads it again by itself.
+            Clients reject an expired certificate. Renew it. The server reloads the file automatically.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
-      # --- the cluster needs a decision
+      - alert: ZapfsKeyServiceTokenExpires
+        expr: zapfs_key_service_token_seconds < 259200 and resets((-zapfs_key_service_token_seconds)[30m:1m]) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The token of {{ $labels.instance }} for {{ $labels.service }} expires in {{ $value | humanizeDuration }}"
+          description: >-
+            Renewal no longer extends the token. After it expires, objects that use keys of this service cannot be read
+            or written. Write a new token to the token file.
+          runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsManagersUnreachable
         expr: zapfs_control_unconfirmed_seconds > 300
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has had no manager for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} has been unable to reach the managers for {{ $value | humanizeDuration }}"
           description: >-
-            It goes on with the accounts and policies that it knows; nothing can be changed. More than half of the
-            managers must run and be reachable.
+            The node continues to serve with its cached accounts and policies, but they cannot be changed. A majority of
+            the managers must be running and reachable.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsWarning
@@ -264,8 +326,8 @@ groups:
         annotations:
           summary: "The status of {{ $labels.job }} shows a warning"
           description: >-
-            `zapfs admin cluster status` has its text, such as less redundancy for new objects, or nodes of different
-            releases.
+            Run `zapfs admin cluster status` to see it. Common causes are reduced redundancy for new objects and nodes
+            that run different releases.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       # --- background work
@@ -277,10 +339,10 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The task {{ $labels.task }} of {{ $labels.instance }} does not finish"
+          summary: "The task {{ $labels.task }} on {{ $labels.instance }} is not finishing"
           description: >-
-            It fails, hangs or has more to do than it can, for {{ $value | humanizeDuration }}. The log names the reason
-            in lines with "task": "{{ $labels.task }}".
+            The task has been failing, hung or backlogged for {{ $value | humanizeDuration }}. For the reason, search
+            the log for "task": "{{ $labels.task }}".
           runbook_url: docs/monitoring.md#background-work
 
       - alert: ZapfsEventsNotDelivered
@@ -290,9 +352,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} events of {{ $labels.job }} wait for their target"
+          summary: "{{ $value }} events of {{ $labels.job }} are waiting for delivery"
           description: >-
-            A webhook of notification_targets refuses them or does not answer. They are given up after
+            A target in notification_targets is rejecting events or is unreachable. Events are dropped after
             notification_retention_days.
           runbook_url: docs/monitoring.md#background-work
 
@@ -303,18 +365,40 @@ groups:
         annotations:
           summary: "Replication of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
           description: >-
-            A destination is away, refuses everything, or is slower than what is written here. `zapfs admin replication
-            status` has the last error of each. Nothing is lost.
+            A destination is unreachable, rejects all requests, or cannot keep up with local writes. No data is lost.
+            `zapfs admin replication status` shows the last error of each destination.
           runbook_url: docs/monitoring.md#background-work
 
       - alert: ZapfsReplicationRefused
         expr: sum by (job) (increase(zapfs_replication_failed_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A destination of {{ $labels.job }} refused versions"
+          summary: "A replication destination of {{ $labels.job }} rejected versions"
           description: >-
-            They have the status FAILED. `zapfs admin replication status` has the reason; `resync --failed` sends them
-            again once it is mended.
+            The versions have the status FAILED. `zapfs admin replication status` shows the reason. After you fix the
+            cause, retry them with `resync --failed`.
+          runbook_url: docs/monitoring.md#background-work
+
+      - alert: ZapfsTierFailing
+        expr: sum by (job) (increase(zapfs_tier_failures_total[90m])) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "Transitions, restores or deletions in a tier of {{ $labels.job }} keep failing"
+          description: >-
+            Data that is due for a transition stays on the local disks. `zapfs admin tier list` shows the last error of
+            each tier.
+          runbook_url: docs/monitoring.md#background-work
+
+      - alert: ZapfsMigrationStalled
+        expr: max by (job, migration, reason) (zapfs_migration_buckets_stalled) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The bucket migration {{ $labels.migration }} makes no progress: {{ $labels.reason }}"
+          description: >-
+            `zapfs admin migrate status` names the buckets and the cause. While the source is unreachable, requests for
+            objects that have not been copied fail with 503.
           runbook_url: docs/monitoring.md#background-work
 
       - alert: ZapfsAuditLinesLost
@@ -323,6 +407,6 @@ groups:
         annotations:
           summary: "The audit log of {{ $labels.instance }} has gaps"
           description: >-
-            The {{ $labels.sink }} did not take its lines for too long. A line "dropped" in the log says how many are
-            missing.
+            The audit {{ $labels.sink }} did not accept records for too long. A "dropped" record in the audit log gives
+            the number of missing records.
           runbook_url: docs/monitoring.md#background-work

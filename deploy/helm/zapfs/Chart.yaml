@@ -1,6 +1,6 @@
 apiVersion: v2
 name: zapfs
-description: An S3-compatible object store, as a cluster that heals itself or as a single server
+description: An S3-compatible object store, deployed as a self-healing cluster or as a single server
 type: application
 version: 0.3.0
 appVersion: 0.3.0

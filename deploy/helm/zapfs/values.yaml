@@ -1,60 +1,67 @@
-# The line above a value says what it is for; docs/kubernetes.md has them in tables.
+# docs/kubernetes.md describes all values.
 
-# `cluster`: managers, file hosts and gateways. `server`: one pod that does everything
+# `cluster` runs managers, file hosts and gateways. `server` runs a single pod
 mode: cluster
 # Settings for all pods, by their names in docs/settings.md: `{region: eu-1, s3_domain: s3.example.com}`
+# Without an Ingress, set public_s3_url to the S3 address that the web console should use in shared links
+# node_tls is `require` in a new release and unchanged in an existing one. With Argo CD or `helm template`, set it here
 settings: {}
-# Time that running requests have to finish when a pod stops, in seconds
+# Allow two managers, two file hosts or two database members to run on one node. The loss of that node can then lose
+# data. With null, this is allowed only in an existing release whose pods already share nodes
+allowSharedNodes: null
+# Time for running requests to finish when a pod stops, in seconds
 shutdownTimeoutSeconds: 30
 
 image:
-  # Where the image is, without its tag
+  # Image name, without the tag
   repository: zapfs
-  # The release; empty: the chart's own
+  # Image tag, as TAG or TAG@sha256:DIGEST. If empty, the chart's version is used
   tag: ""
   # `Always`, `IfNotPresent` or `Never`
   pullPolicy: IfNotPresent
-  # Names of Secrets with a registry's credentials
+  # Names of Secrets with registry credentials
   pullSecrets: []
 
 secrets:
-  # A Secret of your own, with the keys that docs/kubernetes.md names. Empty: the first install makes one
+  # An existing Secret with the keys listed in docs/kubernetes.md. If empty, the first install creates one
   existing: ""
-  # Another Secret with secret settings that you need: backup_secret_key, ldap_bind_password, iam_master_keys_decrypt_only
+  # A second Secret with optional secret settings: backup_secret_key, ldap_bind_password, oidc_client_secret,
+  # iam_master_keys_decrypt_only
   more: ""
 
 server:
   storage:
     # Size of each volume
     size: 100Gi
-    # StorageClass of the volumes; empty: the default one
+    # StorageClass of the volumes. If empty, the default class is used
     class: ""
-  # What the pods ask of their node
+  # Resource requests and limits
   resources:
     requests: {cpu: 200m, memory: 512Mi}
-  # Nodes that may run the pods, by label
+  # Node labels that the pods require
   nodeSelector: {}
-  # Taints of nodes that may run them all the same
+  # Tolerations for node taints
   tolerations: []
-  # Replaces the chart's own rules, by which the pods of a role are on different nodes and zones
+  # Replaces the chart's even spread across nodes and zones. Managers and file hosts still get one node each
   affinity: {}
-  # A PriorityClass
+  # Name of a PriorityClass
   priorityClassName: ""
-  # More annotations of the pods
+  # Additional pod annotations
   podAnnotations: {}
-  # More labels of the pods
+  # Additional pod labels
   podLabels: {}
-  # More environment variables
+  # Additional environment variables
   extraEnv: []
-  # More volumes
+  # Additional volumes
   extraVolumes: []
-  # Where they are mounted
+  # Mounts for the additional volumes
   extraVolumeMounts: []
 
+# The Job that adds devices and the test pod use the managers' placement and resources
 managers:
-  # 1, 3 or 5 managers
+  # Number of managers: 1, 3 or 5
   replicas: 3
-  # Another release than `image.tag`, for the first step of an upgrade
+  # Overrides `image.tag` for the managers, for the first step of an upgrade
   tag: ""
   storage:
     size: 5Gi
@@ -74,12 +81,15 @@ managers:
 fileHosts:
   # Number of file hosts
   replicas: 3
-  # Volumes of each file host
+  # Number of volumes per file host
   devices: 1
-  # Spread copies over the zones of the nodes (label `topology.kubernetes.io/zone`). Needs Kubernetes 1.35
+  # Spread copies across the nodes' zones (label `topology.kubernetes.io/zone`). Requires Kubernetes 1.35
   zones: false
   # Add the devices of new file hosts to the cluster
   addDevices: true
+  # Profile of new objects: a number of copies, or DATA+PARITY such as `2+2` (see docs/cluster.md). If empty, the
+  # cluster keeps its profile, which by default depends on the number of file hosts
+  redundancy: ""
   storage:
     size: 100Gi
     class: ""
@@ -111,12 +121,30 @@ gateways:
   extraVolumeMounts: []
 
 database:
-  # A Secret of your own with the key metadata_url: `mysql://USER:PASSWORD@HOST:PORT/NAME`. Empty: the chart runs one MariaDB
+  # An existing Secret with the key metadata_url: `mysql://USER:PASSWORD@HOST:PORT/NAME`. If empty, the chart runs
+  # the database
   existing: ""
-  # Key of that Secret for `zapfs migrate`, if the user of metadata_url may not change tables
+  # Key in that Secret with the URL for `zapfs migrate`. Set it if the user in metadata_url cannot alter tables
   migrateKey: metadata_url
-  # The image of MariaDB
+  # 3 for a replicated database, or 1 for a single MariaDB. With null, a new release gets 3 and an existing one keeps its
+  # number. Argo CD and `helm template` get 1. Setting 3 converts a single MariaDB: read docs/kubernetes.md first
+  members: null
+  # Image of the members. If empty, it is image.repository with the suffix `-database`, and image.tag
+  memberImage: ""
+  # Size of each member's buffer pool
+  memory: 256MiB
+  # Image of a single MariaDB
   image: docker.io/library/mariadb:11.8
+  # Scheduled backups, which the gateways run. They also work with `existing`
+  backup:
+    # URL of a bucket on another S3 server, or remote:NAME/BUCKET. If empty, there are no scheduled backups
+    to: ""
+    # Time between backups
+    intervalSeconds: 21600
+    # Number of most recent backups to keep
+    keep: 4
+    # Number of days for which the last backup of each day is kept
+    keepDays: 7
   storage:
     size: 20Gi
     class: ""
@@ -128,27 +156,32 @@ database:
   priorityClassName: ""
   podAnnotations: {}
   podLabels: {}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  # Overrides fields of podSecurityContext. MariaDB's user and group IDs are 999, unless podSecurityContext unsets them
+  podSecurityContext: {}
 
 service:
-  # Type of the Service for S3: `ClusterIP`, `NodePort` or `LoadBalancer`
+  # Type of the S3 Service: `ClusterIP`, `NodePort` or `LoadBalancer`
   type: ClusterIP
-  # Its port on the nodes, with the type NodePort
+  # Node port, for the type NodePort
   nodePort: null
-  # Its annotations
+  # Annotations of the Service
   annotations: {}
-  # Its labels
+  # Labels of the Service
   labels: {}
 
 ingress:
-  # Make an Ingress for S3
+  # Create an Ingress for S3
   enabled: false
-  # Its IngressClass
+  # Name of the IngressClass
   className: ""
-  # Names of the S3 endpoint: `[s3.example.com, "*.s3.example.com"]`
+  # Host names of the S3 endpoint: `[s3.example.com, "*.s3.example.com"]`
   hosts: []
-  # Secret with the certificate of these names; empty: no TLS at the Ingress
+  # Secret with the certificate for those names. If empty, the Ingress does not use TLS
   tlsSecret: ""
-  # For ingress-nginx and Traefik's imitation of it: no limit of uploads, no copies of them in the proxy
+  # These disable the size limit and buffering of ingress-nginx. For Traefik, see docs/kubernetes.md
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
@@ -157,41 +190,46 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-send-timeout: "300"
 
 tls:
-  # Secret of type `kubernetes.io/tls`, for TLS up to the pods; empty: none
+  # Secret of type `kubernetes.io/tls`, to terminate TLS in the pods. If empty, the pods do not use TLS
   secret: ""
-  # Where the pods use it: `s3`, `admin`, `operations` (health checks and metrics)
+  # Listeners that use TLS: `s3`, `admin`, `operations` (health checks and metrics)
   listeners: [s3]
   certManager:
-    # Let cert-manager make that Secret, for the names of the Services and of the Ingress
+    # Have cert-manager create that Secret, for the names of the Services and the Ingress
     enabled: false
     issuer:
-      # The issuer that signs it
+      # Name of the issuer that signs the certificate
       name: ""
       # `Issuer` or `ClusterIssuer`
       kind: ClusterIssuer
-    # More names in the certificate
+    # Include the Service names, which public issuers reject. With null, they are included unless the issuer's name
+    # contains letsencrypt
+    serviceNames: null
+    # Additional names in the certificate
     hosts: []
 
 serviceMonitor:
-  # Make a ServiceMonitor for the Prometheus operator
+  # Create a ServiceMonitor for the Prometheus operator
   enabled: false
-  # Time between two scrapes
+  # Scrape interval
   interval: 30s
-  # Its labels, by which Prometheus finds it
+  # Labels by which Prometheus selects the ServiceMonitor
   labels: {}
 
 networkPolicy:
-  # Let others reach nothing but S3
+  # Block outside access to all ports except S3
   enabled: true
-  # Who reaches the admin API and the metrics too, as NetworkPolicyPeers
+  # NetworkPolicyPeers that can reach S3. If empty, all peers can. With settings.trusted_proxies, list only the proxy
+  s3From: []
+  # NetworkPolicyPeers that can also reach the admin API, the web console and the metrics
   operationsFrom:
     - namespaceSelector:
         matchLabels: {kubernetes.io/metadata.name: monitoring}
 
 serviceAccount:
-  # An account of your own; empty: the chart makes one. Pods never get its token
+  # An existing ServiceAccount. If empty, the chart creates one. Its token is never mounted in pods
   existing: ""
-  # Annotations of the one that the chart makes
+  # Annotations of the ServiceAccount that the chart creates
   annotations: {}
 
 # Security context of the pods
@@ -208,9 +246,11 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# Replaces `zapfs` in the names of all objects
+# Ignored by this chart; a parent chart can use it as the condition of its dependency
+enabled: true
+# Replaces `zapfs` in the names of all resources
 nameOverride: ""
-# Replaces the release's name too
+# Replaces the full name prefix, including the release name
 fullnameOverride: ""
 # DNS domain of the Kubernetes cluster
 clusterDomain: cluster.local

@@ -1,4 +1,6 @@
-"""Adds new devices to the cluster: `add_devices.py HOST,... NUMBER`, with all file hosts and their number of devices.
+"""Adds new devices to the cluster: `add_devices.py HOST,... NUMBER [REDUNDANCY]`.
+
+The arguments are all file hosts, their number of devices, and the profile of the storage class STANDARD.
 
 It waits for the last host and adds all at once, because new objects get the redundancy that the hosts allow. It may be
 repeated. It needs nothing but Python.
@@ -15,7 +17,7 @@ WAIT_SECONDS = 900
 PAUSE_SECONDS = 3
 
 
-def main(hosts: list[str], number: int) -> int:
+def main(hosts: list[str], number: int, redundancy: str = "") -> int:
     """Returns the exit code."""
     deadline = time.monotonic() + WAIT_SECONDS
     said = ""
@@ -29,6 +31,9 @@ def main(hosts: list[str], number: int) -> int:
             sys.stdout.flush()
         said = waiting
         time.sleep(PAUSE_SECONDS)
+    # Before the devices, so that the first objects of a new cluster already use it.
+    if redundancy and (code := admin("profile", "STANDARD", redundancy).returncode):
+        return code
     if any(device["state"] == "waiting" for device in known_devices()):
         return admin("add-devices", "--waiting").returncode
     sys.stdout.write("no device is new\n")
@@ -54,4 +59,4 @@ def admin(*words: str, stdout: int | None = None) -> "subprocess.CompletedProces
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1].split(","), int(sys.argv[2])))
+    sys.exit(main(sys.argv[1].split(","), int(sys.argv[2]), *sys.argv[3:]))

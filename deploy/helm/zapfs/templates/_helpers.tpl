@@ -14,12 +14,17 @@
 {{/* Labels by which everything of a release is found. */}}
 {{- define "zapfs.selector" -}}
 app.kubernetes.io/name: {{ default .Chart.Name .Values.nameOverride }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{/* The tag without its digest, in a form that is valid as a label. */}}
+{{- define "zapfs.version" -}}
+{{- .Values.image.tag | default .Chart.AppVersion | splitList "@" | first | trunc 63 | trimAll "-_." -}}
 {{- end -}}
 
 {{- define "zapfs.labels" -}}
 {{ include "zapfs.selector" . }}
-app.kubernetes.io/version: {{ .Values.image.tag | default .Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ include "zapfs.version" . | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}

@@ -1,21 +1,58 @@
 {{/*
-What the pods of all roles have in common. Each takes a dict: root, component, values (of the role), and
-- secrets: keys of the main Secret that this role may read
+The parts that all pods and containers have in common. Each template takes a dict:
+- root, component, and values (of the role)
+- secrets: keys of the main Secret that this role may read; absent if the pod does not run ZapFS
 - listeners: its listeners that may use TLS
 - apart: node labels over whose values its pods must be spread evenly; over the others they are where possible
+- exclusive: its pods are failure domains, so each needs its own node
+- init: the container is an init container, which lacks the variables that a subPathExpr may name
 */}}
 
+{{- define "zapfs.podLabels" -}}
+{{ include "zapfs.pods" (list .root .component) }}
+{{- with .values.podLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{/* Only the pods that serve are replaced when a setting changes. */}}
 {{- define "zapfs.podMetadata" -}}
+{{- $annotations := deepCopy (.values.podAnnotations | default dict) -}}
+{{- if has .component (list "server" "manager" "file" "gateway") -}}
+{{- $settings := print (include "zapfs.settings" (list .root "zapfs")) (include "zapfs.secretSettings" .root) -}}
+{{- $annotations = merge $annotations (dict "checksum/settings" (sha256sum $settings | trunc 16)) -}}
+{{- end -}}
 labels:
-  {{- include "zapfs.pods" (list .root .component) | nindent 2 }}
-  {{- with .values.podLabels }}
-  {{- toYaml . | nindent 2 }}
-  {{- end }}
+  {{- include "zapfs.podLabels" . | nindent 2 }}
+{{- with $annotations }}
 annotations:
-  checksum/settings: {{ include "zapfs.settings" .root | sha256sum | trunc 16 }}
-  {{- with .values.podAnnotations }}
   {{- toYaml . | nindent 2 }}
-  {{- end }}
+{{- end }}
+{{- end -}}
+
+{{/*
+Values of the Job and the test pod, as YAML; takes the root. They are those of the managers or the server, so that a quota,
+taint or policy that admits these admits both. Rules about other pods are left out: they could exclude every node. So is
+what works only in the role's own pods: claims, which may be attachable to one node only, mounts of its data volume, and
+references to its variables.
+*/}}
+{{- define "zapfs.jobValues" -}}
+{{- $role := ternary .Values.server .Values.managers (eq .Values.mode "server") -}}
+{{- $volumes := dict -}}
+{{- range $role.extraVolumes -}}
+{{- if not .persistentVolumeClaim }}{{ $_ := set $volumes .name . }}{{ end -}}
+{{- end -}}
+{{- $own := dict "affinity" (pick ($role.affinity | default dict) "nodeAffinity") "extraVolumes" list "extraVolumeMounts" list "extraEnv" list -}}
+{{- range $volumes -}}
+{{- $_ := set $own "extraVolumes" (append $own.extraVolumes .) -}}
+{{- end -}}
+{{- range $role.extraVolumeMounts -}}
+{{- if and (hasKey $volumes .name) (not .subPathExpr) }}{{ $_ := set $own "extraVolumeMounts" (append $own.extraVolumeMounts .) }}{{ end -}}
+{{- end -}}
+{{- range $role.extraEnv -}}
+{{- if not (contains "$(" (toString .value)) }}{{ $_ := set $own "extraEnv" (append $own.extraEnv .) }}{{ end -}}
+{{- end -}}
+{{- merge $own (omit $role "tag" "affinity" "extraVolumes" "extraVolumeMounts" "extraEnv") | toYaml -}}
 {{- end -}}
 
 {{/* Without service links: Kubernetes would set ZAPFS_PORT and others, which are no settings. */}}
@@ -32,41 +69,19 @@ imagePullSecrets:
 {{- with .values.priorityClassName }}
 priorityClassName: {{ . }}
 {{- end }}
-{{- with .values.nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .values.tolerations }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- if .values.affinity }}
-affinity:
-  {{- toYaml .values.affinity | nindent 2 }}
-{{- else if hasKey . "apart" }}
-topologySpreadConstraints:
-  {{- range $key := list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
-  - topologyKey: {{ $key }}
-    maxSkew: 1
-    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (has $key $.apart) }}
-    nodeTaintsPolicy: Honor
-    labelSelector:
-      matchLabels:
-        {{- include "zapfs.pods" (list $.root $.component) | nindent 8 }}
-  {{- end }}
-{{- end }}
+securityContext:
+  {{- toYaml (.podSecurityContext | default .root.Values.podSecurityContext) | nindent 2 }}
+{{- include "zapfs.placement" . }}
 {{- end -}}
 
 {{/* Requests get their time, then the processes 15 s, after the 5 s in which the pod leaves the Service. */}}
 {{- define "zapfs.servingPodSpec" -}}
 {{ include "zapfs.podSpec" . }}
 terminationGracePeriodSeconds: {{ add .root.Values.shutdownTimeoutSeconds 20 }}
-securityContext:
-  {{- toYaml .root.Values.podSecurityContext | nindent 2 }}
 {{- end -}}
 
 {{- define "zapfs.container" -}}
-image: {{ include "zapfs.image" (list .root .values.tag) }}
+image: {{ .values.image | default (include "zapfs.image" (list .root .values.tag)) }}
 imagePullPolicy: {{ .root.Values.image.pullPolicy }}
 securityContext:
   {{- toYaml .root.Values.securityContext | nindent 2 }}
@@ -76,11 +91,15 @@ resources:
 {{- end }}
 {{- end -}}
 
+{{- define "zapfs.extraEnv" -}}
+{{- with .values.extraEnv }}{{ toYaml . }}{{ end -}}
+{{- end -}}
+
 {{/* The variables of the image come before the file of settings, so those that it sets are set here too. */}}
 {{- define "zapfs.env" -}}
 {{- $root := .root -}}
 - name: ZAPFS_CONFIG
-  value: /etc/zapfs/zapfs.toml
+  value: /etc/zapfs/{{ ternary "zapfs" (ternary "manager" "internal" (eq .component "manager")) (has "s3" .listeners) }}.toml
 - name: CREDENTIALS_DIRECTORY
   value: /run/zapfs/secrets
 - name: ZAPFS_SHUTDOWN_TIMEOUT_S
@@ -102,23 +121,42 @@ resources:
 {{- end -}}
 
 {{- define "zapfs.mounts" -}}
-- name: settings
-  mountPath: /etc/zapfs
-  readOnly: true
+- name: tmp
+  mountPath: /tmp
 - name: secrets
   mountPath: /run/zapfs/secrets
   readOnly: true
-- name: tmp
-  mountPath: /tmp
+{{- if .secrets }}
+- name: settings
+  mountPath: /etc/zapfs
+  readOnly: true
+{{- end }}
 {{- if include "zapfs.usesTls" . }}
 - name: tls
   mountPath: /run/zapfs/tls
   readOnly: true
 {{- end }}
+{{- range .values.extraVolumeMounts }}
+{{- if not (and $.init .subPathExpr) }}
+{{ toYaml (list .) }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* A source of a projected volume. The key exists only while the cluster secret is being rotated. */}}
+{{- define "zapfs.secondarySecret" -}}
+- secret:
+    name: {{ include "zapfs.secret" . }}
+    optional: true
+    items:
+      - {key: cluster_secret_secondary, path: cluster_secret_secondary}
 {{- end -}}
 
 {{- define "zapfs.volumes" -}}
 {{- $secret := include "zapfs.secret" .root -}}
+- name: tmp
+  emptyDir: {}
+{{- if .secrets }}
 - name: settings
   configMap:
     name: {{ include "zapfs.fullname" .root }}
@@ -137,28 +175,38 @@ resources:
           optional: true
           items:
             - {key: metrics_token, path: metrics_token}
+      {{- if has "cluster_secret" .secrets }}
+      {{- include "zapfs.secondarySecret" .root | nindent 6 }}
+      {{- end }}
       {{- if .database }}
       - secret:
           name: {{ .root.Values.database.existing | default $secret }}
           items:
             - {key: metadata_url, path: metadata_url}
       {{- end }}
-      {{- if .more }}
+      {{- $given := include "zapfs.secretSettings" .root | fromYaml }}
+      {{- range $name, $readers := include "zapfs.optionalSecrets" . | fromYaml }}
+      {{- if has $.component $readers }}
       - secret:
-          name: {{ .root.Values.secrets.more | default $secret }}
+          {{- if hasKey $given $name }}
+          name: {{ include "zapfs.fullname" $.root }}-settings
+          {{- else }}
+          name: {{ $.root.Values.secrets.more | default $secret }}
           optional: true
+          {{- end }}
           items:
-            {{- range .more }}
-            - {key: {{ . }}, path: {{ . }}}
-            {{- end }}
+            - {key: {{ $name }}, path: {{ $name }}}
       {{- end }}
-- name: tmp
-  emptyDir: {}
+      {{- end }}
+{{- end }}
 {{- if include "zapfs.usesTls" . }}
 - name: tls
   secret:
     secretName: {{ include "zapfs.tlsSecret" .root }}
     defaultMode: 0440
+{{- end }}
+{{- with .values.extraVolumes }}
+{{ toYaml . }}
 {{- end }}
 {{- end -}}
 

@@ -1,8 +1,70 @@
-{{/* The settings as TOML: strings, numbers, booleans and lists are written alike in JSON. */}}
+{{/* Secret settings that are not in the main Secret, with the components that read them. */}}
+{{- define "zapfs.optionalSecrets" -}}
+backup_secret_key: [server, manager, gateway]
+iam_master_keys_decrypt_only: [server, manager, gateway]
+ldap_bind_password: [server, gateway]
+oidc_client_secret: [server, manager]
+{{- end -}}
+
+{{/* Secrets that the chart of 0.2.0 accepted in `settings`, with their current names. They are moved to a Secret. */}}
+{{- define "zapfs.movedSettings" -}}
+iam_master_keys_more: iam_master_keys_decrypt_only
+oidc_client_secret: oidc_client_secret
+{{- end -}}
+
+{{/* The data of that Secret, as YAML; empty if `settings` has none of them. */}}
+{{- define "zapfs.secretSettings" -}}
+{{- range $given, $name := include "zapfs.movedSettings" . | fromYaml }}
+{{- with get ($.Values.settings | default dict) $given }}
+{{ $name }}: {{ ternary (toJson .) (join "," .) (kindIs "float64" .) | b64enc }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/*
+The settings as TOML, in which strings, numbers, booleans and lists are written as in JSON: (list $ FILE).
+FILE is zapfs for the pods that serve S3, manager for the managers, and internal for the others. Only the first are behind
+the Ingress, so the others trust no proxy. A setting that requires a secret is left out where that secret is not mounted.
+*/}}
 {{- define "zapfs.settings" -}}
-{{- range $name, $value := .Values.settings }}
+{{- $ := index . 0 -}}
+{{- $settings := deepCopy ($.Values.settings | default dict) -}}
+{{- range $name, $_ := include "zapfs.movedSettings" $ | fromYaml -}}
+{{- $settings = omit $settings $name -}}
+{{- end -}}
+{{- /* Release 0.2.0 rejects node_tls, so the default is not written. */ -}}
+{{- $settings = omit $settings "node_tls" -}}
+{{- if ne (include "zapfs.nodeTls" $) "off" -}}
+{{- $_ := set $settings "node_tls" (include "zapfs.nodeTls" $) -}}
+{{- end -}}
+{{- $backup := $.Values.database.backup | default dict -}}
+{{- if and $backup.to (eq $.Values.mode "cluster") -}}
+{{- range $key, $name := dict "to" "database_backup_to" "intervalSeconds" "database_backup_interval_s"
+  "keep" "database_backup_keep" "keepDays" "database_backup_keep_days" -}}
+{{- if not (kindIs "invalid" (index $backup $key)) }}{{ $_ := set $settings $name (index $backup $key) }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- if ne (index . 1) "zapfs" -}}
+{{- $settings = omit $settings "trusted_proxies" "ldap_bind_dn" -}}
+{{- end -}}
+{{- if eq (index . 1) "internal" -}}
+{{- $settings = omit $settings "backup_bucket" "database_backup_to" -}}
+{{- end -}}
+{{- with include "zapfs.ingressUrl" $ -}}
+{{- $settings = merge $settings (dict "public_s3_url" .) -}}
+{{- end -}}
+{{- range $name, $value := $settings }}
 {{ $name }} = {{ toJson $value }}
 {{- end }}
+{{- end -}}
+
+{{/* The URL of the first host of the Ingress that is not a wildcard; empty without one. */}}
+{{- define "zapfs.ingressUrl" -}}
+{{- $hosts := list -}}
+{{- range ternary .Values.ingress.hosts list .Values.ingress.enabled -}}
+{{- if not (hasPrefix "*" .) }}{{ $hosts = append $hosts . }}{{ end -}}
+{{- end -}}
+{{- with $hosts }}{{ ternary "http" "https" (empty $.Values.ingress.tlsSecret) }}://{{ first . }}{{ end -}}
 {{- end -}}
 
 {{/* Mistakes that a schema cannot name. */}}
@@ -13,15 +75,29 @@
   "advertise" "the chart" "s3_bind" "the chart" "admin_bind" "the chart" "ops_bind" "the chart" "blob_bind" "the chart"
   "grpc_bind" "the chart" "raft_bind" "the chart" "shutdown_timeout_s" "shutdownTimeoutSeconds" "dev" "nothing in Kubernetes"
   "tls_certificates" "tls.secret" "tls_keys" "tls.secret" "tls_listeners" "tls.listeners" "root_access_key" "a Secret, see secrets.existing" -}}
-{{- $secret := list "cluster_secret" "iam_master_key" "root_secret_key" "metadata_url" "metrics_token" "backup_secret_key" "ldap_bind_password" "iam_master_keys_decrypt_only" -}}
+{{- $moved := include "zapfs.movedSettings" . | fromYaml -}}
+{{- $secret := concat (list "cluster_secret" "cluster_secret_secondary" "database_password" "database_migration_password"
+  "iam_master_key" "root_secret_key" "metadata_url" "metrics_token")
+  (include "zapfs.optionalSecrets" . | fromYaml | keys) (keys $moved) -}}
 {{- range $name, $value := .Values.settings -}}
+{{- /* A secret that is spelled as a flag, a variable or in camel case must not reach the ConfigMap either. */ -}}
+{{- $plain := regexReplaceAll "[^a-z]" (lower $name) "" | trimPrefix "zapfs" -}}
+{{- $isSecret := has $plain (join " " $secret | replace "_" "" | splitList " ") -}}
 {{- if hasKey $own $name -}}
-{{- fail (printf "settings.%s: this setting is made by %s; leave it out" $name (get $own $name)) -}}
-{{- else if has $name $secret -}}
-{{- fail (printf "settings.%s: this is a secret, and settings are in a ConfigMap; see secrets.existing and secrets.more" $name) -}}
+{{- fail (printf "settings.%s: this setting is determined by %s; remove it" $name (get $own $name)) -}}
+{{- else if and $isSecret (not (hasKey $moved $name)) -}}
+{{- fail (printf "settings.%s: this is a secret, and settings are stored in a ConfigMap; use secrets.existing or secrets.more" $name) -}}
 {{- else if kindIs "map" $value -}}
-{{- fail (printf "settings.%s: a setting is text, a number, true, false or a list" $name) -}}
+{{- fail (printf "settings.%s: the value must be a string, a number, true, false or a list" $name) -}}
 {{- end -}}
+{{- end -}}
+{{- $fragments := 0 -}}
+{{- range .Values.fileHosts.redundancy | default "" | toString | splitList "+" }}{{ $fragments = add $fragments (atoi .) }}{{ end -}}
+{{- $devices := mul .Values.fileHosts.replicas .Values.fileHosts.devices -}}
+{{- if gt $fragments $devices -}}
+{{- fail (printf "fileHosts.redundancy: %v needs %d devices, but the file hosts have %d" .Values.fileHosts.redundancy $fragments $devices) -}}
+{{- else if and $fragments (not .Values.fileHosts.addDevices) -}}
+{{- fail "fileHosts.redundancy: requires fileHosts.addDevices; remove it and run `zapfs admin cluster profile` instead" -}}
 {{- end -}}
 {{- if and .Values.ingress.enabled (not .Values.ingress.hosts) -}}
 {{- fail "ingress.hosts: name at least one host, such as s3.example.com" -}}

@@ -1,22 +1,22 @@
 {{- define "zapfs.addDevices" -}}
 {{- $name := include "zapfs.fullname" . }}
-{{- $role := dict "root" . "component" "add-devices" "values" dict
+{{- $role := dict "root" . "component" "add-devices" "values" (include "zapfs.jobValues" . | fromYaml)
   "secrets" (list "root_access_key" "root_secret_key") "listeners" (list "admin") }}
 {{- $hosts := list }}
 {{- range until (int .Values.fileHosts.replicas) }}
 {{- $hosts = append $hosts (printf "%s-file-%d" $name .) }}
 {{- end }}
 {{- $command := list "python3" "/etc/zapfs/add_devices.py" (join "," $hosts) (toString .Values.fileHosts.devices) }}
+{{- with .Values.fileHosts.redundancy }}
+{{- $command = append $command (toString .) }}
+{{- end }}
 backoffLimit: 6
 template:
   metadata:
-    labels:
-      {{- include "zapfs.pods" (list . "add-devices") | nindent 6 }}
+    {{- include "zapfs.podMetadata" $role | nindent 4 }}
   spec:
     {{- include "zapfs.podSpec" $role | nindent 4 }}
     restartPolicy: OnFailure
-    securityContext:
-      {{- toYaml .Values.podSecurityContext | nindent 6 }}
     containers:
       - name: add-devices
         {{- include "zapfs.container" $role | nindent 8 }}
@@ -29,6 +29,7 @@ template:
           - name: ZAPFS_CA_FILE
             value: /run/zapfs/tls/ca.crt
           {{- end }}
+          {{- include "zapfs.extraEnv" $role | nindent 10 }}
         volumeMounts:
           {{- include "zapfs.mounts" $role | nindent 10 }}
     volumes:

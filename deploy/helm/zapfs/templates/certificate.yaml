@@ -1,9 +1,21 @@
 {{- if .Values.tls.certManager.enabled }}
 {{- $name := include "zapfs.fullname" . }}
 {{- $hosts := list }}
-{{- range list "s3" "admin" }}
+{{- /* A public CA rejects the whole order if it has a name that is only known inside the cluster. */}}
+{{- $serviceNames := .Values.tls.certManager.serviceNames }}
+{{- if not (kindIs "bool" $serviceNames) }}
+{{- $serviceNames = not (regexMatch "lets-?encrypt" .Values.tls.certManager.issuer.name) }}
+{{- end }}
+{{- if and (not $serviceNames) (has "admin" .Values.tls.listeners) (eq .Values.mode "cluster") .Values.fileHosts.addDevices }}
+{{- fail "tls.listeners: with admin, the Job that adds devices needs the names of the Services in the certificate; remove admin, or use a private issuer and set tls.certManager.serviceNames to true" }}
+{{- end }}
+{{- range ternary (list "s3" "admin") list $serviceNames }}
 {{- $service := printf "%s-%s" $name . }}
 {{- $hosts = concat $hosts (list $service (printf "%s.%s.svc" $service $.Release.Namespace) (include "zapfs.host" (list $ $service))) }}
+{{- end }}
+{{- $hosts = concat $hosts (ternary .Values.ingress.hosts list .Values.ingress.enabled) .Values.tls.certManager.hosts | uniq }}
+{{- if not $hosts }}
+{{- fail "tls.certManager.hosts: the certificate would have no name; add a public one, such as s3.example.com" }}
 {{- end }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
@@ -16,7 +28,7 @@ spec:
     kind: {{ .Values.tls.certManager.issuer.kind }}
     name: {{ .Values.tls.certManager.issuer.name }}
   dnsNames:
-    {{- toYaml (concat $hosts (ternary .Values.ingress.hosts list .Values.ingress.enabled) .Values.tls.certManager.hosts | uniq) | nindent 4 }}
+    {{- toYaml $hosts | nindent 4 }}
   privateKey:
     algorithm: ECDSA
     size: 256

@@ -1,46 +1,42 @@
-{{- if and (eq .Values.mode "cluster") (not .Values.database.existing) }}
+{{- if include "zapfs.databaseMembers" . }}
+{{- $isReplicated := include "zapfs.isReplicated" . }}
 {{- $name := printf "%s-database" (include "zapfs.fullname" .) }}
-{{- $role := dict "root" . "component" "database" "values" .Values.database }}
-# One server: what its volume has is all there is, and no S3 request is answered while it restarts.
+{{- /* The image's user is 999. Where the other pods leave an id to the platform, as on OpenShift, this one does too. */}}
+{{- $context := deepCopy (.Values.podSecurityContext | default dict) }}
+{{- range list "runAsUser" "runAsGroup" "fsGroup" }}
+{{- if not (kindIs "invalid" (index $context .)) }}
+{{- $_ := set $context . 999 }}
+{{- end }}
+{{- end }}
+{{- $context = mergeOverwrite $context (.Values.database.podSecurityContext | default dict) }}
+{{- $role := dict "root" . "component" "database" "values" .Values.database "podSecurityContext" $context }}
+{{- if $isReplicated }}
+{{- $role = merge $role (dict "apart" (list "kubernetes.io/hostname") "exclusive" true) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "zapfs.metadata" (list . $name "database") | nindent 2 }}
 spec:
   serviceName: {{ $name }}
-  replicas: 1
-  # With the default, a pod that never was ready is not replaced when the next upgrade mends it.
+  replicas: {{ include "zapfs.databaseMembers" . }}
+  # After a stop of all members, none becomes ready until all have started. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
       {{- include "zapfs.pods" (list . "database") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "zapfs.pods" (list . "database") | nindent 8 }}
-        {{- with .Values.database.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- with .Values.database.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "zapfs.podMetadata" $role | nindent 6 }}
     spec:
       {{- include "zapfs.podSpec" $role | nindent 6 }}
       terminationGracePeriodSeconds: 120
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
       containers:
+        {{- if $isReplicated }}
+        - {{ include "zapfs.memberContainer" $role | indent 10 | trim }}
+        {{- else }}
         - name: mariadb
-          image: {{ .Values.database.image }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          securityContext:
-            {{- toYaml .Values.securityContext | nindent 12 }}
+          {{- include "zapfs.container" $role | nindent 10 }}
           # What gateways insist on (docs/database.md), and connections for 15 of their workers' pools.
           args:
             - --innodb-flush-log-at-trx-commit=1
@@ -53,6 +49,7 @@ spec:
             - {name: MARIADB_USER, value: zapfs}
             - {name: MARIADB_PASSWORD_FILE, value: /run/zapfs/secrets/database_password}
             - {name: MARIADB_AUTO_UPGRADE, value: "1"}
+            {{- include "zapfs.extraEnv" $role | nindent 12 }}
           ports:
             - {name: mysql, containerPort: 3306}
           startupProbe:
@@ -64,24 +61,33 @@ spec:
             exec: {command: [healthcheck.sh, --connect, --innodb_initialized]}
             periodSeconds: 10
             timeoutSeconds: 5
-          {{- with .Values.database.resources }}
-          resources:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/mysql}
             - {name: run, mountPath: /run/mysqld}
-            - {name: tmp, mountPath: /tmp}
-            - {name: secrets, mountPath: /run/zapfs/secrets, readOnly: true}
+            {{- include "zapfs.mounts" $role | nindent 12 }}
+        {{- end }}
       volumes:
+        {{- if $isReplicated }}
+        - name: secrets
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: {{ include "zapfs.secret" . }}
+                  items:
+                    - {key: cluster_secret, path: cluster_secret}
+                    - {key: database_password, path: database_password}
+              {{- include "zapfs.secondarySecret" . | nindent 14 }}
+        {{- else }}
         - {name: run, emptyDir: {}}
-        - {name: tmp, emptyDir: {}}
         - name: secrets
           secret:
             secretName: {{ include "zapfs.secret" . }}
             defaultMode: 0440
             items:
               - {key: database_password, path: database_password}
+        {{- end }}
+        {{- include "zapfs.volumes" $role | nindent 8 }}
   volumeClaimTemplates:
     {{- include "zapfs.claim" (list "data" .Values.database.storage) | nindent 4 }}
 ---
@@ -91,8 +97,24 @@ metadata:
   {{- include "zapfs.metadata" (list . $name "database") | nindent 2 }}
 spec:
   clusterIP: None
+  {{- if $isReplicated }}
+  # The members must find each other before they are ready.
+  publishNotReadyAddresses: true
+  {{- end }}
   selector:
     {{- include "zapfs.pods" (list . "database") | nindent 4 }}
   ports:
     - {name: mysql, port: 3306, targetPort: mysql}
+{{- if $isReplicated }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "zapfs.metadata" (list . $name "database") | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "zapfs.pods" (list . "database") | nindent 6 }}
+{{- end }}
 {{- end }}

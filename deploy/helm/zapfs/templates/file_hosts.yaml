@@ -6,7 +6,7 @@
 {{- $devices = append $devices (printf "/disks/%d/zapfs" .) }}
 {{- end }}
 {{- $role := dict "root" . "component" "file" "values" .Values.fileHosts "apart" (list "kubernetes.io/hostname" (ternary "topology.kubernetes.io/zone" "" .Values.fileHosts.zones))
-  "secrets" (list "cluster_secret") "listeners" (list "operations") }}
+  "exclusive" true "secrets" (list "cluster_secret") "listeners" (list "operations") }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -40,6 +40,10 @@ spec:
             {{- if .Values.fileHosts.zones }}
             - name: ZAPFS_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- else if and .Values.allowSharedNodes (not (include "zapfs.isOldImage" .)) }}
+            # Copies are spread across zones, so this spreads them across nodes where pods share one.
+            - name: ZAPFS_ZONE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
             - name: ZAPFS_MANAGERS
               value: {{ include "zapfs.managers" . }}
@@ -49,9 +53,7 @@ spec:
               value: "{{ $any }}:8085"
             - name: ZAPFS_ADVERTISE
               value: $(ZAPFS_NODE_ID).{{ include "zapfs.host" (list . $service) }}:8081
-            {{- with .Values.fileHosts.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "zapfs.extraEnv" $role | nindent 12 }}
           ports:
             - {name: blobs, containerPort: 8081}
             - {name: operations, containerPort: 8085}
@@ -65,18 +67,12 @@ spec:
               mountPath: /disks/{{ $number }}
             {{- end }}
             {{- include "zapfs.mounts" $role | nindent 12 }}
-            {{- with .Values.fileHosts.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
       volumes:
         # Only a copy of what the managers know. Kubernetes mounts every disk or starts no pod, so no record of them is
         # needed, and a new disk is taken for what it is.
         - name: data
           emptyDir: {}
         {{- include "zapfs.volumes" $role | nindent 8 }}
-        {{- with .Values.fileHosts.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
   volumeClaimTemplates:
     {{- range $number, $path := $devices }}
     {{- include "zapfs.claim" (list (printf "disk-%d" $number) $.Values.fileHosts.storage) | nindent 4 }}

@@ -1,9 +1,9 @@
 {{- if eq .Values.mode "cluster" }}
 {{- $name := printf "%s-gateway" (include "zapfs.fullname" .) }}
 {{- $any := include "zapfs.any" . }}
-{{- $role := dict "root" . "component" "gateway" "values" .Values.gateways "apart" list "database" true
-  "secrets" (list "cluster_secret" "iam_master_key") "listeners" (list "s3" "operations")
-  "more" (list "ldap_bind_password" "iam_master_keys_decrypt_only") }}
+{{- $isReplicated := include "zapfs.isReplicated" . }}
+{{- $role := dict "root" . "component" "gateway" "values" .Values.gateways "apart" list "database" (not $isReplicated)
+  "secrets" (list "cluster_secret" "iam_master_key") "listeners" (list "s3" "operations") }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -28,14 +28,23 @@ spec:
           env:
             - name: ZAPFS_DATA_DIR
               value: /data/migrate
+            {{- if $isReplicated }}
+            {{- include "zapfs.membersUrl" . | nindent 12 }}
+            {{- else }}
             - name: ZAPFS_METADATA_URL
               valueFrom:
                 secretKeyRef:
                   name: {{ .Values.database.existing | default (include "zapfs.secret" .) }}
                   key: {{ .Values.database.migrateKey }}
+            {{- end }}
+            {{- /* Settings of a gateway are left out: they may refer to variables that only its container has. */}}
+            {{- range .Values.gateways.extraEnv }}
+            {{- if not (hasPrefix "ZAPFS_" .name) }}
+            {{- toYaml (list .) | nindent 12 }}
+            {{- end }}
+            {{- end }}
           volumeMounts:
-            - name: tmp
-              mountPath: /tmp
+            {{- include "zapfs.mounts" (set (omit $role) "init" true) | nindent 12 }}
       containers:
         - name: gateway
           {{- include "zapfs.container" $role | nindent 10 }}
@@ -48,6 +57,9 @@ spec:
             {{- include "zapfs.env" $role | nindent 12 }}
             - name: ZAPFS_DATA_DIR
               value: /data/metadata
+            {{- if $isReplicated }}
+            {{- include "zapfs.membersUrl" . | nindent 12 }}
+            {{- end }}
             - name: ZAPFS_MANAGERS
               value: {{ include "zapfs.managers" . }}
             - name: ZAPFS_S3_BIND
@@ -56,9 +68,7 @@ spec:
               value: "{{ $any }}:8085"
             - name: ZAPFS_ADVERTISE
               value: "{{ ternary "[$(POD_IP)]" "$(POD_IP)" .Values.ipv6 }}:8082"
-            {{- with .Values.gateways.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "zapfs.extraEnv" $role | nindent 12 }}
           ports:
             - {name: s3, containerPort: 8082}
             - {name: operations, containerPort: 8085}
@@ -68,16 +78,10 @@ spec:
             - name: data
               mountPath: /data
             {{- include "zapfs.mounts" $role | nindent 12 }}
-            {{- with .Values.gateways.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
       volumes:
         - name: data
           emptyDir: {}
         {{- include "zapfs.volumes" $role | nindent 8 }}
-        {{- with .Values.gateways.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -2,8 +2,7 @@
 {{- $name := printf "%s-manager" (include "zapfs.fullname" .) }}
 {{- $any := include "zapfs.any" . }}
 {{- $role := dict "root" . "component" "manager" "values" .Values.managers "apart" (list "kubernetes.io/hostname")
-  "secrets" (list "cluster_secret" "iam_master_key" "root_access_key" "root_secret_key") "listeners" (list "admin")
-  "more" (list "backup_secret_key" "iam_master_keys_decrypt_only") }}
+  "exclusive" true "secrets" (list "cluster_secret" "iam_master_key" "root_access_key" "root_secret_key") "listeners" (list "admin") }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -41,9 +40,7 @@ spec:
               value: "{{ $any }}:8060"
             - name: ZAPFS_ADVERTISE
               value: $(POD_NAME).{{ include "zapfs.host" (list . $name) }}:8050
-            {{- with .Values.managers.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "zapfs.extraEnv" $role | nindent 12 }}
           ports:
             - {name: control, containerPort: 8050}
             - {name: raft, containerPort: 8051}
@@ -53,14 +50,8 @@ spec:
             - name: data
               mountPath: /data
             {{- include "zapfs.mounts" $role | nindent 12 }}
-            {{- with .Values.managers.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
       volumes:
         {{- include "zapfs.volumes" $role | nindent 8 }}
-        {{- with .Values.managers.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
   volumeClaimTemplates:
     {{- include "zapfs.claim" (list "data" .Values.managers.storage) | nindent 4 }}
 ---

@@ -34,4 +34,8 @@ spec:
   ingress:
     - ports:
         - port: s3
+      {{- with .Values.networkPolicy.s3From }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
 {{- end }}

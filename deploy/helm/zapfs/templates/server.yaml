@@ -1,8 +1,7 @@
 {{- if eq .Values.mode "server" }}
 {{- $name := include "zapfs.fullname" . }}
 {{- $role := dict "root" . "component" "server" "values" .Values.server
-  "secrets" (list "iam_master_key" "root_access_key" "root_secret_key") "listeners" (list "s3" "admin")
-  "more" (list "backup_secret_key" "ldap_bind_password" "iam_master_keys_decrypt_only") }}
+  "secrets" (list "iam_master_key" "root_access_key" "root_secret_key") "listeners" (list "s3" "admin") }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -32,9 +31,7 @@ spec:
               value: "{{ include "zapfs.any" . }}:8082"
             - name: ZAPFS_ADMIN_BIND
               value: "{{ include "zapfs.any" . }}:8060"
-            {{- with .Values.server.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "zapfs.extraEnv" $role | nindent 12 }}
           ports:
             - {name: s3, containerPort: 8082}
             - {name: admin, containerPort: 8060}
@@ -44,14 +41,8 @@ spec:
             - name: data
               mountPath: /data
             {{- include "zapfs.mounts" $role | nindent 12 }}
-            {{- with .Values.server.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
       volumes:
         {{- include "zapfs.volumes" $role | nindent 8 }}
-        {{- with .Values.server.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
   volumeClaimTemplates:
     {{- include "zapfs.claim" (list "data" .Values.server.storage) | nindent 4 }}
 {{- end }}

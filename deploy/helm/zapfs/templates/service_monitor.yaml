@@ -23,6 +23,11 @@ spec:
       # Pods are asked by their addresses, which no certificate names.
       tlsConfig: {insecureSkipVerify: true}
       {{- end }}
+      {{- if not (contains "zapfs" $.Release.Name) }}
+      # The alerts select jobs whose names contain "zapfs".
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: {{ $.Release.Name }}-zapfs}
+      {{- end }}
       authorization:
         credentials:
           name: {{ include "zapfs.secret" $ }}
