@@ -1,89 +1,105 @@
-# The words of this project. Every target makes what it needs first; a second run starts at once.
+# Every target installs what it needs on its first run. `make` lists the targets.
 
-# The best Python of this machine, looked for when there is no .venv yet. PYTHON=python3.12 decides.
+# The most suitable Python on the PATH, used to create .venv. Override it with PYTHON=python3.12.
 PYTHON ?= $(eval PYTHON := $$(shell $$(best_python)))$(PYTHON)
 VENV := .venv
 BIN := $(VENV)/bin
 RUN := $(VENV)/.installed-run
+QUICK := $(VENV)/.installed-quick
 TEST := $(VENV)/.installed-test
 SUITE ?= ../s3-tests
-# Tests wait about half of their time.
-WORKERS ?= $(shell expr $$(nproc) + $$(nproc) / 2)
+# Test processes. Tests spend part of their time waiting, so there are more than cores.
+WORKERS ?= $(shell cores=$$(nproc); echo $$((cores > 10 ? 16 : cores + cores / 2)))
 DIR ?= cluster
 SEED ?= 1
 SEEDS ?= 1
 MYSQL ?= 8.0.33 8.4.2 9.6.0
+# Without its cache, pip writes nothing outside the checkout and the temporary directory.
+PIP_OPTIONS ?= --disable-pip-version-check --no-cache-dir
 
-# Where this is set, every process of every server compiles ZapFS anew.
+# If this were set, every server process would compile ZapFS again.
 export PYTHONDONTWRITEBYTECODE :=
 
-# A step that reads another program's words fails with that program.
+# A pipeline fails if any of its commands fails.
 SHELL := /bin/bash
 .SHELLFLAGS := -o pipefail -c
 
 .DEFAULT_GOAL := help
-.NOTPARALLEL: # what a target needs comes before what it installs
-.PHONY: help install run cluster wheelhouse needs test lint bench chaos rollout brokers mysql s3-tests clean
+.NOTPARALLEL: # system packages are installed before Python packages
+.PHONY: help install run cluster wheelhouse needs test test-system lint bench chaos rollout brokers sources kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-install: $(RUN) ## create .venv with what the server runs on
+install: $(RUN) ## create .venv and install the server into it
 
 run: $(RUN) ## serve S3 on 127.0.0.1:8082 with development credentials, data in ./data
 	@exec $(BIN)/zapfs server --dev
 
-cluster: $(RUN) ## run a whole cluster on loopback: managers, gateways, file hosts and, where there is one, MariaDB
+cluster: $(RUN) ## run a cluster on loopback: managers, gateways, file hosts, and MariaDB if it is installed
 	@exec $(BIN)/zapfs cluster --dir $(DIR)
 
-wheelhouse: $(RUN) ## collect ZapFS and its packages in build/wheelhouse, for hosts without internet or compiler
+wheelhouse: $(RUN) ## build wheels of ZapFS and its dependencies in build/wheelhouse, for offline installation
 	@rm -rf build/wheelhouse
 	@$(BIN)/python -m pip $(if $(filter file,$(origin PYTHON)),,--python $(PYTHON)) wheel --quiet \
 		--disable-pip-version-check --wheel-dir build/wheelhouse '.[amqp,kafka,nats,redis]'
 	@echo "make: $$(ls build/wheelhouse | wc -l) wheels are in build/wheelhouse; on a host, in a virtual environment:"
 	@echo "      pip install --no-index --find-links wheelhouse zapfs"
 
-test: needs $(TEST) ## run every test
-	$(BIN)/python -m pytest -n $(WORKERS)
+test: $(QUICK) ## run the quick tests, with a real server and a small cluster; needs no root
+	$(BIN)/python -m pytest -n $(WORKERS) --suite quick
 
-lint: $(TEST) ## ruff, mypy strict, the layers of imports, and the playbooks
+test-system: needs $(TEST) ## run all other tests: MariaDB, browser, applications, faults; needs root, installs Debian packages
+	@echo "make: the tests download MinIO, mc, Helm and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
+	$(BIN)/python -m pytest -n $(WORKERS) --suite system --no-loadscope-reorder --durations=30
+
+lint: $(TEST) ## run ruff, mypy, the import contracts and ansible-lint
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	PATH="$$(cd $(BIN) && pwd):$$PATH"; cd ansible && ansible-lint --offline -q
 
-bench: $(TEST) ## measure the server beside the first release, other stores and nginx; writes the last tables into build/
+bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and nginx; writes tables into build/
 	$(BIN)/python -m tests.bench.versions
 	$(BIN)/python -m tests.bench.peers
 	$(BIN)/python -m tests.bench
 
-chaos: $(TEST) ## break a cluster under load and judge what is left: make chaos SEED=1 SEEDS=20
+chaos: $(TEST) ## inject faults into a cluster under load and verify the data: make chaos SEED=1 SEEDS=20
 	$(BIN)/python -m tests.chaos.cluster --seed $(SEED) --seeds $(SEEDS)
 
-rollout: $(TEST) ## roll out to hosts with systemd that are booted for it, upgrade them, replace one; needs root
+rollout: $(TEST) ## test the playbooks on systemd containers: deploy, upgrade and replace a host; needs root
 	@$(BIN)/python deploy/needs.py rollout
 	$(BIN)/python -m pytest -n 0 tests/rollout
 
-brokers: $(TEST) ## send events to RabbitMQ and Kafka, and use keys of Vault, which are fetched for it
+brokers: $(TEST) ## test events with RabbitMQ and Kafka, and keys with Vault (downloads them)
 	@$(BIN)/python deploy/needs.py brokers
 	$(BIN)/python -m pytest -n 0 tests/brokers
 
-mysql: $(TEST) ## run the tests of the metadata database on MySQL, which is fetched for it: make mysql MYSQL=8.4.2
+sources: $(TEST) ## test bucket migration from Garage and SeaweedFS (downloads them)
+	$(BIN)/python -m pytest -n 0 tests/sources
+
+kubernetes: $(TEST) ## test the Helm chart on a Kubernetes control plane (downloads it)
+	$(BIN)/python -m pytest -n 0 tests/kubernetes
+
+mysql: $(TEST) ## test the metadata store on MySQL (downloads it): make mysql MYSQL=8.4.2
 	for version in $(MYSQL); do \
 		ZAPFS_TESTS_ON=mysql-$$version $(BIN)/python -m pytest -n 0 -k mysql \
-			tests/contract tests/integration/test_sql_server.py || exit; done
+			tests/contract tests/system/test_sql_server.py || exit; done
 
-s3-tests: $(TEST) ## run ceph/s3-tests against a server started for it: make s3-tests SUITE=path/to/checkout
+vitess: $(TEST) ## test the metadata store on Vitess; needs vtcombo in PATH (downloads MySQL)
+	ZAPFS_TESTS_ON=vitess $(BIN)/python -m pytest -n 0 -k 'vitess or test_mysql_locks' tests/contract
+
+s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests SUITE=path/to/checkout
 	$(BIN)/python -m tests.integration.s3_tests $(SUITE)
 
-clean: ## remove .venv and caches, never data
+clean: ## remove .venv, build output and lint caches; data is kept
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build *.egg-info
 
-# What is done once, a line each step. pip's own words are many: the packages are counted, on a terminal as they come.
+# Replaces pip's output with a count of packages.
 define install_packages
-@echo "make: installing the packages of $(1) into $(VENV), this once"
-@$(BIN)/python -m pip install --disable-pip-version-check --progress-bar off --use-pep517 -r $(1) | { count=0; \
+@echo "make: installing the packages of $(1) into $(VENV)"
+@$(BIN)/python -m pip install $(PIP_OPTIONS) --progress-bar off --use-pep517 $(2) -r $(1) | { count=0; \
 	while read -r line; do case "$$line" in \
 		Collecting*) count=$$((count + 1)); [ ! -t 1 ] || printf '\r      %d fetched' $$count ;; \
 		Installing\ collected*) [ ! -t 1 ] || printf ', being unpacked' ;; \
@@ -103,19 +119,23 @@ endef
 
 needs:
 	$(if $(wildcard $(BIN)/python),,$(find_python))
-	@$(or $(wildcard $(BIN)/python),$(PYTHON)) deploy/needs.py $(if $(wildcard $(RUN)),,run) test
+	@$(or $(wildcard $(BIN)/python),$(PYTHON)) deploy/needs.py $(if $(wildcard $(RUN)),,run) test-system
 
 $(BIN)/python:
 	$(find_python)
 	@$(PYTHON) deploy/needs.py run
-	@echo "make: creating $(VENV), a Python environment of ZapFS's own"
+	@echo "make: creating the virtual environment $(VENV)"
 	@$(PYTHON) -m venv $(VENV)
 
 $(RUN): requirements.txt pyproject.toml | $(BIN)/python
 	$(call install_packages,requirements.txt)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
+	@$(BIN)/python -m pip install $(PIP_OPTIONS) --quiet --no-deps --editable .
 	@touch $@
 
-$(TEST): tests/requirements.txt $(RUN)
-	$(call install_packages,tests/requirements.txt)
+$(QUICK): tests/requirements-quick.txt $(RUN)
+	$(call install_packages,tests/requirements-quick.txt,--no-compile)
+	@touch $@
+
+$(TEST): tests/requirements.txt $(QUICK)
+	$(call install_packages,tests/requirements.txt,--no-compile)
 	@touch $@

@@ -1,36 +1,77 @@
-"""What holds for every test: in CI a skipped test is a failed run, because it proved nothing; and tests that share what
-takes long to start run in one process, or it would be started in each.
-"""
+"""Settings for all tests: the two suites, a neutral environment, and how tests are spread over processes."""
 
 import gc
 import os
+from pathlib import Path
 from typing import Any
 
+import gevent
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
-_SHARING = ("tests/integration/", "tests/released/", "tests/chaos/test_cluster.py")
+from tests.support import environment
+
+pytest.register_assert_rewrite("tests.system.http1_cases")
+
+_SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console", "system")]
+"""Every test in these belongs to `make test-system`, as do the tests that are marked `system`."""
+
+_ONE_BY_ONE = ("tests/chaos/", "tests/console/", "tests/unit/roles/")
+"""Slow tests that share nothing within a module, except those of tests/chaos/test_cluster.py."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", choices=["quick", "system"], help="run only the tests of `make test` or `test-system`")
+
+
+def pytest_configure() -> None:
+    environment.isolate()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """The quick suite lacks the packages that these folders import. None leaves the decision to other hooks."""
+    return True if config.getoption("suite") == "quick" and collection_path in _SYSTEM_FOLDERS else None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Every test belongs to exactly one suite."""
+    if suite := config.getoption("suite"):
+        config.hook.pytest_deselected(items=[item for item in items if _suite_of(item) != suite])
+        items[:] = [item for item in items if _suite_of(item) == suite]
+
+
+def _suite_of(item: pytest.Item) -> str:
+    in_folder = any(item.path.is_relative_to(folder) for folder in _SYSTEM_FOLDERS)
+    return "system" if in_folder or item.get_closest_marker("system") else "quick"
 
 
 class BySharing(LoadScopeScheduling):
-    """Hands tests to processes one by one, but together those of a module that starts servers, and those
-    on one MariaDB."""
+    """Runs tests that share expensive fixtures in one process: usually those of one module."""
 
     def _split_scope(self, nodeid: str) -> str:
         module = nodeid.partition("::")[0]
-        if module.startswith(_SHARING):
-            return module
-        return next((server for server in ("mysql", "mariadb") if server in nodeid), nodeid)
+        if module.startswith(_ONE_BY_ONE) and module != "tests/chaos/test_cluster.py":
+            return nodeid
+        if module.startswith(("tests/integration/", "tests/tidy/")):  # one server; one parsed source tree
+            return module.split("/")[1]
+        if module.startswith("tests/contract/") and ("mysql" in nodeid or "mariadb" in nodeid):
+            return "database server"
+        return module
 
 
 @pytest.hookimpl
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> LoadScopeScheduling:
-    """Ours; the groups xdist knows itself are lost under this pytest."""
+    """xdist's own groups do not work with this version of pytest."""
     return BySharing(config, log)
 
 
+def pytest_runtest_call() -> None:
+    """gevent's timers count from the loop's last turn, which may be seconds ago; they would fire early."""
+    gevent.get_hub().loop.update_now()
+
+
 def pytest_collection_finish() -> None:
-    """The garbage collector leaves the collected tests alone: there are thousands, and they stay to the end."""
+    """Exempt the collected tests from garbage collection: there are thousands, and they live until the end."""
     gc.collect()
     gc.freeze()
 

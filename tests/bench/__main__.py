@@ -11,7 +11,7 @@ import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from app.cli import local_cluster
+from app.cli.serve import local_cluster
 from tests.bench import cluster, disks
 from tests.bench.client import MIB
 from tests.bench.crew import Score, Shot, measure, names_of
@@ -22,8 +22,8 @@ from tests.bench.large_bucket import name_of
 from tests.bench.machine import file_system, load_average, processor, resident_bytes
 from tests.bench.references import Nginx, disk_bytes_per_second, fdatasync_milliseconds, md5_bytes_per_second, nginx
 from tests.bench.report import Cell, Results, page, passages_table, waits_table
-from tests.integration.server import ROOT, Server, temporary_directory
-from tests.wire.signer import Credentials, Signer
+from tests.support.server import ROOT, Server, temporary_directory
+from tests.support.wire.signer import Credentials, Signer
 
 KEYS = Credentials("AKIABENCHBENCHBENCH0", "bench-secret-bench-secret-bench-secret-0")
 SET_OBJECTS = {4096: 256, 65_536: 128, MIB: 32, 64 * MIB: 4}

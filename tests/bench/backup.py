@@ -25,8 +25,8 @@ from typing import Any
 
 from blake3 import blake3
 
-from tests.integration.server import Server, clean_environment, temporary_directory
-from tests.wire.signer import Credentials
+from tests.support.server import Server, clean_environment, temporary_directory
+from tests.support.wire.signer import Credentials
 
 AWS_OF_VENV = (sys.executable, "-m", "awscli")
 BUCKET = "bench"

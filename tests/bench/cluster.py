@@ -11,12 +11,20 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from app.cli.local_cluster import GATEWAY, MANAGER, ClusterSize, LocalCluster, PlanOptions, claim_directory, write_plan
+from app.cli.serve.local_cluster import (
+    GATEWAY,
+    MANAGER,
+    ClusterSize,
+    LocalCluster,
+    PlanOptions,
+    claim_directory,
+    write_plan,
+)
 from tests.bench.client import MIB
 from tests.bench.crew import Score, Shot, measure, names_of
-from tests.integration.server import Server, pids_of_group
-from tests.wire.connection import RawClient
-from tests.wire.signer import Credentials, Signer
+from tests.support.server import Server, pids_of_group
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import Credentials, Signer
 
 SHAPE = ClusterSize(managers=1, gateways=1, hosts=6, devices=2, workers=2)
 SAID = (

@@ -18,7 +18,7 @@ from multiprocessing.synchronize import Barrier
 
 from tests.bench.client import MIB, Load, Run, Tally
 from tests.bench.machine import ResidentWatch, cpu_seconds
-from tests.wire.signer import UNSIGNED, Signer
+from tests.support.wire.signer import UNSIGNED, Signer
 
 READY_SECONDS_MAX = 60.0
 DONE_SECONDS_MAX = 60.0

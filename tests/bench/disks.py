@@ -6,8 +6,8 @@ The disks are directories of one real disk, so a ratio tells what the work costs
 from pathlib import Path
 
 from tests.bench.cluster import SHOTS, SMALL, Row, Target, measured
-from tests.integration.server import Server
-from tests.wire.signer import Credentials
+from tests.support.server import Server
+from tests.support.wire.signer import Credentials
 
 WORKERS = 2
 DISKS = {"one disk": 0, "2 copies": 2, "2+2": 4}

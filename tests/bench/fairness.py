@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 
 from tests.bench.client import MIB
 from tests.bench.crew import Score, Shot, measure_together
-from tests.integration.server import Server
-from tests.wire.signer import Credentials, Signer
+from tests.support.server import Server
+from tests.support.wire.signer import Credentials, Signer
 
 BUCKET = "fairness"
 LISTED = "fairness-listed"

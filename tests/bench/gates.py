@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.bench.crew import Score, Shot, measure
-from tests.integration.server import Server
-from tests.wire.signer import Credentials, Signer
+from tests.support.server import Server
+from tests.support.wire.signer import Credentials, Signer
 
 SIZE_BYTES = 4096
 CONNECTIONS = 32

@@ -17,8 +17,8 @@ from app.adapters.shared_counters import MappedCounters
 from app.core.cluster import Account, Limits
 from app.core.cluster.state import build_state
 from app.services.limits import RateLimiter
-from tests.integration.server import DEVELOPMENT, Server, temporary_directory
-from tests.wire.signer import EMPTY_SHA256, Signer
+from tests.support.server import DEVELOPMENT, Server, temporary_directory
+from tests.support.wire.signer import EMPTY_SHA256, Signer
 
 WORKERS, CLIENTS, SECONDS, RATE = 4, 8, 6.0, 200
 

@@ -24,7 +24,7 @@ from app.adapters.metadata.store import SqliteStore, SqlStore
 from app.core.model import Attributes, Bucket, Checksum, ChunkEntry, Content, Version, Versioning
 from app.ports.metadata import Commit
 from migrations.run import migrate_sqlite
-from tests import sql_server
+from tests.support import sql_server
 
 BUCKET = bytes(16)
 ETAG = "0" * 32

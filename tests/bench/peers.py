@@ -17,8 +17,8 @@ from tests.bench.crew import Score, Shot, processes_for
 from tests.bench.machine import load_average, processor
 from tests.bench.stores import KEYS, KINDS, Kind, NotStarted, Peer, running
 from tests.bench.turns import STEPS, Found, Side, in_turn
-from tests.integration.server import Server
-from tests.wire.connection import Closed
+from tests.support.server import Server
+from tests.support.wire.connection import Closed
 
 OURS = "ZapFS"
 REFUSALS_MAX = 2
@@ -67,18 +67,18 @@ def tables(kinds: Sequence[Kind], found: Iterator[tuple[str, list[Found]]]) -> I
     head = f"| {OURS} | {' | '.join(kind.name for kind in kinds)} |"
     rule = f"|---{'|---' * (1 + len(kinds))}|"
     everything = []
-    yield f"| requests per second {head} beside the fastest | beside the fastest that syncs |"
+    yield f"| requests per second {head} relative to the fastest | relative to the fastest that syncs |"
     yield f"{rule}---|---|"
     synced = " | ".join("yes" if kind.syncs else "no" for kind in kinds)
-    yield f"| answers when data is on the disk | yes | {synced} | | |"
+    yield f"| syncs before it responds | yes | {synced} | | |"
     for name, (ours, *others) in found:
         everything.append((name, [ours, *others]))
         syncing = [other for kind, other in zip(kinds, others, strict=True) if kind.syncs]
         cells = [*(_shown(one.rate) for one in (ours, *others)), _beside(ours, others), _beside(ours, syncing)]
         yield f"| {name} | {' | '.join(cells)} |"
     for title, figure in (
-        ("CPU of all processes for one request, µs", lambda one: one.cpu_us),
-        ("slowest 1 %, ms", lambda one: one.p99_s * 1000),
+        ("CPU per request, µs", lambda one: one.cpu_us),
+        ("p99 latency, ms", lambda one: one.p99_s * 1000),
     ):
         yield from ("", f"| {title} {head}", rule)
         for name, row in everything:

@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.integration.server import free_port
+from deploy.needs import PATH
+from tests.support.server import free_port
 
 MIB = 1024 * 1024
 
@@ -52,7 +53,7 @@ class Nginx:
 @contextlib.contextmanager
 def nginx(root: Path, workers: int) -> Iterator[Nginx | None]:
     """nginx in the foreground on loopback, ended by its pid; None where nginx is not installed."""
-    binary = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+    binary = shutil.which("nginx", path=PATH)
     if binary is None:
         yield None
         return

@@ -18,12 +18,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.integration.server import clean_environment
-from tests.wire.connection import RawClient
-from tests.wire.signer import Credentials
+from deploy.needs import PATH
+from tests.support.server import clean_environment
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import Credentials
 
 KEYS = Credentials("GK0123456789abcdef01234567", "0123456789abcdef" * 4)  # the form that Garage asks for
-PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin"
 COMMAND_SECONDS_MAX = 90.0
 START_SECONDS_MAX = 60.0
 PORTS = itertools.count(21_000)  # below those that clients come from, which would take them meanwhile

@@ -16,12 +16,12 @@ from typing import NamedTuple
 from tests.bench.client import MIB
 from tests.bench.crew import Shot, measure
 from tests.bench.machine import cpu_seconds, load_average, processor
-from tests.certificates import Authority
-from tests.integration.proxies import running
-from tests.integration.server import Server, temporary_directory
-from tests.wire.connection import RawClient
-from tests.wire.signer import Credentials, Signer
-from tests.wire.tls import TlsClient
+from tests.support.certificates import Authority
+from tests.support.proxies import running
+from tests.support.server import Server, temporary_directory
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import Credentials, Signer
+from tests.support.wire.tls import TlsClient
 
 KEYS = Credentials("AKIABENCHBENCHBENCH0", "bench-secret-bench-secret-bench-secret-0")
 WORKERS = 2

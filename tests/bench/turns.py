@@ -13,7 +13,7 @@ from typing import Protocol
 
 from tests.bench.client import MIB
 from tests.bench.crew import Score, Shot, measure, names_of, processes_for
-from tests.wire.connection import Closed, RawClient
+from tests.support.wire.connection import Closed, RawClient
 
 LISTED = 1_000
 SMALL = 4096

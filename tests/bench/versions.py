@@ -18,12 +18,12 @@ from pathlib import Path
 from tests.bench.machine import load_average, processor
 from tests.bench.turns import STEPS, Found, Side, in_turn
 from tests.chaos.upgrade.releases import FIRST, unpack
-from tests.integration.server import ROOT, Server
-from tests.wire.signer import Credentials
+from tests.support.server import ROOT, Server
+from tests.support.wire.signer import Credentials
 
 KEYS = Credentials("AKIABENCHBENCHBENCH0", "bench-secret-bench-secret-bench-secret-0")
 KEPT = ROOT / "docs/benchmarks.md"
-HEAD = "| | per second | of before | CPU | of before | slowest 1 % | before |"
+HEAD = "| | requests/s | relative to baseline | CPU | relative to baseline | p99 | baseline p99 |"
 
 
 def kept_ratios(page: str) -> dict[str, float]:
@@ -35,7 +35,7 @@ def kept_ratios(page: str) -> dict[str, float]:
 
 def table(found: Iterator[tuple[str, list[Found]]], kept: Mapping[str, float]) -> Iterator[str]:
     """A line for each step, as it is measured. `kept`: the speed's ratios of an earlier run."""
-    yield f"{HEAD} of the kept table |"
+    yield f"{HEAD} relative to the documented ratio |"
     yield "|---|---|---|---|---|---|---|---|"
     for name, (before, now) in found:
         ratio = now.rate / before.rate
@@ -74,7 +74,7 @@ def main() -> None:
         new = Server(root / "new", workers=options.workers, credentials=KEYS, arguments=devices(disks, "new"))
         with old, new:
             versions = [Side(server, options.seconds) for server in (old, new)]
-            print(f"{processor()}, load {load_average()}, {options.workers} workers, before: {options.commit}")
+            print(f"{processor()}, load {load_average()}, {options.workers} workers, baseline: {options.commit}")
             kept = kept_ratios(KEPT.read_text()) if options.commit == FIRST else {}
             for line in table(in_turn(versions, options.only or [*STEPS], options.rounds), kept):
                 print(line, flush=True)

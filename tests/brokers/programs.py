@@ -24,9 +24,9 @@ import redis
 from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.certificates import Authority
-from tests.fetched import fetch_from_conda_forge, fetched_once
-from tests.integration.server import free_port
+from tests.support.certificates import Authority
+from tests.support.fetched import fetch_from_conda_forge, fetched_once
+from tests.support.server import free_port
 
 PASSWORD = 'pass "word" <%ü>'
 START_SECONDS_MAX = 300.0

@@ -1,11 +1,11 @@
 """A server whose buckets notify brokers, and what every broker has to get."""
 
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from tests.brokers.programs import Broker
-from tests.integration.server import Server
+from tests.support import waiting
+from tests.support.server import Server
 
 KEY = 'ä <b> "%2F"\n{number}'
 PATIENCE_SECONDS = 60.0
@@ -51,10 +51,7 @@ def objects_of(records: Sequence[dict[str, Any]]) -> set[tuple[str, str]]:
 
 
 def until(what: Callable[[], object], server: Server) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not what():
-        assert time.monotonic() < deadline, f"it did not happen in time:\n{server.log_tail(10)}"
-        time.sleep(0.1)
+    waiting.wait_until(what, PATIENCE_SECONDS, describe=lambda: server.log_tail(10))
 
 
 def waiting_reasons(server: Server) -> str:

@@ -7,7 +7,7 @@ import pytest
 
 from tests.brokers.programs import Kafka, RabbitMq
 from tests.brokers.targets import notify, objects_of, put, setting, until, waiting_reasons
-from tests.integration.server import Server
+from tests.support.server import Server
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -7,12 +7,15 @@ from typing import Any
 
 import pytest
 
+from app.adapters.kms.vault import VaultTransit
+from app.core.key_services import parse_service_url
+from app.ports.key_services import CredentialsRefused, KeyRefused
 from tests.brokers.programs import Vault
 from tests.brokers.targets import until
-from tests.integration.server import Server
+from tests.support.server import Server
 
 pytestmark = pytest.mark.timeout(900)
-REFUSED = "The key service corp does not answer"
+REFUSED = "The key service corp is unavailable"
 
 
 @pytest.fixture
@@ -57,3 +60,29 @@ def test_reads_go_on_without_vault_and_writes_do_not(vault: Vault, tmp_path: Pat
         until(lambda: not put(s3, "second"), server)
         assert get(s3, "first") == get(s3, "second") == b"x" * 9
         server.stop()
+
+
+def test_the_time_left_of_a_token_is_known_and_its_end_is_no_refusal_of_the_key(vault: Vault, tmp_path: Path) -> None:
+    _, url, file = vault.setting.split(" ")
+    service = VaultTransit(parse_service_url(url), file)
+
+    def use_token(*options: str) -> str:
+        token = vault.run("token", "create", "-policy=zapfs", "-field=token", *options)
+        Path(file).write_text(token)
+        return token
+
+    use_token("-no-default-policy")
+    with pytest.raises(KeyRefused, match="permission denied"):
+        service.keep_access()
+    for options in (("-ttl=1h", "-renewable=false"), ("-ttl=2h", "-explicit-max-ttl=1h")):
+        token = use_token(*options)
+        assert 3000 < (service.keep_access() or 0) <= 3600
+    with Server(tmp_path / "data", dev=True, workers=1, environment={"ZAPFS_KMS_SERVICES": vault.setting}) as server:
+        until(lambda: 'zapfs_key_service_token_seconds{service="corp"} 3' in server.admin_get("/metrics")[1], server)
+    ciphertext = service.create("zapfs")
+    vault.run("token", "revoke", token)
+    with pytest.raises(CredentialsRefused):
+        service.decrypt("zapfs", ciphertext)
+    with Server(tmp_path / "data", dev=True, workers=1, environment={"ZAPFS_KMS_SERVICES": vault.setting}) as server:
+        until(lambda: "put a new token" in server.admin("work"), server)
+        assert 'zapfs_key_service_token_seconds{service="corp"} 0.0' in server.admin_get("/metrics")[1]

@@ -17,10 +17,11 @@ from itertools import pairwise
 from pathlib import Path
 
 from app.adapters.cluster.client import ManagerAccess, RemoteCluster
-from app.cli.admin import AdminClient, AdminCredentials, RequestRefused
+from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
-from tests.control_processes import SECRET, Manager, Managers, eventually, managers
-from tests.integration.server import parents_of
+from tests.support.manager_processes import SECRET, Manager, Managers, managers
+from tests.support.server import parents_of
+from tests.support.waiting import eventually
 
 PROPOSERS = 4
 CHAOS_SECONDS = (4.0, 10.0)

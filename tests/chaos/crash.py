@@ -23,10 +23,10 @@ from pathlib import Path
 from tests.chaos.ledger import ABSENT, STACKS, Model, lines_of
 from tests.chaos.stacker import STACKED, work
 from tests.chaos.writer import Assignment, md5
-from tests.integration.server import Server, temporary_directory
-from tests.integration.test_keys import keys_of
-from tests.wire.connection import Connection, RawClient
-from tests.wire.signer import escape
+from tests.support.raw_requests import keys_of
+from tests.support.server import Server, temporary_directory
+from tests.support.wire.connection import Connection, RawClient
+from tests.support.wire.signer import escape
 
 BUCKET = "crash"
 VERSION = re.compile(r"<Version>.*?<Key>([^<]+)</Key>.*?<VersionId>([^<]+)</VersionId>", re.DOTALL)

@@ -22,7 +22,7 @@ from tests.chaos.accidents.client import CHUNKED, INLINE, Client
 from tests.chaos.accidents.layouts import DISKS, SingleServer
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.chaos.accidents.scenario import collect_garbage
-from tests.integration.server import ROOT
+from tests.support.server import ROOT
 
 PAIRS = tuple(itertools.combinations(DISKS, 2))
 _DISK_BYTES = 4 << 30  # sparse

@@ -12,10 +12,11 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.cli.admin import AdminClient, AdminCredentials
+from app.cli.admin.client import AdminClient, AdminCredentials
 from tests.chaos.crash import BUCKET, ROUND_SECONDS, STACKED, Crash, Violation, main
 from tests.chaos.ledger import lines_of
-from tests.integration.server import Server
+from tests.support.disk_server import remove_in_use
+from tests.support.server import Server
 
 DISKS = 4
 KILL_RATIO = 0.5
@@ -74,11 +75,11 @@ class DiskLoss(Crash):
             server.start()
         self._check(server)
         returns = away.exists() and dice.random() < 0.5
+        if disk.exists():
+            remove_in_use(disk)
         if returns:
-            shutil.rmtree(disk, ignore_errors=True)
             away.rename(disk)
         else:
-            shutil.rmtree(disk, ignore_errors=True)
             disk.mkdir()
             self._replace(server, disk)
         self._wait_until_full(server)

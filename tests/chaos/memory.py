@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from tests.bench.machine import ResidentWatch, resident_bytes
-from tests.integration.server import Server, temporary_directory
-from tests.wire.connection import RawClient
-from tests.wire.signer import EMPTY_SHA256
+from tests.support.server import Server, temporary_directory
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import EMPTY_SHA256
 
 MIB = 1024 * 1024
 PIECE = MIB

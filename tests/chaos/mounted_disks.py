@@ -18,7 +18,7 @@ from pathlib import Path
 from tests.chaos.crash import BUCKET, ROUND_SECONDS, Violation, main
 from tests.chaos.disks import DISKS, DiskLoss
 from tests.chaos.ledger import lines_of
-from tests.integration.server import Server
+from tests.support.server import Server
 
 DISK_BYTES = 4 << 30  # sparse
 ANSWER_SECONDS_MAX = 120.0

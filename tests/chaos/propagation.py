@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from app.cli.admin import AdminClient, AdminCredentials
-from tests.integration.server import Server
-from tests.integration.test_cluster_command import running
-from tests.wire.connection import Connection, RawClient
-from tests.wire.signer import Credentials
+from app.cli.admin.client import AdminClient, AdminCredentials
+from tests.support.local_cluster import running
+from tests.support.server import Server
+from tests.support.wire.connection import Connection, RawClient
+from tests.support.wire.signer import Credentials
 
 CONNECTIONS = 24  # to each door: gunicorn's workers share them, so each worker gets some
 PROMISED_SECONDS = 1.0

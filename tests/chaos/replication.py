@@ -21,14 +21,13 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from app.cli.local_cluster import GATEWAY, ClusterSize
+from app.cli.serve.local_cluster import GATEWAY, ClusterSize
 from tests.chaos.cluster.under_test import ClusterUnderTest
-from tests.integration.server import DEVELOPMENT, Server
-from tests.wire.signer import Credentials
+from tests.support.server import DEVELOPMENT, Server, sdk_client
+from tests.support.wire.signer import Credentials
 
 KEYS = [f"k{number}" for number in range(8)] + ["ümläut & <k> %\n😀"]
 WRITERS = 3
@@ -115,7 +114,7 @@ class Site:
 
 def client_of(port: int, credentials: Credentials) -> Any:
     """A boto3 client that asks once."""
-    return boto3.session.Session().client(
+    return sdk_client(
         "s3",
         endpoint_url=f"http://127.0.0.1:{port}",
         region_name="us-east-1",

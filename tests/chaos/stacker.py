@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from tests.chaos.ledger import ABSENT, STACKS
 from tests.chaos.writer import KEYS_EACH, Assignment, Writer, md5
-from tests.wire.connection import Answer
+from tests.support.wire.connection import Answer
 
 STACKED = "crash-stacks"
 """The bucket with versioning and object lock."""

@@ -18,9 +18,9 @@ from tests.chaos.accidents.scenario import DESTROYED, KILLED, RUNNING, STOPPED, 
 from tests.chaos.accidents.suite import Suite
 from tests.chaos.disk_pairs import lose_pair
 from tests.chaos.upgrade import releases
-from tests.integration.server import ROOT
+from tests.support.server import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 EMPTY_DATABASE = Plan(1, ONE_DISK, STOPPED, "metadata folder", DELETE)
 
 

@@ -16,9 +16,9 @@ from app.adapters.storage.index import IndexEntry
 from app.adapters.storage.index_watch import IndexDamaged
 from app.core.errors import Corrupt
 from app.core.limits import INDEX_CHECK_SECONDS
-from tests.chunk_room import device_at, flip, name_of, opened, payload_of, read_all, recovered_blobs
-from tests.integration.processes import eventually
-from tests.integration.server import Server
+from tests.support.chunk_stores import device_at, flip, name_of, opened, payload_of, read_all, recovered_blobs
+from tests.support.server import Server
+from tests.support.waiting import eventually
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
 
@@ -113,7 +113,6 @@ def test_entry_that_points_at_another_record_neither_reads_nor_deletes_it(tmp_pa
         assert read_all(store, name_of(1).blob_id) == payload_of(1, 5_000)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("disks", ["", "abcd"], ids=["one-disk", "four-disks"])
 def test_running_server_rebuilds_an_index_that_crashes_its_readers(tmp_path, disks):
     arguments = ["--devices", ",".join(str(tmp_path / name) for name in disks)] if disks else []

@@ -3,7 +3,6 @@
 import random
 import shutil
 import subprocess
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -11,18 +10,13 @@ from pathlib import Path
 import pytest
 
 from app.adapters.storage.recovery import recover
-from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Missing
+from tests.chaos.chunk_processes import started
 from tests.chaos.chunk_worker import length_of
-from tests.chunk_room import device_at, name_of, opened, payload_of, recovered_blobs
+from tests.support.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
 
 ROUND = 10**7
-
-
-def started(program: str, device: DeviceFiles, first: int, second: int) -> "subprocess.Popen[bytes]":
-    arguments = [sys.executable, "-m", "tests.chaos.chunk_worker", program, str(device.root), str(first), str(second)]
-    return subprocess.Popen(arguments, stdout=subprocess.PIPE, cwd=Path(__file__).parents[2])
 
 
 def killed_after(processes: list["subprocess.Popen[bytes]"], facts: int, pause_s: float) -> list[str]:

@@ -17,9 +17,9 @@ from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, Devic
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Full, Missing
 from app.core.limits import BLOCK_BYTES, MIB
+from tests.chaos.chunk_processes import started
 from tests.chaos.chunk_worker import length_of
-from tests.chaos.test_chunk_kill import started
-from tests.chunk_room import device_at, name_of, opened, payload_of, read_all, recovered_blobs, segment_files
+from tests.support.chunk_stores import device_at, name_of, opened, payload_of, read_all, recovered_blobs, segment_files
 
 SMALL = 4 * MIB
 

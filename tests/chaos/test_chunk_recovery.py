@@ -23,7 +23,16 @@ from app.core.errors import Corrupt, Missing, StoreError, Unavailable
 from app.core.limits import BLOCK_BYTES
 from app.runtime import disk_space
 from app.runtime.tasks import ThreadPool
-from tests.chunk_room import device_at, flip, name_of, opened, payload_of, read_all, recovered_blobs, segment_files
+from tests.support.chunk_stores import (
+    device_at,
+    flip,
+    name_of,
+    opened,
+    payload_of,
+    read_all,
+    recovered_blobs,
+    segment_files,
+)
 
 PAGE = segments.PAGE
 LENGTHS = [100, BLOCK_BYTES + 1, 5000, 3 * BLOCK_BYTES, 1]

@@ -11,7 +11,7 @@ import pytest
 from app.adapters.storage import segments
 from app.adapters.storage.recovery import recover
 from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles, OpenSegment
-from tests.chunk_room import device_at, name_of, opened, payload_of, recovered_blobs
+from tests.support.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
 
 CHANGES = ("fsync", "fdatasync", "unlink", "rename", "replace", "mkdir", "rmdir", "ftruncate", "pwritev", "write")
 CUT, WHOLE, BROKEN = 11, 12, 13

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from app.cli.local_cluster import ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
 from tests.chaos.cluster.run import Run
 from tests.chaos.cluster.under_test import ClusterUnderTest
 
@@ -40,7 +40,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnderTe
         cluster.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_cluster_keeps_its_promises_whatever_breaks(cluster: ClusterUnderTest, seed: int) -> None:
     told = Run(seed, SECONDS, QUICK_FAULTS, clients=3, patient=seed == SEEDS[-1]).on(cluster)

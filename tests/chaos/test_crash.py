@@ -8,7 +8,6 @@ from tests.chaos.crash import Crash
 from tests.chaos.ledger import ABSENT, Model
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [20261122, 7])
 def test_what_was_acknowledged_survives_killing_every_process(tmp_path: Path, seed: int) -> None:
     assert "all as allowed" in Crash(seed, tmp_path, rounds=2).run()

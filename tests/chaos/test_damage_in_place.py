@@ -9,9 +9,9 @@ import pytest
 
 from app.core.errors import Corrupt
 from app.core.limits import MIB
-from tests.chunk_room import device_at, flip, name_of, opened, payload_of, read_all, segment_files
-from tests.integration.server import ServerFailed
-from tests.integration.test_disks import fill, read, server_with
+from tests.support.chunk_stores import device_at, flip, name_of, opened, payload_of, read_all, segment_files
+from tests.support.disk_server import fill, read, server_with
+from tests.support.server import ServerFailed
 
 
 def flip_and_restore_times(segment: Path) -> None:
@@ -72,7 +72,6 @@ def change_marker(disk: Path, **fields: str) -> None:
     path.write_text(json.dumps(json.loads(path.read_text()) | fields))
 
 
-@pytest.mark.slow
 def test_a_damaged_cluster_id_fails_one_disk_but_a_foreign_disk_stops_the_start(tmp_path):
     with server_with(tmp_path, "a", "b", "c", "d") as server:
         bodies = fill(server, "kept")

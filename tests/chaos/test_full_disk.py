@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from app.core.limits import KIB
-from tests.integration.server import Server
-from tests.integration.test_objects import MIB, noise
+from tests.support.payloads import MIB, noise
+from tests.support.server import Server
 
 DISK_BYTES = 600 * MIB
 RESERVES = {"reserve kept": 64 * MIB, "to the last byte": 0}
@@ -48,7 +48,6 @@ def test_a_start_on_a_full_disk_says_so_in_a_line_and_succeeds_once_there_is_roo
         assert server.raw().call("HEAD", "/kept").status == 200
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reserve", RESERVES)
 def test_a_full_disk_refuses_writes_serves_reads_and_recovers(small_disk: Path, reserve: str) -> None:
     settings = {"ZAPFS_DISK_RESERVE_BYTES": str(RESERVES[reserve]), "ZAPFS_GC_GRACE_S": "0", "ZAPFS_GC_INTERVAL_S": "1"}
@@ -82,7 +81,6 @@ def test_a_full_disk_refuses_writes_serves_reads_and_recovers(small_disk: Path, 
         assert server.raw().call("GET", "/full/again").body == noise(8 * MIB, 1000)
 
 
-@pytest.mark.slow
 def test_small_objects_leave_the_reserve_to_deletions_and_configurations(small_disk: Path) -> None:
     settings = {"ZAPFS_DISK_RESERVE_BYTES": str(64 * MIB), "ZAPFS_GC_GRACE_S": "0", "ZAPFS_GC_INTERVAL_S": "1"}
     with Server(small_disk / "data", workers=1, dev=True, environment=settings) as server:

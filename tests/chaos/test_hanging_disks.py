@@ -10,8 +10,8 @@ from tests.chaos.accidents.client import CHUNKED, INLINE, Client
 from tests.chaos.accidents.layouts import DISKS
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.chaos.disk_pairs import ServerOnLoopDevices
-from tests.integration.processes import eventually
-from tests.integration.server import ROOT
+from tests.support.server import ROOT
+from tests.support.waiting import eventually
 
 
 def hang(directory: Path) -> str:
@@ -39,7 +39,6 @@ def hang(directory: Path) -> str:
     return "served"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_server_fails_over_while_two_of_its_disks_hang(tmp_path: Path) -> None:
     assert run_in_sandbox(hang, tmp_path) == "served"

@@ -4,11 +4,11 @@
 
 import pytest
 
-from app.cli.local_cluster import ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
 from tests.chaos.upgrade import releases, single
 from tests.chaos.upgrade.rolling import Plan, upgrade
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,7 @@ import pytest
 from tests.chaos.cluster.history import ABSENT, TORN, Kind, Outcome
 from tests.chaos.cluster.values import Etags, bytes_of, parts_of, value_of
 from tests.chaos.cluster.workload import Ask, judged
-from tests.wire.connection import Answer
+from tests.support.wire.connection import Answer
 
 WRITE, CREATE = Ask("k", Kind.WRITE, "v"), Ask("k", Kind.CREATE, "v")
 REPLACE, DELETE = Ask("k", Kind.REPLACE, "v", "u"), Ask("k", Kind.DELETE)

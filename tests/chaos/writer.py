@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.chaos.ledger import ABSENT, ONCE, Ledger
-from tests.wire.connection import Answer, Closed, Connection, RawClient
-from tests.wire.signer import Credentials
+from tests.support.wire.connection import Answer, Closed, Connection, RawClient
+from tests.support.wire.signer import Credentials
 
 KEYS_EACH = 24
 PART_BYTES = 5 * 1024 * 1024

@@ -9,24 +9,22 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from tests.integration.server import DEVELOPMENT, Server
-from tests.issuer import Issuer
+from tests.console.browsing import ROLES, sign_in
+from tests.console.http_client import FORM, Client
+from tests.support.oidc_issuer import Issuer
+from tests.support.server import Server
 
 expect.set_options(timeout=20_000)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def issuer() -> Iterator[Issuer]:
     """The OIDC provider of the server."""
     with Issuer() as issuer:
         yield issuer
 
 
-ROLES = [f"arn:aws:iam::111122223333:role/{name}" for name in ("editor", "guest")]
-"""The roles to choose from after signing in there. They do not exist at first."""
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def server(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator[Server]:
     provider = {
         "ZAPFS_OIDC_ISSUER": issuer.url,
@@ -40,8 +38,9 @@ def server(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator
         server.stop()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
+    """Closed after this folder's tests: while Playwright runs, `asyncio.run` fails in this process."""
     program = shutil.which("chromium")
     assert program, "chromium is needed: apt-get install chromium"
     options = ["--no-sandbox"] if os.geteuid() == 0 else []
@@ -66,15 +65,6 @@ def page(browser: Browser, server: Server) -> Iterator[Page]:
     assert faults == []
 
 
-def sign_in(page: Page, access_key: str = DEVELOPMENT.access_key, secret: str = DEVELOPMENT.secret_key) -> None:
-    """Sign in with a key, as a person does."""
-    page.goto("/console/sign-in")
-    page.get_by_label("Access key").fill(access_key)
-    page.get_by_label("Secret key").fill(secret)
-    page.get_by_role("button", name="Sign in").click()
-    page.wait_for_url(lambda url: "/sign-in" not in url)
-
-
 @pytest.fixture
 def root(page: Page) -> Page:
     """A window in which the operator's root is signed in."""
@@ -91,3 +81,15 @@ def accessible() -> Callable[[Page], None]:
         assert found.violations_count == 0, found.generate_report()
 
     return check
+
+
+@pytest.fixture
+def client(server: Server):
+    with Client(server.console) as client:
+        yield client
+
+
+@pytest.fixture
+def signed_in(client: Client) -> Client:
+    assert client.post("/console/sign-in", data=FORM).status_code == 303
+    return client

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from playwright.sync_api import Browser, sync_playwright
 
-from tests.console.conftest import sign_in
-from tests.integration.server import Server, temporary_directory
+from tests.console.browsing import sign_in
+from tests.support.server import Server, temporary_directory
 
 PAGES: Final = {
     "sign-in": "",

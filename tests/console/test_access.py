@@ -4,16 +4,13 @@ import json
 import re
 
 import pytest
-from botocore.exceptions import ClientError
 from playwright.sync_api import Page, expect
 
-from tests.console.conftest import sign_in
-from tests.console.test_people import allowed, new_user
-from tests.console.test_site import Client, client, signed_in
-from tests.integration.processes import eventually
-from tests.integration.server import Server
-
-__all__ = ["client", "signed_in"]
+from tests.console.browsing import sign_in
+from tests.console.http_client import Client
+from tests.console.users import allowed, denial, new_user
+from tests.support.server import Server
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -26,20 +23,20 @@ def test_a_question_is_answered_with_what_would_change_it(root: Page, server: Se
     reader = server.client(new_user(server, "asker"))
     root.goto("/console/access")
     accessible(root)
-    root.get_by_label("Who").fill("asker")
+    root.get_by_label("Principal").fill("asker")
     root.get_by_label("Bucket").fill(bucket)
-    root.get_by_label("Object (").fill("private/ä & <b>.jpg")
-    root.get_by_role("button", name="Ask").click()
-    expect(root.get_by_role("heading", name="No, asker may not do this.")).to_be_visible()
+    root.get_by_label("Object key").fill("private/ä & <b>.jpg")
+    root.get_by_role("button", name="Simulate").click()
+    expect(root.get_by_role("heading", name="Access is denied for asker.")).to_be_visible()
     expect(root.get_by_text(f"{bucket}/private/ä & <b>.jpg", exact=True)).to_be_visible()
     accessible(root)
     root.get_by_role("button", name=f"Allow asker to read {bucket}").click()
-    expect(root.get_by_role("status")).to_have_text("The change is in force.")
+    expect(root.get_by_role("status")).to_have_text("Changes saved.")
     root.go_back()
     root.reload()
-    expect(root.get_by_role("heading", name="Yes, asker may do this.")).to_be_visible()
+    expect(root.get_by_role("heading", name="Access is allowed for asker.")).to_be_visible()
     expect(root.locator("mark")).to_contain_text(f'"Resource": "arn:aws:s3:::{bucket}/*"')
-    eventually(lambda: allowed(reader.list_objects_v2, Bucket=bucket))
+    wait_until(lambda: allowed(reader.list_objects_v2, Bucket=bucket))
 
 
 @pytest.fixture(scope="module")
@@ -50,10 +47,8 @@ def refusal(server: Server, bucket: str) -> tuple[str, str]:
     statement = rule | {"Resource": f"arn:aws:s3:::{bucket}/secret/*"}
     document = {"Version": "2012-10-17", "Statement": [statement]}
     server.client().put_bucket_policy(Bucket=bucket, Policy=json.dumps(document))
-    eventually(lambda: allowed(server.client(keys).list_objects_v2, Bucket=bucket))
-    with pytest.raises(ClientError) as caught:
-        server.client(keys).get_object(Bucket=bucket, Key="secret/x")
-    response = caught.value.response
+    wait_until(lambda: allowed(server.client(keys).list_objects_v2, Bucket=bucket))
+    response = denial(server.client(keys).get_object, Bucket=bucket, Key="secret/x")
     return response["ResponseMetadata"]["RequestId"], response["Error"]["Message"]
 
 
@@ -62,7 +57,7 @@ def test_what_a_program_logged_shows_the_statement_that_decided(signed_in: Clien
     def page() -> str:
         return signed_in.get("/console/access", params={"paste": refusal[part]}).text
 
-    eventually(lambda: "No, denied may not do this." in page())
+    wait_until(lambda: "Access is denied for denied." in page())
     assert "KeepPrivate" in re.search(r"(?s)<mark>(.*?)</mark>", page())[1]
     assert f"/console/buckets/{bucket}/settings/policy" in page()
 
@@ -71,13 +66,13 @@ def test_a_refusal_in_the_console_leads_to_its_reason(page: Page, server: Server
     keys = new_user(server, "visitor", "s3:ListAllMyBuckets", "admin:GetRequest")
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto(f"/console/buckets/{bucket}")
-    page.get_by_role("link", name="Why was this refused?").click()
-    expect(page.get_by_role("heading", name="No, visitor may not do this.")).to_be_visible()
-    expect(page.get_by_text("No policy of visitor allows it.")).to_be_visible()
+    page.get_by_role("link", name="Why was this denied?").click()
+    expect(page.get_by_role("heading", name="Access is denied for visitor.")).to_be_visible()
+    expect(page.get_by_text("No policy attached to visitor allows the action.")).to_be_visible()
 
 
 @pytest.mark.parametrize("text", ["no id at all", "0000000000000000", "<script>", "'"])
 def test_what_is_no_request_is_said(signed_in: Client, text: str):
     answer = signed_in.get("/console/access", params={"paste": text})
     assert answer.status_code == 200
-    assert re.search(r'role="alert">(This is neither|This node has no trace)', answer.text)
+    assert re.search(r'role="alert">(This is not a request ID|This node has no trace)', answer.text)

@@ -8,8 +8,8 @@ import pytest
 import requests
 from playwright.sync_api import Page, expect
 
-from tests.console.conftest import sign_in
-from tests.integration.server import DEVELOPMENT, Credentials, Server
+from tests.console.browsing import sign_in
+from tests.support.server import DEVELOPMENT, Credentials, Server
 
 MIB = 1 << 20
 
@@ -53,29 +53,29 @@ def s3(server: Server) -> Any:
 def test_a_bucket_is_made_with_options_filled_and_deleted(root: Page, s3: Any, accessible: Callable[[Page], None]):
     root.goto("/console/buckets")
     accessible(root)
-    root.get_by_role("link", name="New bucket").click()
+    root.get_by_role("link", name="Create bucket").click()
     name = root.get_by_label("Name", exact=True)
     name.fill("Made_Bucket")
     root.get_by_role("button", name="Create bucket").click()
-    expect(root.get_by_role("alert")).to_contain_text("lower-case letters")
+    expect(root.get_by_role("alert")).to_contain_text("lowercase letters")
     expect(name).to_have_value("Made_Bucket")
     name.fill("made-bucket")
-    root.get_by_label("Keep old versions").check()
-    root.get_by_text("More options").click()
-    root.get_by_label("Most bytes").fill("1.5 GiB")
+    root.get_by_label("Enable versioning").check()
+    root.get_by_text("Advanced settings").click()
+    root.get_by_label("Maximum size").fill("1.5 GiB")
     root.get_by_label("Tags").fill("team = röntgen @ 1\ncost=")
     accessible(root)
     root.get_by_role("button", name="Create bucket").click()
-    expect(root.get_by_role("status").first).to_contain_text("The bucket is there.")
+    expect(root.get_by_role("status").first).to_contain_text("Bucket created.")
     assert s3.get_bucket_versioning(Bucket="made-bucket")["Status"] == "Enabled"
 
     root.get_by_role("link", name="Settings").click()
     accessible(root)
-    expect(root.get_by_text("At most 1.5 GiB.")).to_be_visible()
+    expect(root.get_by_text("Limited to 1.5 GiB.")).to_be_visible()
     expect(root.get_by_text("team = röntgen @ 1, cost =")).to_be_visible()
     s3.put_object(Bucket="made-bucket", Key="a", Body=b"x")
     root.get_by_role("link", name="Delete bucket").click()
-    expect(root.get_by_text("Objects and old versions in it: 1")).to_be_visible()
+    expect(root.get_by_text("Object versions in this bucket: 1")).to_be_visible()
     expect(root.get_by_role("button", name="Delete bucket")).to_have_count(0)
     s3.delete_object(
         Bucket="made-bucket", Key="a", VersionId=s3.head_object(Bucket="made-bucket", Key="a")["VersionId"]
@@ -83,16 +83,16 @@ def test_a_bucket_is_made_with_options_filled_and_deleted(root: Page, s3: Any, a
     root.reload()
     root.get_by_role("button", name="Delete bucket").click()
     root.get_by_role("dialog").get_by_role("button", name="Delete bucket").click()
-    expect(root.get_by_role("status").first).to_contain_text("The bucket is deleted.")
+    expect(root.get_by_role("status").first).to_contain_text("Bucket deleted.")
     assert "made-bucket" not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]
 
 
 def test_what_a_new_bucket_may_not_have_is_told_in_its_form(person: Person, s3: Any):
     answer = person.submit("/buckets", name="part-bucket", **{"tags.tags": "a=<b>", "versioning.on": "on"})
-    assert "The bucket is there, but this was refused" in answer
+    assert "The bucket was created, but this setting could not be saved" in answer
     assert "a=&lt;b&gt;" in answer
     assert s3.get_bucket_versioning(Bucket="part-bucket")["Status"] == "Enabled"
-    assert "You have a bucket of this name already." in person.submit("/buckets", name="part-bucket")
+    assert "You already own a bucket with this name." in person.submit("/buckets", name="part-bucket")
 
 
 def test_a_lifecycle_rule_tells_what_it_would_delete_before_it_is_saved(
@@ -104,38 +104,42 @@ def test_a_lifecycle_rule_tells_what_it_would_delete_before_it_is_saved(
     s3.put_object(Bucket="rule-bucket", Key="kept", Body=b"x")
     root.goto("/console/buckets/rule-bucket/settings")
     root.get_by_role("link", name="Lifecycle rules").click()
-    root.get_by_role("link", name="New rule").click()
-    root.get_by_label("Name of the rule").fill("old & 'gone'")
-    root.get_by_label("Names begin with").fill("tmp/")
+    root.get_by_role("link", name="Create rule").click()
+    root.get_by_label("Rule name").fill("old & 'gone'")
+    root.get_by_label("Prefix").fill("tmp/")
     root.get_by_label("Or delete on").fill("2020-01-01")
     expect(root.get_by_text("Delete 12 objects, 12.0 MiB")).to_be_visible()
     expect(root.get_by_text("tmp/<i> 0 😀")).to_be_visible()
     accessible(root)
     root.get_by_label("Delete after").first.fill("7")
     root.get_by_role("button", name="Save").click()
-    expect(root.get_by_role("alert")).to_have_text("Give either days or a date.")
+    expect(root.get_by_role("alert")).to_have_text("Enter either a number of days or a date, not both.")
     root.get_by_label("Or delete on").fill("")
     root.get_by_role("button", name="Save").click()
-    expect(root.get_by_role("row", name="old & 'gone'")).to_contain_text("deleted after 7 days")
+    expect(root.get_by_role("row", name="old & 'gone'")).to_contain_text("delete after 7 days")
     accessible(root)
     [rule] = s3.get_bucket_lifecycle_configuration(Bucket="rule-bucket")["Rules"]
     assert (rule["Filter"], rule["Expiration"]) == ({"Prefix": "tmp/"}, {"Days": 7})
 
 
 SAVED: dict[str, tuple[dict[str, Any], str, str]] = {
-    "versioning": ({"on": "on"}, "get_bucket_versioning", "Old versions are kept"),
+    "versioning": ({"on": "on"}, "get_bucket_versioning", "Enabled. Overwritten and deleted objects can be restored"),
     "lock": ({"mode": "GOVERNANCE", "period": "3", "unit": "years"}, "get_object_lock_configuration", "for 3 years"),
-    "public": ({"blocks": ["BlockPublicAcls"]}, "get_public_access_block", "Some ways to let everybody in are closed"),
-    "ownership": ({"ownership": "ObjectWriter"}, "get_bucket_ownership_controls", "Who uploads them"),
+    "public": ({"blocks": ["BlockPublicAcls"]}, "get_public_access_block", "Public access is partially blocked"),
+    "ownership": (
+        {"ownership": "ObjectWriter"},
+        "get_bucket_ownership_controls",
+        "Object writer: the uploading account",
+    ),
     "cors": (
         {"origins": "https://a.example\r\nhttps://b.example", "methods": ["GET", "PUT"], "seconds": "60"},
         "get_bucket_cors",
-        "Scripts of https://a.example, https://b.example",
+        "Allowed origins: https://a.example, https://b.example",
     ),
-    "website": ({"index": "index.html", "error": "404.html"}, "get_bucket_website", "begins with index.html"),
-    "encryption": ({"algorithm": "aws:kms", "key": ""}, "get_bucket_encryption", "default key of SSE-KMS"),
+    "website": ({"index": "index.html", "error": "404.html"}, "get_bucket_website", "index document index.html"),
+    "encryption": ({"algorithm": "aws:kms", "key": ""}, "get_bucket_encryption", "the default KMS key"),
     "tags": ({"tags": "a=1\r\nb = 2"}, "get_bucket_tagging", "a = 1, b = 2"),
-    "logging": ({"target": "log-bucket", "prefix": "x/"}, "get_bucket_logging", "written into log-bucket/x/"),
+    "logging": ({"target": "log-bucket", "prefix": "x/"}, "get_bucket_logging", "written to log-bucket/x/"),
 }
 
 
@@ -157,19 +161,19 @@ def test_a_form_saves_what_it_shows_and_the_overview_tells_it(person: Person, s3
 def test_inventories_are_added_and_removed(person: Person, s3: Any):
     path = "/buckets/set-bucket/settings/inventory"
     form = {"name": "all", "target": "log-bucket", "often": "Weekly", "columns": ["Size"]}
-    assert "all, every week into log-bucket" in person.submit(path, **form)
-    assert "all, every week" not in person.submit(path, remove="all")
+    assert "all: weekly to log-bucket" in person.submit(path, **form)
+    assert "all: weekly" not in person.submit(path, remove="all")
 
 
 @pytest.mark.parametrize(
     ("name", "form", "message"),
     [
-        ("limits", {"bytes": "many"}, "This must be a size"),
-        ("limits", {"objects": "-1"}, "This must be a whole number"),
-        ("tags", {"tags": "<script>"}, "Each line must be key = value, unlike &lt;script&gt;"),
+        ("limits", {"bytes": "many"}, "This value must be a size"),
+        ("limits", {"objects": "-1"}, "Enter a whole number"),
+        ("tags", {"tags": "<script>"}, "Each line must have the form key = value. Invalid line: &lt;script&gt;"),
         ("events", {"target": "arn:nobody", "events": "s3:ObjectCreated:*"}, "notice bad"),
         ("logging", {"target": "no-such-bucket"}, "target bucket for logging does not exist"),
-        ("inventory", {"often": "Weekly", "name": ""}, "This is needed."),
+        ("inventory", {"often": "Weekly", "name": ""}, "This field is required."),
     ],
 )
 def test_what_is_refused_is_shown_with_what_was_typed(
@@ -198,8 +202,8 @@ def test_the_overview_tells_how_replication_does(person: Person, s3: Any):
     configuration = {"Role": "arn:aws:iam::111111111111:role/r", "Rules": [rule]}
     s3.put_bucket_replication(Bucket="copied-bucket", ReplicationConfiguration=configuration)
     told = person.page("/buckets/copied-bucket/settings")
-    assert "arn:aws:s3:::copy-bucket</span><span>Everything has arrived." in told
-    assert "Everything has arrived." not in person.page("/buckets/copy-bucket/settings")
+    assert "arn:aws:s3:::copy-bucket</span><span>No versions are pending." in told
+    assert "No versions are pending." not in person.page("/buckets/copy-bucket/settings")
 
 
 def test_people_without_the_admin_api_see_what_s3_lets_them_see(page: Page, server: Server, s3: Any):

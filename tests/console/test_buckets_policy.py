@@ -6,8 +6,8 @@ from collections.abc import Callable
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.console.conftest import sign_in
-from tests.integration.server import Server
+from tests.console.browsing import sign_in
+from tests.support.server import Server
 
 BUCKET = "policy-bucket"
 
@@ -24,9 +24,9 @@ def test_a_wrong_place_is_marked_and_a_right_policy_tells_who_could_read(
     root: Page, s3, accessible: Callable[[Page], None]
 ):
     root.goto(f"/console/buckets/{BUCKET}/settings/policy")
-    everybody = root.get_by_role("row", name="Everybody")
-    root.get_by_role("button", name="Everybody reads one folder").click()
-    expect(root.get_by_text("This bucket refuses policies that let everybody in.")).to_be_visible()
+    everybody = root.get_by_role("row", name="Anonymous users")
+    root.get_by_role("button", name="Public read for one folder").click()
+    expect(root.get_by_text("this public policy will be rejected.")).to_be_visible()
 
     editor = root.get_by_label("Policy (JSON)")
     right = editor.input_value()
@@ -41,10 +41,10 @@ def test_a_wrong_place_is_marked_and_a_right_policy_tells_who_could_read(
 
     s3.delete_public_access_block(Bucket=BUCKET)
     editor.fill(right.replace("public/*", "open/*"))
-    expect(everybody).to_contain_text("only open/*")
-    expect(everybody).to_contain_text("now: no")
+    expect(everybody).to_contain_text("Only open/*")
+    expect(everybody).to_contain_text("Currently: No")
     root.get_by_role("button", name="Save").click()
-    expect(root.get_by_role("status").first).to_contain_text("The policy is saved.")
+    expect(root.get_by_role("status").first).to_contain_text("Bucket policy saved.")
     saved = json.loads(s3.get_bucket_policy(Bucket=BUCKET)["Policy"])
     assert saved["Statement"][0]["Resource"] == f"arn:aws:s3:::{BUCKET}/open/*"
 
@@ -58,11 +58,11 @@ def test_a_policy_that_locks_its_editor_out_is_saved_only_when_that_is_wanted(pa
     page.goto(f"/console/buckets/{BUCKET}/settings/policy")
     deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": f"arn:aws:s3:::{BUCKET}"}
     page.get_by_label("Policy (JSON)").fill(json.dumps({"Version": "2012-10-17", "Statement": deny}))
-    expect(page.get_by_text("After this change you cannot change the policy again.")).to_be_visible()
+    expect(page.get_by_text("After you save this policy, you will no longer be able to change it.")).to_be_visible()
     page.get_by_role("button", name="Save").click()
     expect(page.get_by_role("alert")).to_contain_text("will not allow you")
-    page.get_by_label("I know that I cannot change the policy again").check()
+    page.get_by_label("I understand that I will no longer be able to change this policy").check()
     page.get_by_role("button", name="Save").click()
-    expect(page.get_by_role("status").first).to_contain_text("The policy is saved.")
+    expect(page.get_by_role("status").first).to_contain_text("Bucket policy saved.")
     assert '"Deny"' in s3.get_bucket_policy(Bucket=BUCKET)["Policy"]
     s3.delete_bucket_policy(Bucket=BUCKET)

@@ -1,12 +1,12 @@
-"""The section "Live": charts that move, requests with their stages, the audit log and background work."""
+"""The section "Monitoring": charts that move, requests with their stages, the audit log and background work."""
 
 import re
 
 from playwright.sync_api import Page, expect
 
-from tests.console.conftest import sign_in
-from tests.integration.processes import eventually
-from tests.integration.server import Server
+from tests.console.browsing import sign_in
+from tests.support.server import Server
+from tests.support.waiting import wait_until
 
 NAME = 'ü <b>"it\'s" %2F 😀'
 
@@ -23,8 +23,8 @@ def test_the_overview_moves_while_somebody_looks_and_shows_the_values_under_the_
     expect(root.locator("#live-total dd").first).not_to_have_text(f"{before:,}")
     root.locator("#chart-requests .plot").hover()
     expect(root.locator("#chart-requests .cursor")).to_have_attribute("d", re.compile("^M"))
-    root.get_by_text("The figures as a table").click()
-    expect(root.get_by_role("columnheader", name="Requests a second: reads")).to_be_visible()
+    root.get_by_text("Show data as a table").click()
+    expect(root.get_by_role("columnheader", name="Requests per second: reads")).to_be_visible()
     accessible(root)
     root.get_by_role("link", name="24 hours").click()
     # Ten minutes are a step: one row or two, depending on the clock.
@@ -37,15 +37,15 @@ def test_the_overview_moves_while_somebody_looks_and_shows_the_values_under_the_
 def test_failed_requests_are_found_with_their_stages_and_names_are_text(root: Page, server: Server, accessible):
     with server.raw(server.credentials).connect():
         assert server.raw(server.credentials).call("GET", "/live-missing/x%3Cscript%3E").status == 404
-    eventually(lambda: "NoSuchBucket" in server.admin("requests", "list", "--bucket", "live-missing", "--json"))
+    wait_until(lambda: "NoSuchBucket" in server.admin("requests", "list", "--bucket", "live-missing", "--json"))
     root.goto("/console/live/requests")
-    root.get_by_label("Outcome").select_option("All errors")
+    root.get_by_label("Status").select_option("All errors")
     root.get_by_label("Bucket").fill("live-missing")
     root.get_by_role("button", name="Search").click()
     row = root.locator("tbody tr").first
     expect(row).to_contain_text("404")
     expect(row).to_contain_text("live-missing/x<script>")
-    expect(row.get_by_role("img")).to_have_accessible_name(re.compile(r"Everything else [\d.]+ ms"))
+    expect(row.get_by_role("img")).to_have_accessible_name(re.compile(r"Other [\d.]+ ms"))
     row.locator("summary").click()
     expect(row.get_by_role("button", name="Copy")).to_be_visible()
     accessible(root)
@@ -56,9 +56,9 @@ def test_background_work_is_shown_and_who_changed_what(root: Page, server: Serve
     expect(root.get_by_role("row", name=re.compile("garbage collection"))).to_contain_text("uploads in progress")
     accessible(root)
     server.admin("user", "create", "live-user")
-    eventually(lambda: "CreateUser" in server.admin("audit", "search", "--resource", "live-user"))
+    wait_until(lambda: "CreateUser" in server.admin("audit", "search", "--resource", "live-user"))
     root.get_by_role("link", name="Audit log").click()
-    root.get_by_label("On what").fill("live-user")
+    root.get_by_label("Resource").fill("live-user")
     root.get_by_role("button", name="Search").click()
     expect(root.locator("tbody tr")).to_have_count(1)
     expect(root.locator("tbody tr")).to_contain_text("admin:CreateUser")
@@ -67,9 +67,9 @@ def test_background_work_is_shown_and_who_changed_what(root: Page, server: Serve
 
 def test_an_account_sees_only_its_own_requests(page: Page, server: Server):
     keys = server.create_account("live-guest")
-    eventually(lambda: server.raw(keys).call("GET", "/").status == 200)
+    wait_until(lambda: server.raw(keys).call("GET", "/").status == 200)
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto("/console/live")
     expect(page).to_have_url(re.compile("/console/live/requests$"))
-    expect(page.get_by_role("link", name="Background work")).to_have_count(0)
+    expect(page.get_by_role("link", name="Background tasks")).to_have_count(0)
     expect(page.locator("tbody")).not_to_contain_text("live-missing")

@@ -1,4 +1,4 @@
-"""The section "Machines": clusters of any size and state, and single machines."""
+"""The section "Nodes": clusters of any size and state, and single machines."""
 
 import re
 import threading
@@ -11,14 +11,15 @@ from werkzeug.serving import make_server
 from werkzeug.test import Client
 
 from app.core.placement.cluster_map import NodeHealth, NodeRelease, RedundancyCounts
-from tests.console.conftest import sign_in
-from tests.console.machines_room import MachinesRoom
-from tests.integration.server import Server
+from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
+from tests.console.browsing import sign_in
+from tests.support.console_cluster import ConsoleCluster
+from tests.support.server import Server
 
 
-def room(directory: Path, hosts: int, disks: int) -> tuple[MachinesRoom, Callable[..., str]]:
+def env(directory: Path, hosts: int, disks: int) -> tuple[ConsoleCluster, Callable[..., str]]:
     """The cluster, and what asks its console: the page's text without markup."""
-    made = MachinesRoom(directory, hosts, disks)
+    made = ConsoleCluster(directory, hosts, disks)
     client = Client(made.flask)
     client.set_cookie("zapfs-console", "signed in")
 
@@ -33,48 +34,61 @@ def room(directory: Path, hosts: int, disks: int) -> tuple[MachinesRoom, Callabl
 
 
 def test_the_overview_of_250_disks_is_small_and_names_what_does_not_work(tmp_path: Path) -> None:
-    cluster, read = room(tmp_path, 25, 10)
-    assert "No disk is in use yet." in read("")
+    cluster, read = env(tmp_path, 25, 10)
+    assert "No disks are in use yet." in read("")
     cluster.add_all()
     cluster.gateway(replicas=2)
     page = read("")
-    assert "Everything is all right. Any 2 hosts may fail at once" in page
+    assert "Healthy. All objects remain readable if any 2 hosts fail at the same time" in page
     assert page.count("Disk ") == 250
     assert len(Client(cluster.flask).get("/console/machines", headers={"Cookie": "zapfs-console=x"}).data) < 100_000
     cluster.beat("file-7", RedundancyCounts(full=9, reduced=1), down=(61,))
     cluster.status.observe()
-    assert "Some redundancy is missing. Any one host may fail" in read("")
-    assert "file-7 : Disk 61 down" in read("")
+    assert "degraded. All objects are readable. All objects remain readable if any one host fails" in read("")
+    assert "file-7 : Disk 61 Offline" in read("")
 
 
 def test_the_overview_names_a_single_database_and_one_that_is_down(tmp_path: Path) -> None:
-    cluster, read = room(tmp_path, 3, 1)
+    cluster, read = env(tmp_path, 3, 1)
     cluster.add_all()
     cluster.gateway(replicas=0)
-    assert "the metadata has a single point of failure. If one more host fails" in read("")
+    assert "the metadata has a single point of failure. A host failure can cause data loss" in read("")
     assert "db:3306/zapfs The database has no synchronous replica" in read("")
     cluster.gateway(replicas=0, unready="the database does not respond")
     assert "No gateway can serve requests." in read("")
     assert "Gateway-1 cannot serve: the database does not respond." in read("")
 
 
-def test_a_step_says_what_it_means_or_why_it_is_refused(tmp_path: Path) -> None:
-    cluster, read = room(tmp_path, 3, 1)
-    assert "0 % → then" not in read("/step?what=add")
+def test_the_overview_lists_database_members_and_the_last_backup(tmp_path: Path) -> None:
+    cluster, read = env(tmp_path, 3, 1)
     cluster.add_all()
-    assert "Device 2 is in: drain it first" in read("/step?what=remove&host=file-2")
-    assert "There is no new disk yet" in read("/step?what=replace&device=2")
+    members = DatabaseMember("db1:3306", "synced", "db1", True, True, 7), DatabaseMember("db2:3306", "joining")
+    cluster.gateway(0, observed=DatabaseReport("Galera", members, BackupReport("/backups", 10**10, 86_400_000)))
+    page = read("")
+    assert "a database member or the database backup needs attention" in page
+    assert "db1:3306 Synced · Writer · Lag in transactions: 7" in page
+    assert "db2:3306 Joining" in page
+    assert "Database member db2:3306 is joining." in page
+    assert "Last backup" in page
+
+
+def test_a_step_says_what_it_means_or_why_it_is_refused(tmp_path: Path) -> None:
+    cluster, read = env(tmp_path, 3, 1)
+    assert "0 % → changes to" not in read("/step?what=add")
+    cluster.add_all()
+    assert "Device 2 is in service: drain it first" in read("/step?what=remove&host=file-2")
+    assert "No replacement disk is available" in read("/step?what=replace&device=2")
     assert "no device or node &lt;b&gt;" in read("/step?what=drain&host=%3Cb%3E")
     drain = read("/step?what=drain&host=file-2")
-    assert "New objects of STANDARD are kept as 2 copies, no longer as 3 copies." in drain
-    assert "3 copies → then 2 copies" in drain
+    assert "New objects of STANDARD are stored as 2 copies instead of 3 copies." in drain
+    assert "3 copies → changes to 2 copies" in drain
     assert cluster.writer.state().placement.devices[2].state == "in"
     read("/step", what="drain", host="file-2")
     assert cluster.writer.state().placement.devices[2].state == "draining"
-    assert "Disk 2 draining" in read("")
+    assert "Disk 2 Draining" in read("")
     cluster.settle()
-    assert "Disk 2 empty" in read("")
-    assert "Disks that are not needed any more: 2." in read("")
+    assert "Disk 2 Empty" in read("")
+    assert "Disks that can be removed: 2." in read("")
     assert "Remove now" in read("/step?what=remove&device=2")
     read("/step", what="remove", device=2)
     assert list(cluster.writer.state().placement.devices) == [1, 3]
@@ -83,7 +97,7 @@ def test_a_step_says_what_it_means_or_why_it_is_refused(tmp_path: Path) -> None:
 def test_the_picture_follows_while_people_look(
     tmp_path: Path, browser: Browser, accessible: Callable[[Page], None]
 ) -> None:
-    cluster, _ = room(tmp_path, 7, 12)
+    cluster, _ = env(tmp_path, 7, 12)
     cluster.add_all()
     server = make_server("127.0.0.1", 0, cluster.flask, threaded=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
@@ -96,7 +110,7 @@ def test_the_picture_follows_while_people_look(
         accessible(page)
         page.get_by_role("link", name="file-3").focus()
         cluster.silence("file-2")
-        expect(page.get_by_role("status")).to_contain_text("Some redundancy is missing")
+        expect(page.get_by_role("status")).to_contain_text("Redundancy is degraded")
         expect(page.get_by_role("link", name="file-3")).to_be_focused()
         accessible(page)
     finally:
@@ -107,27 +121,27 @@ def test_the_picture_follows_while_people_look(
 
 
 def test_managers_are_removed_and_a_mixed_cluster_says_what_is_left_to_upgrade(tmp_path: Path) -> None:
-    cluster, read = room(tmp_path, 3, 1)
+    cluster, read = env(tmp_path, 3, 1)
     page = read("/managers")
-    assert "manager-1 leads" in page
+    assert "manager-1 Leader" in page
     assert "zapfs manager --join-manager manager-1:8050 --node-id manager-11 " in page
     assert "All 6 nodes run 0.2.0." in page
     old = cluster.nodes["file-2"]
     cluster.nodes["file-2"] = NodeHealth("file-2", True, old.seen_ms, old.report, NodeRelease("0.1.9"))
     page = read("/managers")
-    assert "Not all nodes run 0.2.0 yet. Left to upgrade: 1. Node Release file-2 0.1.9" in page
+    assert "Nodes not yet upgraded to 0.2.0: 1. Node Version file-2 0.1.9" in page
     read("/managers", node_id="manager-2")
     assert "Remove manager-2" not in read("/managers")
 
 
 def test_healing_is_slowed_down_paused_and_resumed(tmp_path: Path) -> None:
-    cluster, read = room(tmp_path, 3, 1)
+    cluster, read = env(tmp_path, 3, 1)
     cluster.add_all()
     read("/work", kind="repair", do="rate", rate="1,5")
     read("/work", kind="repair", do="pause")
     settings = cluster.writer.state().placement.heal_settings("repair")
     assert (settings.bytes_per_s, settings.paused) == (3 << 19, True)
-    assert "Restoring missing pieces paused" in read("/work")
+    assert "Repair Paused" in read("/work")
     read("/work", kind="repair", do="resume")
     assert not cluster.writer.state().placement.heal_settings("repair").paused
 
@@ -136,13 +150,13 @@ def test_a_server_on_one_disk_says_what_its_loss_means(
     root: Page, server: Server, accessible: Callable[[Page], None]
 ) -> None:
     server.admin("gc", "pause")
-    root.get_by_role("link", name="Machines").click()
+    root.get_by_role("link", name="Nodes").click()
     expect(root.get_by_role("status")).to_contain_text("needs attention")
     expect(root.get_by_role("main")).to_contain_text("Garbage collection is paused")
     server.admin("gc", "resume")
     root.reload()
-    expect(root.get_by_role("status")).to_contain_text("Everything works, but nothing may fail.")
-    expect(root.get_by_role("link", name="Under way")).to_have_count(0)
+    expect(root.get_by_role("status")).to_contain_text("Running with no failure tolerance.")
+    expect(root.get_by_role("link", name="Maintenance")).to_have_count(0)
     accessible(root)
 
 
@@ -164,17 +178,17 @@ def test_a_disk_is_added_to_a_server_after_its_effects_were_shown(
     disks.goto("/console/machines")
     expect(disks.get_by_role("row")).to_have_count(3)
     accessible(disks)
-    disks.get_by_role("link", name="Add a disk").click()
+    disks.get_by_role("link", name="Add disk").click()
     accessible(disks)
     disks.goto(f"/console/machines/step?what=disk-add&path={tmp_path}/a")
-    expect(disks.get_by_role("alert")).to_contain_text("is a disk of this server already")
+    expect(disks.get_by_role("alert")).to_contain_text("is already a disk of this server")
     disks.goto("/console/machines/step?what=disk-add")
     if not disks.get_by_label("Directory", exact=True).is_visible():  # this machine has further disks to offer
-        disks.get_by_text("Another directory").click()
+        disks.get_by_text("Use another directory").click()
     disks.get_by_label("Directory", exact=True).fill(f"{tmp_path}/c <b>&")
-    disks.get_by_role("button", name="See what it means").last.click()
-    expect(disks.get_by_role("row", name="New ones, STANDARD")).to_contain_text("2 copies")
+    disks.get_by_role("button", name="Preview changes").last.click()
+    expect(disks.get_by_role("row", name="New objects (STANDARD)")).to_contain_text("2 copies")
     accessible(disks)
     assert not (tmp_path / "c <b>&").exists()
-    disks.get_by_role("button", name="Use this disk").click()
-    expect(disks.get_by_role("row", name=f"{tmp_path}/c <b>&")).to_contain_text("works")
+    disks.get_by_role("button", name="Add disk").click()
+    expect(disks.get_by_role("row", name=f"{tmp_path}/c <b>&")).to_contain_text("Online")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from app.cli.local_cluster import (
+from app.cli.serve.local_cluster import (
     GATEWAY,
     MANAGER,
     ClusterSize,
@@ -19,10 +19,11 @@ from app.cli.local_cluster import (
     claim_directory,
     write_plan,
 )
-from tests.console.conftest import sign_in
-from tests.integration.server import pids_of_group
-from tests.wire.connection import RawClient
-from tests.wire.signer import Credentials
+from tests.console.browsing import sign_in
+from tests.support.ports import own_ports
+from tests.support.server import pids_of_group
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import Credentials
 
 SHAPE = ClusterSize(managers=1, gateways=2, hosts=2, devices=1)
 CONTENT = os.urandom(300_000)  # larger than what the database keeps
@@ -31,7 +32,7 @@ CONTENT = os.urandom(300_000)  # larger than what the database keeps
 @contextmanager
 def running_cluster(root: Path) -> Iterator[LocalCluster]:
     lock = claim_directory(root)
-    cluster = LocalCluster(write_plan(root, SHAPE, PlanOptions(database=True, usual_ports=False)))
+    cluster = LocalCluster(write_plan(root, SHAPE, PlanOptions(database=True, usual_ports=False, ports=own_ports())))
     try:
         cluster.start(lambda: time.sleep(0.1))
         yield cluster
@@ -57,7 +58,6 @@ def root(cluster: LocalCluster, browser: Browser) -> Iterator[Page]:
     context.close()
 
 
-@pytest.mark.slow
 def test_a_manager_shows_objects_and_drains_a_host(
     cluster: LocalCluster, root: Page, accessible: Callable[[Page], None]
 ) -> None:
@@ -70,7 +70,7 @@ def test_a_manager_shows_objects_and_drains_a_host(
     expect(root.get_by_role("link", name="sea.bin", exact=True)).to_be_visible()
     root.goto("/console/machines/redundancy")
     expect(root.get_by_role("row", name="photos")).to_contain_text("1")
-    root.get_by_role("link", name="Count photos").click()
+    root.get_by_role("link", name="Check photos").click()
     expect(root.get_by_role("row", name="photos")).to_contain_text("1 full")
     accessible(root)
     drain(root, accessible)
@@ -102,17 +102,17 @@ def stop_gateway_in_use(cluster: LocalCluster) -> None:
 
 def drain(root: Page, accessible: Callable[[Page], None]) -> None:
     root.goto("/console/machines")
-    expect(root.get_by_role("status")).to_contain_text("not every gateway works")
+    expect(root.get_by_role("status")).to_contain_text("a gateway is unavailable")
     accessible(root)
     root.get_by_role("link", name="file-2").click()
     accessible(root)
     root.get_by_role("link", name="Drain").first.click()
-    expect(root.get_by_text("New objects of STANDARD are kept as 1 copy, no longer as 2 copies.")).to_be_visible()
+    expect(root.get_by_text("New objects of STANDARD are stored as 1 copy instead of 2 copies.")).to_be_visible()
     accessible(root)
-    root.get_by_role("button", name="Drain now").click()
-    expect(root.get_by_text("The data moves away now.")).to_be_visible()
-    expect(root.get_by_text(re.compile(r"Disk \d draining"))).to_be_visible()
+    root.get_by_role("button", name="Start draining").click()
+    expect(root.get_by_text("Draining started.")).to_be_visible()
+    expect(root.get_by_text(re.compile(r"Disk \d Draining"))).to_be_visible()
     expect(root.get_by_text("% moved")).to_be_visible()
-    for name in ("Under way", "Managers and releases"):
+    for name in ("Maintenance", "Managers and versions"):
         root.get_by_role("link", name=name).click()
         accessible(root)

@@ -5,15 +5,15 @@ import io
 import re
 import zlib
 from html import unescape
-from time import sleep
 from typing import Any
-from urllib.parse import quote, urljoin
+from urllib.parse import urljoin
 from zipfile import ZipFile
 
 import pytest
 import requests
 
-from tests.integration.server import DEVELOPMENT, Server
+from tests.support.console_user import Person
+from tests.support.server import Server
 
 AWKWARD = [
     "a b+c&d=é.txt",
@@ -32,39 +32,6 @@ AWKWARD = [
     "..",
     "back\\slash",
 ]
-
-
-class Person(requests.Session):
-    """Signed in to the console."""
-
-    def __init__(self, server: Server) -> None:
-        super().__init__()
-        self.address = server.console + "/console/"
-        self.server = server
-        form = {"access_key": DEVELOPMENT.access_key, "secret_key": DEVELOPMENT.secret_key}
-        page = self.post("sign-in", data=form)
-        self.csrf = re.search(r'<meta name="csrf" content="(\w+)">', page.text)[1]
-
-    def request(self, method, url, **options):
-        return super().request(method, urljoin(self.address, url), **options)
-
-    def fill(self, path: str, **fields: Any) -> requests.Response:
-        """Send a form. Names of objects are percent-encoded in forms."""
-        names = {name: _sent(value) for name, value in fields.items() if name in ("key", "folder", "prefix")}
-        page = self.post(f"buckets/{path}", data={"csrf": self.csrf, **fields, **names})
-        while 'id="progress"' in page.text:  # a job that has not ended yet
-            sleep(0.1)
-            page = self.get(page.url)
-        return page
-
-    def ask(self, path: str, content: object) -> requests.Response:
-        """Ask as a script of a page does."""
-        headers = {"x-csrf": self.csrf, "accept": "application/json"}
-        return self.post(f"buckets/{path}", json=content, headers=headers)
-
-
-def _sent(value):
-    return quote(value) if isinstance(value, str) else [quote(each) for each in value]
 
 
 @pytest.fixture(scope="module")
@@ -204,11 +171,11 @@ def test_a_link_works_for_everybody_until_it_expires(person: Person, s3, bucket:
 
 def test_deleting_a_folder_tells_what_can_be_restored(person: Person, s3, bucket: str):
     put(s3, bucket, "dir/a", "dir/b/c", "dirt", "one\ntwo")
-    assert "nothing can be restored" in person.fill(f"{bucket}/delete", prefix="", folder="dir/").text
+    assert "deleted objects cannot be restored" in person.fill(f"{bucket}/delete", prefix="", folder="dir/").text
     person.fill(f"{bucket}/delete/start", prefix="", folder="dir/", key="one\ntwo")
     assert keys_in(s3, bucket) == ["dirt"]
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-    assert "everything can be restored" in person.fill(f"{bucket}/delete", prefix="", key="dirt").text
+    assert "deleted objects can be restored" in person.fill(f"{bucket}/delete", prefix="", key="dirt").text
 
 
 def test_deleted_objects_are_listed_brought_back_and_deleted_for_good(person: Person, s3, bucket: str):
@@ -229,7 +196,7 @@ def test_a_version_is_made_current_again(person: Person, s3, bucket: str):
     old = s3.put_object(Bucket=bucket, Key="k", Body=b"old")["VersionId"]
     put(s3, bucket, "k", Body=b"new")
     page = person.fill(f"{bucket}/object/restore", key="k", version=old)
-    assert "current one again" in page.text
+    assert "restored as the current version" in page.text
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"old"
     assert len(s3.list_object_versions(Bucket=bucket)["Versions"]) == 3
 
@@ -237,13 +204,13 @@ def test_a_version_is_made_current_again(person: Person, s3, bucket: str):
 def test_folders_are_renamed_and_copied_without_replacing_what_is_there(person: Person, s3, bucket: str):
     put(s3, bucket, "old/a", "old/b", "new/b")
     moved = person.fill(f"{bucket}/copy/start", prefix="", folder="old/", to="new", do="move")
-    assert "There is an object of this name." in moved.text
+    assert "An object with this key already exists." in moved.text
     assert keys_in(s3, bucket) == ["new/a", "new/b", "old/b"]
     person.fill(f"{bucket}/copy/start", prefix="", folder="old/", to="new/", do="move", replace="on")
     assert keys_in(s3, bucket) == ["new/a", "new/b"]
     assert s3.get_object(Bucket=bucket, Key="new/b")["Body"].read() == b"old/b"
     into_itself = person.fill(f"{bucket}/copy/start", prefix="", folder="new/", to="new/again/", do="copy")
-    assert "within a folder that you chose" in into_itself.text
+    assert "inside a selected folder" in into_itself.text
     other = f"{bucket[:50]}-2"
     s3.create_bucket(Bucket=other)
     person.fill(f"{bucket}/copy/start", prefix="new/", key=["a"], to="x", bucket=other, do="copy")
@@ -255,7 +222,7 @@ def test_metadata_tags_and_locks_are_changed(person: Person, s3):
     s3.create_bucket(Bucket="changed", ObjectLockEnabledForBucket=True)
     put(s3, "changed", "k", Tagging="a=b", Metadata={"old": "1"})
     rows = {"name": ["Content-Type", "Author", ""], "value": ["text/plain", "Zoë <b>", ""]}
-    assert "metadata is saved" in person.fill("changed/object/metadata", key="k", **rows).text
+    assert "Metadata saved" in person.fill("changed/object/metadata", key="k", **rows).text
     person.fill("changed/object/tags", key="k", name=["colour", ""], value=["red + grün", ""])
     person.fill("changed/object/lock", key="k", mode="GOVERNANCE", until="2999-01-31", hold="on")
     found = s3.head_object(Bucket="changed", Key="k")
@@ -293,10 +260,10 @@ def test_names_that_are_taken_are_found_among_others(person: Person, s3, bucket:
 @pytest.mark.parametrize(
     ("path", "reason"),
     [
-        ("asked-for-nothing/object?key=none", "There is no such object."),
-        ("asked-for-nothing/object", "There is no such object."),
-        ("asked-for-nothing/object?key=own", "encrypted with a key that only its owner has"),
-        ("asked-for-nothing/job?id=none", "There is no such job."),
+        ("asked-for-nothing/object?key=none", "The object was not found."),
+        ("asked-for-nothing/object", "The object was not found."),
+        ("asked-for-nothing/object?key=own", "encrypted with a customer-provided key"),
+        ("asked-for-nothing/job?id=none", "The job was not found."),
         ("asked-for-nothing%3Fversioning", "bucket does not exist"),
     ],
 )

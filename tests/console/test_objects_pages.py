@@ -5,7 +5,7 @@ import re
 import requests
 from playwright.sync_api import Page, expect
 
-from tests.integration.server import Server
+from tests.support.server import Server
 
 
 def test_a_person_deletes_a_folder_and_brings_it_back(root: Page, server: Server, accessible):
@@ -21,16 +21,18 @@ def test_a_person_deletes_a_folder_and_brings_it_back(root: Page, server: Server
     accessible(root)
     delete.click()
     expect(root.get_by_role("status")).to_have_text("30 objects, 2.9 KiB")
-    expect(root.get_by_text("everything can be restored")).to_be_visible()
+    expect(root.get_by_text("deleted objects can be restored")).to_be_visible()
     accessible(root)
     delete.click()
-    expect(root.get_by_text(re.compile(r"Deleted\.|All done\."))).to_be_visible()  # the latter on a slow machine
+    expect(
+        root.get_by_text(re.compile(r"Objects deleted\.|Job completed\."))
+    ).to_be_visible()  # the latter on a slow machine
     root.goto("/console/buckets/regretted")
-    root.get_by_label("With deleted ones").check()
-    root.get_by_role("button", name="Show").click()
-    root.get_by_role("checkbox", name="Choose all on this page").check()
+    root.get_by_label("Show deleted objects").check()
+    root.get_by_role("button", name="Apply").click()
+    root.get_by_role("checkbox", name="Select all on this page").check()
     root.get_by_role("button", name="Undelete").click()
-    expect(root.get_by_text(re.compile(r"The objects are back\.|All done\."))).to_be_visible()
+    expect(root.get_by_text(re.compile(r"Objects restored\.|Job completed\."))).to_be_visible()
     assert s3.list_objects_v2(Bucket="regretted")["KeyCount"] == 30
 
 
@@ -44,8 +46,8 @@ def test_a_person_looks_at_an_object_shares_it_and_restores_a_version(root: Page
     root.get_by_role("link", name="today.txt", exact=True).click()
     expect(root.get_by_text("second text")).to_be_visible()
     accessible(root)
-    root.get_by_label("Valid for").select_option("5 min")
-    root.get_by_role("button", name="Make a link").click()
+    root.get_by_label("Expires after").select_option("5 min")
+    root.get_by_role("button", name="Create link").click()
     link = root.get_by_role("button", name="Copy", exact=True).get_attribute("data-copy")
     assert requests.get(link, timeout=30).text == "second text"
     accessible(root)
@@ -53,13 +55,13 @@ def test_a_person_looks_at_an_object_shares_it_and_restores_a_version(root: Page
     expect(root.locator("del")).to_have_text("first text")
     expect(root.locator("ins")).to_have_text("second text")
     accessible(root)
-    root.get_by_role("button", name="Make the old version current").click()
-    expect(root.get_by_text("This version is the current one again.")).to_be_visible()
+    root.get_by_role("button", name="Restore the older version").click()
+    expect(root.get_by_text("Version restored as the current version.")).to_be_visible()
     expect(root.locator("pre")).to_have_text("first text")
     root.get_by_text("Retention and legal hold").click()
     root.get_by_label("Legal hold").check()
     root.get_by_role("button", name="Save").click()
-    expect(root.get_by_text("Retention and legal hold are saved.")).to_be_visible()
+    expect(root.get_by_text("Retention and legal hold saved.")).to_be_visible()
     with root.expect_download() as download:
         root.get_by_role("link", name="Download", exact=True).first.click()
     assert download.value.suggested_filename == "today.txt"
@@ -72,9 +74,9 @@ def test_a_person_renames_an_object(root: Page, server: Server, accessible):
     root.goto("/console/buckets/renamed/object?key=dir/old%20name")
     root.get_by_role("button", name="Copy or move").click()
     accessible(root)
-    root.get_by_label("New name").fill("dir/nëw+name")
+    root.get_by_label("Destination key").fill("dir/nëw+name")
     root.get_by_role("button", name="Rename").click()
-    expect(root.get_by_text(re.compile(r"Moved\.|All done\."))).to_be_visible()
+    expect(root.get_by_text(re.compile(r"Objects moved\.|Job completed\."))).to_be_visible()
     root.goto("/console/buckets/renamed?prefix=dir/")
     expect(root.get_by_role("link", name="nëw+name", exact=True)).to_be_visible()
 

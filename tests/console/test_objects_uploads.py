@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.integration.server import Server
+from tests.support.server import Server
 
 MIB = 1 << 20
 
@@ -32,11 +32,11 @@ def test_a_large_upload_goes_on_after_a_reload(root: Page, server: Server, bucke
     expect(root.get_by_text(re.compile(r"([89]\d\.\d|1\d\d) MiB of 300 MiB"))).to_be_visible(timeout=100_000)
     root.on("dialog", lambda dialog: dialog.accept())  # "leave the page?"
     root.reload()
-    expect(root.get_by_text("film ü.bin (300 MiB) is not complete.")).to_be_visible()
+    expect(root.get_by_text("The upload of film ü.bin (300 MiB) is incomplete.")).to_be_visible()
     accessible(root)
     before = len(parts)
     with root.expect_file_chooser() as chooser:
-        root.get_by_role("button", name="Continue").click()
+        root.get_by_role("button", name="Resume upload").click()
     chooser.value.set_files(film)
     expect(root.get_by_text("1 file uploaded, 300 MiB")).to_be_visible(timeout=100_000)
     assert len(parts) - before < 38 - 5  # 38 parts of 8 MiB in all
@@ -59,8 +59,8 @@ def test_folders_are_uploaded_and_names_that_are_taken_are_asked_about(
     s3.put_object(Bucket=bucket, Key="photos/deep/7.txt", Body=b"old")
     root.goto(f"/console/buckets/{bucket}")
     root.locator("#folder").set_input_files(folder)
-    expect(root.get_by_role("dialog")).to_contain_text("There is an object photos/deep/7.txt already.")
-    root.get_by_role("button", name="Upload only the others").click()
+    expect(root.get_by_role("dialog")).to_contain_text("The object photos/deep/7.txt already exists.")
+    root.get_by_role("button", name="Skip existing objects").click()
     expect(root.get_by_text("103 files uploaded, ")).to_be_visible(timeout=60_000)
     expect(root.get_by_role("link", name="photos/")).to_be_visible()  # the list shows what is new
     found = {each["Key"]: each["Size"] for each in s3.list_objects_v2(Bucket=bucket)["Contents"]}

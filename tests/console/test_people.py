@@ -1,20 +1,16 @@
 """People: access for a program in one step, access keys, groups, roles, policies, and accounts of others."""
 
-import json
 import re
 
-import boto3
 import pytest
-from botocore.exceptions import ClientError
 from playwright.sync_api import Page, expect
 
-from tests.console.conftest import sign_in
-from tests.console.test_site import Client, client, csrf_of, signed_in
-from tests.integration.processes import eventually
-from tests.integration.server import DEVELOPMENT, Server
-from tests.wire.signer import Credentials
-
-__all__ = ["client", "signed_in"]
+from tests.console.browsing import sign_in
+from tests.console.http_client import Client, csrf_of
+from tests.console.users import allowed, denial, new_user
+from tests.support.server import Server
+from tests.support.waiting import wait_until
+from tests.support.wire.signer import Credentials
 
 
 def facts(page: Page) -> dict[str, str]:
@@ -27,71 +23,50 @@ def send(client: Client, path: str, **form: str):
     return client.post(f"/console/people{path}", data={"csrf": csrf_of(client), **form})
 
 
-def new_user(server: Server, name: str, *actions: str) -> Credentials:
-    """A user who may do these actions on everything."""
-    keys = {"aws_access_key_id": DEVELOPMENT.access_key, "aws_secret_access_key": DEVELOPMENT.secret_key}
-    iam = boto3.client("iam", endpoint_url=server.endpoint, region_name="us-east-1", **keys)
-    iam.create_user(UserName=name)
-    if actions:
-        document = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": actions, "Resource": "*"}]}
-        iam.put_user_policy(UserName=name, PolicyName="all", PolicyDocument=json.dumps(document))
-    key = iam.create_access_key(UserName=name)["AccessKey"]
-    return Credentials(key["AccessKeyId"], key["SecretAccessKey"])
-
-
-def allowed(act, **parameters) -> bool:
-    """Whether S3 allows a call; any other error is raised."""
-    try:
-        act(**parameters)
-    except ClientError as error:
-        if error.response["Error"]["Code"] not in ("AccessDenied", "InvalidAccessKeyId"):
-            raise
-        return False
-    return True
-
-
 def test_a_program_gets_access_to_one_bucket_in_one_step(root: Page, server: Server, accessible):
     for bucket in ("people-photos", "people-other"):
         server.client().create_bucket(Bucket=bucket)
-    root.get_by_role("link", name="People").click()
-    root.get_by_role("link", name="Access for a program").click()
+    root.get_by_role("link", name="Users").click()
+    root.get_by_role("link", name="Create application user").click()
     accessible(root)
-    root.get_by_label("Name of the program").fill("resizer")
+    root.get_by_label("Application name").fill("resizer")
     root.get_by_label("Bucket").fill("people-photos")
     root.get_by_label("Read and write").check()
-    root.get_by_role("button", name="Create access").click()
+    root.get_by_role("button", name="Create user and key").click()
     expect(root.get_by_role("heading", level=1)).to_have_text("New access key for resizer")
     accessible(root)
     told = facts(root)
     assert "resizer" not in root.url.partition("?")[2]
     assert f"aws_secret_access_key = {told['Secret key']}" in root.locator("pre").nth(1).inner_text()
     s3 = server.client(Credentials(told["Access key"], told["Secret key"]))
-    eventually(lambda: allowed(s3.put_object, Bucket="people-photos", Key="a", Body=b"x", ACL="private"))  # as rclone
-    assert not allowed(s3.put_object, Bucket="people-photos", Key="a", Body=b"x", ACL="public-read")
-    assert not allowed(s3.list_objects_v2, Bucket="people-other")
-    root.get_by_role("link", name="I have copied it").click()
+    wait_until(lambda: allowed(s3.put_object, Bucket="people-photos", Key="a", Body=b"x", ACL="private"))  # as rclone
+    assert denial(s3.put_object, Bucket="people-photos", Key="a", Body=b"x", ACL="public-read")
+    assert denial(s3.list_objects_v2, Bucket="people-other")
+    root.get_by_role("link", name="I have saved the key").click()
     expect(root.get_by_role("heading", level=1)).to_have_text("resizer")
     assert told["Secret key"] not in root.content()
     accessible(root)
     root.get_by_role("button", name="Delete").last.click()
-    expect(root.get_by_role("dialog")).to_contain_text("One access key ends.")
+    expect(root.get_by_role("dialog")).to_contain_text("The user's access key will stop working.")
     root.get_by_role("dialog").get_by_role("button", name="Delete").click()
-    expect(root.get_by_role("status")).to_have_text("It is deleted.")
-    eventually(lambda: not allowed(s3.put_object, Bucket="people-photos", Key="a", Body=b"x"))
+    expect(root.get_by_role("status")).to_have_text("Deleted successfully.")
+    wait_until(lambda: not allowed(s3.put_object, Bucket="people-photos", Key="a", Body=b"x"))
 
 
 def test_what_a_failed_step_left_is_said_and_taken_back(signed_in: Client, server: Server):
     answer = send(signed_in, "/program", name="half", bucket="no/such bucket", level="read")
-    assert "User half was made before this failed." in answer.text
+    assert "User half was created before this error occurred." in answer.text
     assert send(signed_in, "/users/half", do="delete").status_code == 303
     assert signed_in.get("/console/people/users/half").status_code == 404
 
 
 def test_what_ends_with_a_user_is_said_first(signed_in: Client, server: Server):
     s3 = server.client(new_user(server, "worker", "s3:ListAllMyBuckets"))
-    eventually(lambda: allowed(s3.list_buckets))
-    ends = re.compile(r"Delete user worker\? One access key ends\..* The last request was \d+ s ago\.")
-    eventually(lambda: ends.search(signed_in.get("/console/people/users/worker").text))
+    wait_until(lambda: allowed(s3.list_buckets))
+    ends = re.compile(
+        r"Delete user worker\? The user&#39;s access key will stop working\. The last request was \d+ s ago\."
+    )
+    wait_until(lambda: ends.search(signed_in.get("/console/people/users/worker").text))
     assert "Last used" in signed_in.get("/console/people/users/worker").text
 
 
@@ -101,12 +76,12 @@ def test_groups_and_policies_say_what_a_user_may_do(signed_in: Client, server: S
     assert send(signed_in, "/groups", name="staff").headers["location"].startswith("/console/people/groups/staff")
     send(signed_in, "/groups/staff", do="give_access", bucket="people-shared", level="read")
     send(signed_in, "/users/maria", do="join", which="staff")
-    eventually(lambda: allowed(maria.list_objects_v2, Bucket="people-shared"))
+    wait_until(lambda: allowed(maria.list_objects_v2, Bucket="people-shared"))
     page = signed_in.get("/console/people/users/maria").text
     assert "people-shared-read" in page
-    assert "group staff" in page
+    assert "Group staff" in page
     send(signed_in, "/users/maria", do="attach", which="AmazonS3FullAccess")
-    eventually(lambda: allowed(maria.put_object, Bucket="people-shared", Key="a", Body=b"x"))
+    wait_until(lambda: allowed(maria.put_object, Bucket="people-shared", Key="a", Body=b"x"))
     answer = send(signed_in, "/users/maria", do="attach", which="no-such-policy")
     assert "no-such-policy" in re.search(r'role="alert">(.*?)<', answer.text)[1]
 
@@ -131,22 +106,22 @@ def test_a_role_is_made_for_the_directory_and_its_trust_changed(signed_in: Clien
     trust = signed_in.get("/console/people/roles/guest/trust").text
     document = re.search(r"(?s)<textarea.*?>(.*?)</textarea>", trust)[1].replace("&#34;", '"')
     send(signed_in, "/roles/guest/trust", document=document, hours="4")
-    assert "up to 4 h" in signed_in.get("/console/people/roles/guest").text
+    assert "Maximum session duration: 4 h" in signed_in.get("/console/people/roles/guest").text
 
 
 def test_everybody_changes_their_own_keys_and_sees_no_more_than_they_may(page: Page, server: Server, accessible):
     keys = new_user(server, "keyholder", "iam:ListAccessKeys", "iam:CreateAccessKey", "iam:DeleteAccessKey")
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto("/console/people")
-    expect(page.get_by_role("heading", level=1)).to_have_text("My keys")
-    expect(page.get_by_role("link", name="Users", exact=True)).to_have_count(0)
-    expect(page.get_by_role("row", name=keys.access_key)).to_contain_text("you use it now")
+    expect(page.get_by_role("heading", level=1)).to_have_text("My access keys")
+    expect(page.get_by_role("main").get_by_role("link", name="Users", exact=True)).to_have_count(0)
+    expect(page.get_by_role("row", name=keys.access_key)).to_contain_text("Current session")
     expect(page.get_by_role("columnheader", name="Last used")).to_have_count(0)  # needs a permission of its own
     accessible(page)
-    page.get_by_role("button", name="New access key").click()
+    page.get_by_role("button", name="Create access key").click()
     made = facts(page)
     assert made["Secret key"]
-    page.get_by_role("link", name="I have copied it").click()
+    page.get_by_role("link", name="I have saved the key").click()
     page.get_by_role("row", name=made["Access key"]).get_by_role("button", name="Delete").click()
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
     expect(page.get_by_role("row", name=made["Access key"])).to_have_count(0)

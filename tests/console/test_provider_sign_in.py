@@ -10,12 +10,11 @@ import pytest
 import requests
 from playwright.sync_api import Page, expect
 
-from tests.console.conftest import ROLES
-from tests.console.test_site import Client, client
-from tests.integration.server import Server
-from tests.issuer import Issuer
+from tests.console.browsing import ROLES
+from tests.console.http_client import Client
+from tests.support.oidc_issuer import Issuer
+from tests.support.server import Server
 
-__all__ = ["client"]
 EVE = {"sub": "1", "preferred_username": "eve", "groups": ["staff", "editors"]}
 BOB = {"sub": "2", "preferred_username": "bob <b>"}
 
@@ -23,9 +22,9 @@ BOB = {"sub": "2", "preferred_username": "bob <b>"}
 @pytest.fixture(scope="module", autouse=True)
 def roles(server: Server, issuer: Issuer) -> None:
     """An account that knows the provider. Its role `editor` trusts a group, `guest` everybody of the provider."""
-    company = json.loads(server.admin("account", "create", "company", "--account-id", "111122223333", "--json"))
+    company = server.create_account("company", "--account-id", "111122223333")
     server.admin("oidc-provider", "create", issuer.name, "--client-id", "app", "--account", "company")
-    keys = {"aws_access_key_id": company["access_key"], "aws_secret_access_key": company["secret_key"]}
+    keys = {"aws_access_key_id": company.access_key, "aws_secret_access_key": company.secret_key}
     iam = boto3.client("iam", endpoint_url=server.endpoint, region_name="us-east-1", **keys)
     for name, condition in (
         ("editor", {"ForAnyValue:StringEquals": {f"{issuer.name}:groups": "editors"}}),
@@ -68,7 +67,7 @@ def test_a_person_signs_in_at_the_provider_and_comes_to_the_page_asked_for(page:
 
 def test_a_person_chooses_a_role(page: Page):
     page.goto("/console/sign-in")
-    page.get_by_role("link", name="As guest").click()
+    page.get_by_role("link", name="Use role guest").click()
     expect(page.get_by_title("Signed in as guest/eve")).to_be_visible()
 
 
@@ -78,12 +77,12 @@ def test_who_may_not_use_the_first_role_gets_the_next(client: Client, issuer: Is
     assert "Signed in as guest/bob--b-" in client.get("/console/buckets").text
     answer = client.get("/console/sign-in/provider", params={"role": ROLES[0]})
     back = requests.get(answer.headers["location"], allow_redirects=False, timeout=20).headers["location"]
-    assert "no role here trusts you" in said(client.get(back.removeprefix(client.address)))
+    assert "no role trusts this identity" in said(client.get(back.removeprefix(client.address)))
 
 
 def test_what_the_provider_says_is_told_in_words(client: Client, issuer: Issuer):
     issuer.person = {}
-    assert said(come_back(client)).startswith("The provider did not let you in")
+    assert said(come_back(client)).startswith("The identity provider denied access")
     issuer.person = EVE | {"exp": 1}
     assert said(come_back(client)) == "The token has expired."
     issuer.person = EVE | {"nonce": "another"}
@@ -91,10 +90,10 @@ def test_what_the_provider_says_is_told_in_words(client: Client, issuer: Issuer)
     issuer.person, secret = EVE, issuer.secret
     issuer.secret = "changed"
     try:
-        assert "oidc_client_secret is wrong" in said(come_back(client))
+        assert "rejected the client credentials" in said(come_back(client))
     finally:
         issuer.secret = secret
-    assert "used before" in said(come_back(client, code="code-0"))
+    assert "already used" in said(come_back(client, code="code-0"))
 
 
 def test_the_way_back_works_once_and_only_in_the_browser_that_began(client: Client, server: Server):
@@ -102,8 +101,8 @@ def test_the_way_back_works_once_and_only_in_the_browser_that_began(client: Clie
     back = requests.get(to_provider.headers["location"], allow_redirects=False, timeout=20).headers["location"]
     path = back.removeprefix(client.address)
     with Client(server.console) as other:
-        assert "began in another browser" in said(other.get(path))
-    assert "began in another browser" in said(come_back(client, state="guessed"))
+        assert "started in another browser" in said(other.get(path))
+    assert "started in another browser" in said(come_back(client, state="guessed"))
     cookie = to_provider.headers["set-cookie"]
     assert {"HttpOnly", "SameSite=Lax"} <= set(cookie.split("; "))
     query = parse_qs(urlsplit(to_provider.headers["location"]).query)
@@ -115,9 +114,9 @@ def test_nobody_is_sent_elsewhere(client: Client):
     assert come_back(client).status_code == 303
     client.get("/console/sign-in/provider", params={"next": "https://example.com/"})
     answer = client.get("/console/sign-in/provider", params={"role": "arn:aws:iam::111122223333:role/other"})
-    assert "not among those to choose from" in said(answer)
+    assert "not listed in oidc_roles" in said(answer)
 
 
 def test_a_provider_in_trouble_is_told(client: Client, issuer: Issuer, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(issuer, "exchange", lambda *_: (503, {"error": "<b>"}))
-    assert said(come_back(client)) == "The sign-in provider answered 503 without an id token."
+    assert said(come_back(client)) == "The sign-in provider returned 503 without an ID token."

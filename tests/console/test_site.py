@@ -5,41 +5,12 @@ import re
 
 import boto3
 import pytest
-import requests
 from playwright.sync_api import Page, expect
 
 from app.api.admin.console.pages import PAGES
-from tests.console.conftest import sign_in
-from tests.integration.server import DEVELOPMENT, Server
-
-FORM = {"access_key": DEVELOPMENT.access_key, "secret_key": DEVELOPMENT.secret_key}
-
-
-class Client(requests.Session):
-    """Speaks HTTP without a browser, and follows no redirects."""
-
-    def __init__(self, address: str) -> None:
-        super().__init__()
-        self.address = address
-
-    def request(self, method, url, **options):
-        return super().request(method, self.address + url, **options | {"allow_redirects": False})
-
-
-@pytest.fixture
-def client(server: Server):
-    with Client(server.console) as client:
-        yield client
-
-
-@pytest.fixture
-def signed_in(client: Client) -> Client:
-    assert client.post("/console/sign-in", data=FORM).status_code == 303
-    return client
-
-
-def csrf_of(client: Client) -> str:
-    return re.search(r'<meta name="csrf" content="(\w+)">', client.get("/console/buckets").text)[1]
+from tests.console.browsing import sign_in
+from tests.console.http_client import FORM, Client, csrf_of
+from tests.support.server import DEVELOPMENT, Server
 
 
 def test_the_address_of_the_admin_api_leads_to_the_console(page: Page):

@@ -9,15 +9,15 @@ from app.adapters.metadata.mysql import MysqlStore
 from app.adapters.metadata.store import SqliteStore
 from app.core.model import Versioning
 from app.ports.metadata import MetadataStore
-from migrations.run import migrate_sqlite
-from tests import sql_server
-from tests.contract.metadata import bucket
-from tests.contract.stacks import switch
+from tests.support import sql_server
+from tests.support.empty_database import ensure_database
+from tests.support.metadata_values import bucket
+from tests.support.version_stacks import switch
 
 
 def sqlite_store(directory: Path) -> MetadataStore:
     path = directory / "zapfs.db"
-    migrate_sqlite(path)
+    ensure_database(path)
     return SqliteStore(path)
 
 
@@ -27,11 +27,14 @@ def server_store(_: Path) -> MetadataStore:
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """What only MySQL does is tested on MySQL only. None leaves the decision to others."""
-    return True if collection_path.name == "test_mysql_8.py" and not sql_server.ON_MYSQL else None
+    """What only MySQL or Vitess does is tested only there. None leaves the decision to others."""
+    if collection_path.name == "test_vitess.py":
+        return None if sql_server.ON_VITESS else True
+    is_of_mysql = collection_path.name in ("test_mysql_8.py", "test_mysql_group.py")
+    return True if is_of_mysql and not sql_server.ON_MYSQL else None
 
 
-ON_SERVER = pytest.param(server_store, id="mysql" if sql_server.ON_MYSQL else "mariadb")
+ON_SERVER = pytest.param(server_store, id=sql_server.ON.partition("-")[0], marks=pytest.mark.system)
 """In one worker of pytest-xdist, so that one server serves them all."""
 
 
@@ -48,7 +51,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MetadataSt
 def path(tmp_path: Path) -> Path:
     """A database with one bucket and nobody at it, for tests of several processes."""
     path = tmp_path / "zapfs.db"
-    migrate_sqlite(path)
+    ensure_database(path)
     store = SqliteStore(path)
     store.bucket_create(bucket())
     store.close()

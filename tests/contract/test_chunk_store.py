@@ -20,9 +20,9 @@ from app.core.limits import BLOCK_BYTES, CHUNK_BYTES_MAX
 from app.core.placement.cluster_map import ZSTD, Profile, erasure_coded_profile, replicated_profile
 from app.ports.storage import BlobName
 from app.services.placement.store import ClusterChunkStore
-from tests.chunk_room import device_at, name_of, opened, payload_of
-from tests.memory_chunk_store import MemoryStore
-from tests.placed_room import placed, placed_name
+from tests.support.chunk_stores import device_at, name_of, opened, payload_of
+from tests.support.memory_chunk_store import MemoryStore
+from tests.support.memory_cluster import placed, placed_name
 
 LENGTHS = [1, 4095, 4096, 4097, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES + 77, CHUNK_BYTES_MAX]
 
@@ -58,11 +58,11 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
 @contextmanager
 def in_directories(profile: Profile, root: Path) -> Iterator[ClusterChunkStore]:
     """A store over this node's own devices, whose copies leave by file spans."""
-    with ExitStack() as held, placed(profile, profile.width, is_local=lambda number: True) as room:
-        for number in room.devices:
+    with ExitStack() as held, placed(profile, profile.width, is_local=lambda number: True) as env:
+        for number in env.devices:
             segments = held.enter_context(opened(device_at(root / f"{number}")))
-            room.devices[number] = SegmentDevice(f"{number:032x}", segments)
-        yield room.store
+            env.devices[number] = SegmentDevice(f"{number:032x}", segments)
+        yield env.store
 
 
 @pytest.fixture(params=["memory", "segments", *PLACED, *IN_DIRECTORIES])
@@ -70,8 +70,8 @@ def any_store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
     """Every store there is."""
     if request.param in PLACED:
         profile = PLACED[request.param]
-        with placed(profile, profile.width + 1) as room:
-            yield room.store
+        with placed(profile, profile.width + 1) as env:
+            yield env.store
     elif request.param in IN_DIRECTORIES:
         with in_directories(IN_DIRECTORIES[request.param], tmp_path) as over_directories:
             yield over_directories
@@ -102,6 +102,7 @@ def first_byte(store: Any, number: int) -> None:
         reader.read(0, 1)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("length", LENGTHS)
 def test_what_was_put_is_read_back_whole_and_in_spans(any_store: Any, length: int) -> None:
     data = put(any_store, 1, length)
@@ -113,6 +114,7 @@ def test_what_was_put_is_read_back_whole_and_in_spans(any_store: Any, length: in
                 assert reader.read(start, stop - start) == data[start:stop]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("length", LENGTHS)
 def test_a_file_span_leads_to_the_same_bytes(any_store: Any, length: int) -> None:
     data = put(any_store, 1, length)
@@ -210,6 +212,7 @@ def test_stats_count_what_is_alive(store: Any) -> None:
     assert stats.bytes_free > 0
 
 
+@pytest.mark.system
 def test_greenlets_put_and_read_at_the_same_time(any_store: Any) -> None:
     def work(first: int) -> None:
         for number in range(first, first + 20):

@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from dataclasses import fields, replace
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -12,43 +12,18 @@ from app.adapters.cluster import state_file
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.core.cluster import (
-    AccessKey,
     Account,
     ClusterState,
     CreateAccount,
     DeleteAccount,
-    Group,
-    KmsKey,
-    Limits,
-    ManagedPolicy,
-    OidcProvider,
     Outcome,
-    PolicyVersion,
     PutRoot,
-    Role,
-    User,
     apply,
     build_state,
     find_access_key_holder,
 )
-from app.core.cluster.state import Staged, without_indices
 from app.core.errors import Corrupt, Full, LaterRelease, Missing, Unavailable
-
-TAKEN = Outcome("EntityAlreadyExists", "an account of this name, canonical id, account id or e-mail address exists")
-
-
-def account(number: int, **changes: object) -> Account:
-    name = f"account-{number}"
-    fields: dict[str, object] = {
-        "account_id": f"{number:012}",
-        "canonical_id": f"{number:064x}",
-        "name": name,
-        "email": f"{name}@example.com",
-        "created_ms": 1_700_000_000_000 + number,
-        "keys": (AccessKey(f"AKIA{number:04}", b"\x00sealed\xff"),),
-        "display_name": "Größe",
-    }
-    return Account(**(fields | changes))
+from tests.support.control_states import TAKEN, account, full_state
 
 
 @pytest.fixture
@@ -185,7 +160,7 @@ def test_what_was_acknowledged_before_a_kill_is_there_afterwards(tmp_path):
     program = """
 import sys
 from pathlib import Path
-from tests.contract.test_cluster import account
+from tests.support.control_states import account
 from app.adapters.cluster.local import StateFileWriter as Writer
 from app.core.cluster import CreateAccount
 writer = Writer(Path(sys.argv[1]), create=True)
@@ -204,36 +179,6 @@ for number in range(10_000):
         reopened = StateFileWriter(tmp_path)
         assert len(reopened.state().accounts) >= acknowledged[-1] + 1
         reopened.close()
-
-
-def full_state() -> ClusterState:
-    """Something of everything, so that no field is lost on the way through a file."""
-    user = User(
-        "mia", "AIDA1", 5, "/dev/", {"tag": "ü\n"}, {"in": '{"a": "b"}'}, ("arn:x",), "arn:y", ("readers",),
-        (AccessKey("AKMIA", b"\x00\xff", active=False, created_ms=7),), True,
-    )  # fmt: skip
-    owner = account(
-        1,
-        users={"mia": user},
-        groups={"readers": Group("readers", "AGPA1", 6, "/", {"in": "{}"}, ("arn:x",))},
-        roles={
-            "taken": Role("taken", "AROA1", 7, "{}", "/", {"a": "b"}, {"in": "{}"}, ("arn:x",), "arn:y", 7_200, "text")
-        },
-        policies={
-            "own": ManagedPolicy("own", "ANPA1", 8, (PolicyVersion("v2", "{}", 9),), "v2", "/", 3, "text", {"a": "b"})
-        },
-        root=True,
-        disabled=True,
-        oidc_providers={"id.example": OidcProvider("id.example", 5, ("app",), ("ab" * 20,), {"a": "b"})},
-    )
-    key = KmsKey("k1", "arn:k1", 5, (b"\x00", b"\x01"), ("alias/a",), "text", "PendingDeletion", 99)
-    state = build_state(7, [owner, account(2)], [key], {"c1": Outcome(), "c2": Outcome("NoSuchEntity", "none")})
-    return replace(
-        state,
-        limits={"all/": Limits(1, 2, 3, 4)},
-        restored="1" * 32,
-        staged=Staged("2" * 32, 3, without_indices(state)),
-    )
 
 
 def test_every_field_survives_the_file(tmp_path):

@@ -22,7 +22,7 @@ from app.core.placement.cluster_map import (
     erasure_coded_profile,
     replicated_profile,
 )
-from tests.contract.test_cluster import full_state
+from tests.support.control_states import full_state
 
 _DATA = Path(__file__).parent / "data"
 
@@ -56,6 +56,7 @@ def _devices(node: int) -> dict[str, int]:
     return {f"{node * 4 + one:032x}": 16 * 10**12 for one in range(4)}
 
 
+@pytest.mark.system
 def test_every_field_of_a_placement_survives_the_file_and_a_large_cluster_s_stays_below_200_kib():
     state = cluster_of_a_hundred()
     assert state.placement.previous is not None
@@ -97,6 +98,7 @@ def _as_of_that_release(state: ClusterState) -> ClusterState:
     return replace(state, accounts={**state.accounts, "account-1": owner}, limits={}, restored="", staged=None)
 
 
+@pytest.mark.system
 def test_a_placement_that_did_not_change_stays_the_same_value_in_a_follower():
     writes, reads = state_file.StateCodec(), state_file.StateCodec()
     state = cluster_of_a_hundred()
@@ -104,6 +106,7 @@ def test_a_placement_that_did_not_change_stays_the_same_value_in_a_follower():
     assert reads.decode(writes.encode(replace(state, version=99))).placement is first
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("now", "then"),
     [

@@ -8,8 +8,8 @@ from app.adapters.cluster.local import StateFileWriter
 from app.core.cluster import CreateAccount, DeleteAccount, Outcome
 from app.core.errors import Unavailable
 from app.ports.cluster import Cluster
-from tests.contract.test_cluster import TAKEN, account
-from tests.control_room import Manager, follower
+from tests.support.control_states import TAKEN, account
+from tests.support.grpc_manager import Manager, follower
 
 
 @pytest.fixture(params=["file", "managers"])

@@ -20,9 +20,11 @@ from app.ports.cluster import ManagerNode
 from app.proto import control
 from app.proto import control_pb2 as pb
 from app.services.cluster.control_plane import ManagerMember
-from tests.contract.test_cluster import account
-from tests.control_processes import eventually
-from tests.control_room import SECRET, Manager, follower
+from tests.support.control_states import account
+from tests.support.grpc_manager import SECRET, Manager, follower
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.system
 
 CLUSTER = "ab" * 16
 numbers = itertools.count(1)
@@ -245,7 +247,7 @@ def test_a_node_of_another_cluster_is_refused_and_takes_nothing(manager):
     stranger.start(on_trouble=lines.append)
     assert eventually(lambda: bool(lines))
     assert stranger.state().version == 0
-    assert f"belongs to cluster {'cd' * 16}, manager-1 to {CLUSTER}" in refused(stranger)
+    assert f"belongs to cluster {'cd' * 16}, but manager-1 belongs to {CLUSTER}" in refused(stranger)
 
 
 def test_another_protocol_is_refused_with_one_line(manager):
@@ -254,7 +256,7 @@ def test_another_protocol_is_refused_with_one_line(manager):
     with pytest.raises(grpc.RpcError) as caught:
         channels.call(manager.address, control.STATUS, request, 5)
     assert caught.value.code() is grpc.StatusCode.FAILED_PRECONDITION
-    assert caught.value.details() == "old speaks control protocol 99, manager-1 speaks 1: bring both to one release"
+    assert caught.value.details() == "old uses control protocol 99, but manager-1 uses 1: run the same release on both"
     channels.close()
 
 
@@ -395,6 +397,6 @@ def test_a_follower_that_cannot_read_a_delta_asks_for_everything(manager, client
 
 
 def test_a_command_whose_id_would_fill_the_state_reaches_no_log(manager, client):
-    with pytest.raises(Unavailable, match="a command's id has at most 64 characters"):
+    with pytest.raises(Unavailable, match="a command id must have at most 64 characters"):
         client.submit(FoundCluster("f" * 100_000, CLUSTER, 16))
     assert manager.book.state().version == 0

@@ -37,9 +37,9 @@ from app.core.limits import CONTROL_COMMAND_BYTES_MAX
 from app.core.placement.cluster_map import IN
 from app.services.cluster.backups import BackupCodec, Backups, begin_restore_command, split_into_pieces
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
-from tests.contract.test_cluster import account
-from tests.control_processes import eventually
-from tests.control_room import Manager, follower
+from tests.support.control_states import account
+from tests.support.grpc_manager import Manager, follower
+from tests.support.waiting import eventually
 
 LOST, FRESH, DATABASE = "ab" * 16, "cd" * 16, "ef" * 16
 numbers = itertools.count(1)
@@ -194,7 +194,7 @@ def test_what_cannot_be_used_changes_nothing(manager: Manager, admin: RemoteClus
     before = manager.book.state()
     alone = replace(lost_state(), cluster_id="")
     document = backup_of(lost_state() if unopened else alone)
-    with pytest.raises(CommandRefused, match=unopened or "of a server of one machine") as caught:
+    with pytest.raises(CommandRefused, match=unopened or "from a single server") as caught:
         backups(admin, unopened).restore(document)
     assert caught.value.status == 400
     assert manager.book.state() is before

@@ -2,6 +2,7 @@
 
 import socket
 import time
+from contextlib import closing
 
 import pytest
 
@@ -10,7 +11,9 @@ from app.core import limits
 from app.core.cluster.commands import PutManagerAddress
 from app.core.errors import Unavailable
 from app.core.placement.cluster_map import NodeReport
-from tests.control_room import SECRET, Manager
+from tests.support.grpc_manager import SECRET, Manager
+
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture
@@ -32,6 +35,20 @@ def test_who_never_proves_itself_is_cut_off(manager):
 def test_no_node_takes_a_managers_name(manager):
     manager.authority.submit(PutManagerAddress("p", "manager-1", manager.address))
     client = RemoteCluster(ManagerAccess([manager.address], "manager-1", SECRET), time.monotonic)
-    with pytest.raises(Unavailable, match="manager-1 is a manager, so this node needs a node_id of its own"):
+    with pytest.raises(Unavailable, match="manager-1 is a manager, so this node needs a different node_id"):
         client.send_heartbeat(NodeReport("manager-1", "file", 1))
     client.close()
+
+
+def test_manager_with_a_secondary_secret_accepts_nodes_with_either_secret():
+    new = bytes(reversed(range(32)))
+    manager = Manager(secret=new, secondary=SECRET)
+    try:
+        for node, secret, secondary in (("behind", SECRET, new), ("level", new, SECRET), ("ahead", new, b"")):
+            with closing(
+                RemoteCluster(ManagerAccess([manager.address], node, secret, "", secondary), time.monotonic)
+            ) as client:
+                client.send_heartbeat(NodeReport(node, "metadata", 1))
+                assert node in client.health()
+    finally:
+        manager.stop()

@@ -11,9 +11,9 @@ from app.adapters.storage.remote_device import RemoteDevice
 from app.core.errors import Conflict, Corrupt, Missing
 from app.core.limits import BLOCK_BYTES, FRAGMENT_BYTES_MAX
 from app.runtime.tasks import ThreadPool
-from tests.chunk_room import name_of, payload_of
-from tests.host_room import guarded_at, hosting
-from tests.placed_room import FaultyDevice
+from tests.support.chunk_stores import name_of, payload_of
+from tests.support.file_host import guarded_at, hosting
+from tests.support.memory_cluster import FaultyDevice
 
 LENGTHS = [1, 4095, 4097, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES + 77, FRAGMENT_BYTES_MAX]
 
@@ -28,11 +28,11 @@ def device(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
         guarded.close()
     else:
         offload = ThreadPool(2)
-        with hosting(tmp_path / "device") as room:
-            peer = room.peer()
-            yield RemoteDevice(next(iter(room.devices)), peer, offload)
+        with hosting(tmp_path / "device") as env:
+            peer = env.peer()
+            yield RemoteDevice(next(iter(env.devices)), peer, offload)
             peer.close()
-            assert room.bugs == []
+            assert env.bugs == []
         offload.close()
 
 

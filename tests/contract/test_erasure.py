@@ -60,8 +60,8 @@ def test_fragments_in_one_buffer_are_the_same(data: int, parity: int, is_there: 
         coder._in_place = None
     for length in (1, data, data + 1, 70_001):
         chunk = bytes_of(length, length)
-        room = memoryview(bytearray(b"x" * (coder.payload_bytes(length) * (data + parity) + 3)))
-        assert coder.encode_into(memoryview(chunk), room) == coder.encode(chunk)
+        env = memoryview(bytearray(b"x" * (coder.payload_bytes(length) * (data + parity) + 3)))
+        assert coder.encode_into(memoryview(chunk), env) == coder.encode(chunk)
 
 
 @pytest.mark.parametrize(("data", "parity"), KINDS)

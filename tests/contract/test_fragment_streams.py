@@ -14,9 +14,9 @@ from app.core.limits import BLOCK_BYTES, MIB
 from app.core.placement.cluster_map import Profile, erasure_coded_profile, replicated_profile
 from app.runtime import reused_memory
 from app.runtime.tasks import ThreadPool
-from tests.chunk_room import flip, name_of, payload_of
-from tests.host_room import HostRoom, hosting
-from tests.placed_room import placed
+from tests.support.chunk_stores import flip, name_of, payload_of
+from tests.support.file_host import InProcessFileHost, hosting
+from tests.support.memory_cluster import placed
 
 LENGTH = 3 * MIB + 77
 DATA = payload_of(1, LENGTH)
@@ -26,27 +26,27 @@ STEP = 8 * BLOCK_BYTES
 class Far(NamedTuple):
     """A device of another host that has DATA."""
 
-    room: HostRoom
+    env: InProcessFileHost
     root: Path
     peer: FileHostClient
     device: RemoteDevice
 
     def requests(self) -> int:
-        return sum(record.what == "GET fragment" for record in self.room.told)
+        return sum(record.what == "GET fragment" for record in self.env.told)
 
 
 @pytest.fixture
 def far(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Far]:
     monkeypatch.setattr(reused_memory, "KEPT_SECONDS", 0.01)
     offload = ThreadPool(2)
-    with hosting(tmp_path / "device") as room:
-        peer = room.peer()
-        device = RemoteDevice(next(iter(room.devices)), peer, offload)
+    with hosting(tmp_path / "device") as env:
+        peer = env.peer()
+        device = RemoteDevice(next(iter(env.devices)), peer, offload)
         device.put(name_of(1), memoryview(DATA))
-        yield Far(room, tmp_path / "device", peer, device)
+        yield Far(env, tmp_path / "device", peer, device)
         assert peer._streams == 0
         peer.close()
-        assert room.bugs == []
+        assert env.bugs == []
     offload.close()
 
 
@@ -151,17 +151,17 @@ def test_what_is_damaged_on_a_device_is_replaced_while_it_is_read_and_reported(
 ) -> None:
     roots = [tmp_path / f"{number}" for number in range(profile.width)]
     offload = ThreadPool(2)
-    with hosting(*roots) as host, placed(profile, profile.width) as room:
+    with hosting(*roots) as host, placed(profile, profile.width) as env:
         peer = host.peer()
-        room.devices.update(
+        env.devices.update(
             (number, RemoteDevice(device_id, peer, offload)) for number, device_id in enumerate(host.devices, 1)
         )
-        room.put(1, data=DATA)
-        [segment] = (roots[room.homes(1)[0] - 1] / "segments").iterdir()
+        env.put(1, data=DATA)
+        [segment] = (roots[env.homes(1)[0] - 1] / "segments").iterdir()
         flip(segment, segment.read_bytes().index(DATA[2 * STEP : 2 * STEP + 64]))
-        with room.store.open(room.name(1).blob_id, LENGTH) as reader:
+        with env.store.open(env.name(1).blob_id, LENGTH) as reader:
             reader.span(0, LENGTH)
             assert b"".join(reader.read(at, length) for at, length in pieces(0, LENGTH)) == DATA
-        assert room.suspects.told == [(room.name(1).blob_id, "corrupt")]
+        assert env.suspects.told == [(env.name(1).blob_id, "corrupt")]
         peer.close()
     offload.close()

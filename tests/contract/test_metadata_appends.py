@@ -8,7 +8,19 @@ import pytest
 from app.core.errors import Conflict, Missing, S3Error
 from app.core.model import Attributes, Checksum, Content, Part, Task, Version, Versioning
 from app.ports.metadata import EVENT_QUEUE, Append, Completion, MetadataStore
-from tests.contract.metadata import BUCKET, OWNER, chunked, drain, entry, inline, marker, new_id, part, upload, version
+from tests.support.metadata_values import (
+    BUCKET,
+    OWNER,
+    chunked,
+    drain,
+    entry,
+    inline,
+    marker,
+    new_id,
+    part,
+    upload,
+    version,
+)
 
 K = b"log"
 

@@ -17,8 +17,8 @@ from app.core.model import (
 )
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import Deletion, MetadataStore
-from tests.contract.metadata import BUCKET, chunked, entry, marker, new_id, upload
-from tests.contract.stacks import K, delete, fresh, put, queued, refuse, remove, stack, switch, told
+from tests.support.metadata_values import BUCKET, chunked, entry, marker, new_id, upload
+from tests.support.version_stacks import K, delete, fresh, put, queued, refuse, remove, stack, switch, told
 
 
 class TestChecks:

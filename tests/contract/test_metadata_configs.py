@@ -7,7 +7,7 @@ import pytest
 from app.core.errors import Conflict, Missing, S3Error
 from app.core.model import Bucket, Task, Versioning
 from app.ports.metadata import MetadataStore
-from tests.contract.metadata import BUCKET, OWNER, bucket, new_id
+from tests.support.metadata_values import BUCKET, OWNER, bucket, new_id
 
 
 def configure(store: MetadataStore, **documents: bytes) -> Bucket:

@@ -10,7 +10,7 @@ from app.core.model import GcCounts, Task
 from app.ports.metadata import EVENT_QUEUE, MetadataStore
 from app.services.background.counting import RowCounter
 from migrations.run import migrate_sqlite
-from tests.contract.metadata import chunked, entry, new_id
+from tests.support.metadata_values import chunked, entry, new_id
 
 CHUNKS, SHARED = 7, 3
 

@@ -8,8 +8,8 @@ from app.core.errors import Conflict, Missing, S3Error
 from app.core.model import NULL_VERSION_REF, Task, Usage, Version, Versioning, VersionRef
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import EVENT_QUEUE, AbortUpload, DeleteCurrent, DeleteVersion, MetadataStore
-from tests.contract.metadata import BUCKET, chunked, drain, entry, inline, marker, new_id, part, upload
-from tests.contract.stacks import switch
+from tests.support.metadata_values import BUCKET, chunked, drain, entry, inline, marker, new_id, part, upload
+from tests.support.version_stacks import switch
 
 KEYS = [b"%02d" % number for number in range(12)]
 

@@ -7,21 +7,21 @@ from pathlib import Path
 
 import pytest
 
-from app.adapters.metadata import buckets, objects
+from app.adapters.metadata import buckets
 from app.adapters.metadata.database import SEQ_MAX, VALUE_COLUMNS
 from app.adapters.metadata.sqlite import connect
-from app.core.model import NULL_VERSION, NULL_VERSION_REF, Version, Versioning, VersionRef
-from app.ports.metadata import DeleteCurrent, DeleteVersion
+from app.core.model import NULL_VERSION, Versioning
 from migrations.run import migrate_sqlite
-from tests.contract.metadata import BUCKET, OWNER, bucket, inline, marker, new_id
+from tests.contract.deep_stacks import (
+    DEPTH,
+    OPERATIONS,
+    K,
+    seq_id,
+)
+from tests.support.metadata_values import BUCKET, OWNER, bucket, new_id
 
-K = b"deep"
 STEPS = 100  # the machine's steps are counted by so many
 STEPS_MAX = 4_000  # of one operation; a walk over the stack would take a million
-
-
-def seq_id(seq: int) -> bytes:
-    return seq.to_bytes(16, "big")
 
 
 def deep(path: Path, depth: int) -> sqlite3.Connection:
@@ -45,9 +45,6 @@ def deep(path: Path, depth: int) -> sqlite3.Connection:
     return db
 
 
-DEPTH = 100_000
-
-
 @pytest.fixture(scope="module")
 def db(tmp_path_factory: pytest.TempPathFactory) -> Iterator[sqlite3.Connection]:
     connection = deep(tmp_path_factory.mktemp("deep") / "zapfs.db", DEPTH)
@@ -55,49 +52,7 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Iterator[sqlite3.Connection]
     connection.close()
 
 
-def middle() -> VersionRef:
-    return VersionRef(DEPTH // 2, seq_id(DEPTH // 2))
-
-
-def put(db: sqlite3.Connection) -> Version:
-    ask = inline(K)
-    return objects.commit(db, ask._replace(version=ask.version._replace(version_id=new_id())))
-
-
-def remove(db: sqlite3.Connection, place: VersionRef) -> None:
-    assert objects.delete_version(db, BUCKET, DeleteVersion(K, place)) is not None
-
-
-def delete_and_uncover(db: sqlite3.Connection) -> None:
-    made = objects.delete_current(db, DeleteCurrent(marker(K))).marker
-    assert made is not None
-    remove(db, VersionRef(made.seq, made.version_id))
-
-
-def suspended_put(db: sqlite3.Connection) -> None:
-    buckets.amend(db, BUCKET, lambda one: replace(one, versioning=Versioning.SUSPENDED))
-    assert put(db).version_id == NULL_VERSION
-
-
-OPERATIONS: dict[str, Callable[[sqlite3.Connection], object]] = {
-    "read the current version": lambda db: objects.current_with_content(db, BUCKET, K),
-    "read the newest row": lambda db: objects.newest(db, BUCKET, K),
-    "read a version in the middle": lambda db: objects.version_at_with_content(db, BUCKET, K, middle()),
-    "read the null version": lambda db: objects.version_at(db, BUCKET, K, NULL_VERSION_REF),
-    "list ten in the middle": lambda db: objects.scan_versions(db, BUCKET, K, DEPTH // 2, None, 10),
-    "list past the key": lambda db: objects.scan_versions(db, BUCKET, K, 0, None, 10),
-    "list current versions": lambda db: objects.scan_current(db, BUCKET, b"", True, None, 10),
-    "walk on from the middle": lambda db: objects.walk_versions(db, (BUCKET, K, DEPTH // 2), 10),
-    "commit on top": put,
-    "commit over the null version": suspended_put,
-    "remove the top": lambda db: remove(db, VersionRef(DEPTH, seq_id(DEPTH))),
-    "remove from the middle": lambda db: remove(db, middle()),
-    "remove the null version": lambda db: remove(db, NULL_VERSION_REF),
-    "put a marker and remove it": delete_and_uncover,
-    "amend in the middle": lambda db: objects.version_amend(db, BUCKET, K, middle(), lambda one: one.attributes),
-}
-
-
+@pytest.mark.system
 @pytest.mark.parametrize("operation", OPERATIONS.values(), ids=OPERATIONS)
 def test_the_work_on_a_stack_of_a_hundred_thousand_is_bounded(
     db: sqlite3.Connection, operation: Callable[[sqlite3.Connection], object]

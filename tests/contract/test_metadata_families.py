@@ -19,7 +19,19 @@ from app.core.garbage_collection import QuarantinedBlob
 from app.core.model import NULL_VERSION_REF, FoundBlob, Task, Version, Versioning
 from app.ports.metadata import Append, Completion
 from migrations.run import load_migrations, migrate_sqlite
-from tests.contract.metadata import BUCKET, bucket, chunk, chunked, entry, inline, marker, new_id, part, upload, version
+from tests.support.metadata_values import (
+    BUCKET,
+    bucket,
+    chunk,
+    chunked,
+    entry,
+    inline,
+    marker,
+    new_id,
+    part,
+    upload,
+    version,
+)
 
 BUCKETS = {"bucket", "bucket_config", "bucket_usage", "obj_head", "obj_version", "obj_stack", "upload"}  # by bucket id
 ATTEMPTS = {"content", "part", "intent", "release_outbox"}  # by the bucket's shard, carried along
@@ -101,6 +113,8 @@ def everything(store: SqlStore) -> Iterator[str]:
     yield "bucket_amend"
     on_top = store.delete_current(BUCKET, b"k", marker(b"k")).marker
     yield "delete_current"
+    store.replication_amend(on_top, lambda state: state._replace(sent=(("there", "C"),)), told)
+    yield "replication_amend"
     store.delete_version(BUCKET, b"k", NULL_VERSION_REF, None, told, noncurrent=True)
     assert on_top is not None
     yield "delete_version"
@@ -175,7 +189,7 @@ def test_no_transaction_touches_both_families_but_those_the_page_names(database:
 
 def test_every_table_has_its_family_and_its_place_on_the_page() -> None:
     made = re.findall(r"CREATE TABLE (\w+)", "".join(one.sql for one in load_migrations("mysql")))
-    assert set(made) == OBJECTS | CHUNKS | BACKGROUND | {"key_lock", "write_position"}
+    assert set(made) == OBJECTS | CHUNKS | BACKGROUND | {"key_lock", "write_position", "writer_fence"}
     page = (Path(__file__).parents[2] / "docs/internals/metadata.md").read_text()
     assert [table for table in made if f"`{table}`" not in page] == []
 
@@ -192,4 +206,4 @@ def test_both_dialects_have_the_same_tables_and_columns() -> None:
                 found.add((table, match[1]))
         return found
 
-    assert {one for one in columns("mysql") if one[0] != "key_lock"} == columns("sqlite")
+    assert {one for one in columns("mysql") if one[0] not in ("key_lock", "writer_fence")} == columns("sqlite")

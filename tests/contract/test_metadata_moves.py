@@ -5,7 +5,7 @@ import pytest
 from app.core.errors import Conflict, Missing
 from app.core.model import ChunkEntry, FoundBlob, RefId
 from app.ports.metadata import ChunkMove, MetadataStore
-from tests.contract.metadata import BUCKET, chunk, chunked, drain, entry, inline, marker, new_id
+from tests.support.metadata_values import BUCKET, chunk, chunked, drain, entry, inline, marker, new_id
 
 
 def move(ref_id: RefId, old: ChunkEntry, new: ChunkEntry, uploaded: bool = True, page: int = 0) -> ChunkMove:

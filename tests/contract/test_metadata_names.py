@@ -9,8 +9,8 @@ from app.core.errors import Missing
 from app.core.model import Task
 from app.ports.metadata import MetadataStore
 from migrations import run
-from tests import sql_server
-from tests.contract.metadata import BUCKET, OWNER, bucket, new_id
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, OWNER, bucket, new_id
 
 NAMES = ["a", "A", "a ", "a  ", "a\t", "á", "a\u0301", "å", "b", "ß", "ss", "\U0001f600", "\U0001f601"]
 
@@ -54,6 +54,7 @@ def test_owners_that_look_alike_have_their_own_buckets(store: MetadataStore) -> 
     assert store.buckets_scan(OWNER + " ", "", "", 10) == [other]
 
 
+@pytest.mark.system
 class TestMigrationOnServer:
     HISTORY = ("initial", "stacks_and_configs", "bucket_usage")
 

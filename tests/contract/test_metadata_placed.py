@@ -8,8 +8,8 @@ from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION, NULL_VERSION_REF, Version, Versioning
 from app.core.s3.versions import dated_seq, version_ref_of
 from app.ports.metadata import Completion, MetadataStore
-from tests.contract.metadata import BUCKET, marker, new_id, part, upload, version
-from tests.contract.stacks import K, data_of, delete, fresh, put, queued, remove, stack, switch, told
+from tests.support.metadata_values import BUCKET, marker, new_id, part, upload, version
+from tests.support.version_stacks import K, data_of, delete, fresh, put, queued, remove, stack, switch, told
 
 
 def place(store: MetadataStore, seq: int, data: bytes = b"data", version_id: bytes = b"") -> Version:

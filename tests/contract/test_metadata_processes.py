@@ -17,8 +17,10 @@ from app.core.errors import Full, S3Error, Unavailable
 from app.core.limits import WAL_BYTES_MAX
 from app.core.model import ListedObject
 from app.ports.metadata import Commit
-from tests.contract.metadata import BUCKET, chunked, drain, entry, inline, marker
 from tests.contract.processes import PROCESSES, absent, in_processes
+from tests.support.metadata_values import BUCKET, chunked, drain, entry, inline, marker
+
+pytestmark = pytest.mark.system
 
 
 def race_creators(index: int, path: Path) -> None:

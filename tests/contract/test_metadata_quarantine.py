@@ -4,7 +4,7 @@ from app.core import limits
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
 from app.core.model import FoundBlob, id_time_ms
 from app.ports.metadata import MetadataStore
-from tests.contract.metadata import chunk, chunked, entry, new_id
+from tests.support.metadata_values import chunk, chunked, entry, new_id
 
 
 def test_blobs_are_classified_by_rows_queue_and_quarantine(store: MetadataStore) -> None:

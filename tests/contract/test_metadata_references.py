@@ -7,7 +7,19 @@ import pytest
 from app.core.errors import Conflict, Missing
 from app.core.model import FoundBlob
 from app.ports.metadata import Completion, MetadataStore, PartCommit
-from tests.contract.metadata import BUCKET, chunk, chunked, drain, entry, inline, marker, new_id, part, upload, version
+from tests.support.metadata_values import (
+    BUCKET,
+    chunk,
+    chunked,
+    drain,
+    entry,
+    inline,
+    marker,
+    new_id,
+    part,
+    upload,
+    version,
+)
 
 
 class TestReferences:

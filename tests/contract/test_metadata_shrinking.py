@@ -11,7 +11,9 @@ from app.adapters.metadata.store import SqliteStore
 from app.core.limits import MIB, SQL_SHRINK_FREE_BYTES_MIN
 from app.ports.metadata import DeleteCurrent, MetadataStore
 from migrations.run import migrate_sqlite
-from tests.contract.metadata import BUCKET, bucket, inline, marker
+from tests.support.metadata_values import BUCKET, bucket, inline, marker
+
+pytestmark = pytest.mark.system
 
 KEYS = [b"%05d" % number for number in range(2_600)]
 KEPT = KEYS[::50]

@@ -7,13 +7,16 @@ from pathlib import Path
 from typing import Any
 
 import gevent
+import pytest
 
 from app.adapters.metadata.store import SqliteStore
 from app.core.errors import S3Error
 from app.core.model import NULL_VERSION, NULL_VERSION_REF, Bucket, ListedObject, Versioning, VersionRef
 from app.ports.metadata import Commit
-from tests.contract.metadata import BUCKET, inline, marker, new_id
 from tests.contract.processes import PROCESSES, absent, in_processes
+from tests.support.metadata_values import BUCKET, inline, marker, new_id
+
+pytestmark = pytest.mark.system
 
 
 def race_versioned(index: int, path: Path, rounds: int, writers: int, barrier: Any) -> None:

@@ -9,7 +9,7 @@ from app.core.errors import Conflict, Missing, S3Error, Unavailable
 from app.core.limits import MANIFEST_PAGE_ENTRIES
 from app.core.model import Attributes, Checksum, ChunkEntry, Content, ListedObject, Usage, Version
 from app.ports.metadata import Completion, Deletion, MetadataStore
-from tests.contract.metadata import (
+from tests.support.metadata_values import (
     BUCKET,
     OWNER,
     bucket,

@@ -8,7 +8,7 @@ from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION_REF, Content, RemoteObject, Task, TierState, Version
 from app.core.s3.tiers import MOVE_QUEUE, NEEDED, OBJECT_QUEUE, SentObject, TierTask
 from app.ports.metadata import Completion, MetadataStore, ReturnedContent, TierChange
-from tests.contract.metadata import BUCKET, chunk, chunked, drain, entry, new_id, part, upload, version
+from tests.support.metadata_values import BUCKET, chunk, chunked, drain, entry, new_id, part, upload, version
 
 COLD = OBJECT_QUEUE + "COLD"
 NOW = 1_000

@@ -8,8 +8,20 @@ from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION, NULL_VERSION_REF, ListedObject, Version, Versioning, VersionRef
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import Completion, MetadataStore
-from tests.contract.metadata import BUCKET, bucket, chunked, drain, entry, inline, marker, new_id, part, upload, version
-from tests.contract.stacks import K, data_of, delete, fresh, put, queued, remove, stack, switch, told
+from tests.support.metadata_values import (
+    BUCKET,
+    bucket,
+    chunked,
+    drain,
+    entry,
+    inline,
+    marker,
+    new_id,
+    part,
+    upload,
+    version,
+)
+from tests.support.version_stacks import K, data_of, delete, fresh, put, queued, remove, stack, switch, told
 
 
 class TestEnabled:

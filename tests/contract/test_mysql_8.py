@@ -10,13 +10,16 @@ from urllib.parse import quote
 import pymysql
 import pytest
 
-from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql import MysqlStore, UnsupportedServer, parse_mysql_url
+from app.adapters.metadata import mysql, mysql_dialect
+from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
+from app.adapters.metadata.mysql_errors import UnsupportedServer
 from app.core.errors import Unavailable
 from migrations import run
-from tests import sql_server
-from tests.contract.metadata import BUCKET, bucket, chunked, drain, entry, marker
-from tests.integration.server import ROOT, free_port
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, chunked, drain, entry, marker
+from tests.support.server import ROOT, free_port
+
+pytestmark = pytest.mark.system
 
 PASSWORD = "pass 'wörd' /%"
 
@@ -41,7 +44,7 @@ def server(port: int) -> Iterator[sql_server.SqlServer]:
     block = re.search(r"```sql\n(CREATE DATABASE.*?)```", manual, re.DOTALL)
     assert block is not None
     connection = made.connect("mysql")
-    for statement in block[1].replace("'…'", mysql.literal(PASSWORD)).strip().split("\n"):
+    for statement in block[1].replace("'…'", mysql_dialect.literal(PASSWORD)).strip().split("\n"):
         connection.cursor().execute(statement)
     mysql.drop_connection(connection)
     yield made

@@ -9,10 +9,12 @@ from app.adapters.metadata import background, buckets, mysql
 from app.adapters.metadata.database import SEQ_MAX, VALUE_COLUMNS
 from app.adapters.metadata.mysql import Pipeline
 from app.core.model import NULL_VERSION, Versioning
-from tests import sql_server
-from tests.contract import test_metadata_depth as depth
-from tests.contract.metadata import BUCKET, bucket, chunk, new_id
-from tests.contract.test_metadata_depth import K, seq_id
+from tests.contract import deep_stacks as depth
+from tests.contract.deep_stacks import K, seq_id
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, chunk, new_id
+
+pytestmark = pytest.mark.system
 
 DEPTH = depth.DEPTH // 10
 ROWS_MAX = 200  # of one operation

@@ -14,15 +14,18 @@ import pytest
 from pymysql.cursors import Cursor
 from pymysql.err import raise_mysql_exception
 
-from app.adapters.metadata import background, mysql
-from app.adapters.metadata.mysql import MysqlStore, UnsupportedServer, parse_mysql_url
+from app.adapters.metadata import background, mysql, mysql_pool
+from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
+from app.adapters.metadata.mysql_errors import UnsupportedServer
 from app.adapters.metadata.mysql_results import Outcome, run_statements
 from app.core import model
 from app.core.errors import Missing, Unavailable
 from migrations import run
 from migrations.run import MigrationError
-from tests import sql_server
-from tests.contract.metadata import BUCKET, bucket, inline
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, inline
+
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture
@@ -228,7 +231,7 @@ def test_transactions_that_run_into_each_other_all_come_through(store: MysqlStor
 
 
 def test_who_waits_too_long_for_a_connection_is_told(store: MysqlStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mysql, "SQL_POOL_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(mysql_pool, "SQL_POOL_SECONDS_MAX", 0.05)
     small = MysqlStore(sql_server.shared().url(), 1)
     blocker = sql_server.shared().connect()
     cursor = blocker.cursor()
@@ -236,7 +239,7 @@ def test_who_waits_too_long_for_a_connection_is_told(store: MysqlStore, monkeypa
     cursor.execute("SELECT 1 FROM bucket WHERE name = 'bucket' FOR UPDATE")
     waiting = gevent.spawn(small.commit, inline(b"k"))
     gevent.sleep(0)
-    with pytest.raises(Unavailable, match="no connection"):
+    with pytest.raises(Unavailable, match="no database connection"):
         small.current(BUCKET, b"k")
     cursor.execute("ROLLBACK")
     assert waiting.get(timeout=10).key == b"k"
@@ -392,5 +395,5 @@ class TestMigrations:
             run.require_current(cursor)
         cursor.execute("DELETE FROM schema_migration WHERE number = 99")
         cursor.execute("UPDATE schema_migration SET checksum = 'x' WHERE number = 1")
-        with pytest.raises(MigrationError, match="another text"):
+        with pytest.raises(MigrationError, match="checksum mismatch in schema migration"):
             run.migrate_mysql(cursor)

@@ -8,11 +8,14 @@ import pymysql
 import pytest
 
 from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql import MysqlStore, group_consistency
+from app.adapters.metadata.mysql import MysqlStore
+from app.adapters.metadata.mysql_connection import group_consistency
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import WrongDatabase
-from tests import sql_server
-from tests.contract.metadata import BUCKET, bucket, inline
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, inline
+
+pytestmark = pytest.mark.system
 
 ID = "d" * 32
 

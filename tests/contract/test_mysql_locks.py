@@ -13,8 +13,10 @@ from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION, Attributes, Bucket, FoundBlob, ListedObject, Versioning
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import Completion, MetadataStore
-from tests import sql_server
-from tests.contract.metadata import BUCKET, bucket, chunked, entry, inline, marker, new_id, part, upload, version
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, chunked, entry, inline, marker, new_id, part, upload, version
+
+pytestmark = pytest.mark.system
 
 
 class First:

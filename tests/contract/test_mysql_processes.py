@@ -16,9 +16,11 @@ from app.adapters.metadata.mysql import MysqlStore
 from app.core.errors import Conflict, Missing, S3Error
 from app.core.model import NULL_VERSION, NULL_VERSION_REF, Bucket, ListedObject, Versioning, VersionRef
 from app.ports.metadata import Commit, MetadataStore
-from tests import sql_server
-from tests.contract.metadata import BUCKET, bucket, chunked, drain, entry, inline, marker, new_id
 from tests.contract.processes import absent, in_processes
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, chunked, drain, entry, inline, marker, new_id
+
+pytestmark = pytest.mark.system
 
 GATEWAYS = 3
 GREENLETS = 8

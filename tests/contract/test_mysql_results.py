@@ -8,7 +8,9 @@ import pytest
 
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql_results import run_statements
-from tests import sql_server
+from tests.support import sql_server
+
+pytestmark = pytest.mark.system
 
 STATEMENTS = (
     "SELECT 1, -7, 18446744073709551615, NULL, '', x'', 'ä\\'\\n\U0001f600', x'00ff27', 1.50, 2.5e0, SUM(2)",

@@ -9,11 +9,14 @@ import gevent.socket as green
 import pymysql
 import pytest
 
-from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql import MysqlStore, ReadOnlyServer, parse_mysql_url
+from app.adapters.metadata import mysql, mysql_pool
+from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
+from app.adapters.metadata.mysql_errors import ReadOnlyServer
 from app.core.errors import Unavailable
-from tests import sql_server
-from tests.contract.metadata import BUCKET, bucket, inline
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, inline
+
+pytestmark = pytest.mark.system
 
 
 class Switch:
@@ -94,8 +97,8 @@ def switch(first: sql_server.SqlServer) -> Iterator[Switch]:
 
 @pytest.fixture
 def store(switch: Switch, monkeypatch: pytest.MonkeyPatch) -> Iterator[MysqlStore]:
-    monkeypatch.setattr(mysql, "SQL_PRIMARY_SECONDS", 0.2)
-    monkeypatch.setattr(mysql, "SQL_READ_ONLY_RETRY_SECONDS", 0.02)
+    monkeypatch.setattr(mysql_pool, "SQL_PRIMARY_SECONDS", 0.2)
+    monkeypatch.setattr(mysql_pool, "SQL_READ_ONLY_RETRY_SECONDS", 0.02)
     monkeypatch.setattr(mysql, "SQL_READ_ONLY_RETRY_SECONDS", 0.02)
     opened = MysqlStore(switch.url, 4)
     yield opened
@@ -168,7 +171,7 @@ def test_a_connection_in_use_during_the_switch_is_not_used_again(
 def test_without_a_next_primary_callers_are_told_after_a_while_and_then_at_once(
     store: MysqlStore, first: sql_server.SqlServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mysql, "SQL_SWITCHOVER_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(mysql_pool, "SQL_SWITCHOVER_SECONDS_MAX", 0.5)
     set_read_only(first, 1)
     with pytest.raises(ReadOnlyServer, match="read_only must be OFF"):
         store.commit(inline(b"k"))

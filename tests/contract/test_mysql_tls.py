@@ -13,8 +13,10 @@ from cryptography.x509.oid import NameOID
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
 from app.core.errors import Unavailable
-from tests import sql_server
-from tests.contract.metadata import BUCKET, bucket, inline
+from tests.support import sql_server
+from tests.support.metadata_values import BUCKET, bucket, inline
+
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture(scope="module")

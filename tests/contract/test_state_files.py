@@ -16,7 +16,7 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror, State
 from app.adapters.cluster.state_journal import STATE_FILE, journal_path
 from app.core.cluster import AddKey, ClusterState, Create, CreateAccount, Holder, User, apply
 from app.core.errors import Corrupt, Unavailable
-from tests.contract.test_cluster import account
+from tests.support.control_states import account
 
 
 @pytest.fixture
@@ -162,6 +162,7 @@ for number in count(writer.state().version):
 """
 
 
+@pytest.mark.system
 def test_what_was_acknowledged_before_a_kill_is_there_after_it(tmp_path):
     begun(tmp_path).close()
     follower, chance = StateFileFollower(tmp_path), random.Random(7)
@@ -222,6 +223,7 @@ def test_a_document_that_cannot_be_written_anew_costs_nothing(tmp_path, path, sm
     assert journal_path(path).stat().st_size < 10_000
 
 
+@pytest.mark.system
 def test_followers_keep_up_with_a_writer_that_never_pauses(tmp_path, small):
     writer = begun(tmp_path)
     wrong = []

@@ -5,12 +5,9 @@ what the document says.
 """
 
 import argparse
-import http.client
-import json
 import sys
 from collections import Counter
-from hashlib import sha256
-from typing import Any, Final
+from typing import Final
 
 import schemathesis
 from hypothesis import HealthCheck, Phase, given, seed, settings
@@ -19,26 +16,11 @@ from schemathesis.checks import not_a_server_error
 from schemathesis.core.failures import FailureGroup
 from schemathesis.specs.openapi.checks import response_schema_conformance, status_code_conformance
 
-from tests.integration.server import Server, temporary_directory
-from tests.wire.signer import Signer
+from tests.support.admin_api import ask
+from tests.support.server import Server, temporary_directory
 
 _CHECKS: Final = [response_schema_conformance, status_code_conformance]
 _EXPECTED: Final = (501, 503, 507)  # told in words; nothing broke
-
-
-def ask(server: Server, method: str, path: str, content: bytes = b"", token: str = "") -> tuple[int, Any]:
-    """Status and JSON content of one call, signed as root or with a bearer token."""
-    host = f"127.0.0.1:{server.admin_port}"
-    head = {"host": host}
-    signed = Signer(server.credentials, service="zapfs").sign(method, path, head, sha256(content).hexdigest())
-    connection = http.client.HTTPConnection(host, timeout=30)
-    try:
-        connection.request(method, path, content, {"authorization": f"Bearer {token}"} if token else signed)
-        answer = connection.getresponse()
-        body = answer.read()
-        return answer.status, json.loads(body) if body else None
-    finally:
-        connection.close()
 
 
 class Calls:

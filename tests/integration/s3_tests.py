@@ -16,7 +16,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from tests.integration.s3_tests_selection import difference, family_of, select
-from tests.integration.server import ROOT, Server, clean_environment, temporary_directory
+from tests.support.server import ROOT, Server, clean_environment, temporary_directory
 
 VENV = ROOT / ".venv/s3-tests"
 RUN_SECONDS_MAX = 3600
@@ -44,39 +44,43 @@ ARGUMENTS = (
 OTHER_RUNS = (
     "## Temporary credentials",
     "",
-    "`python -m tests.integration.s3_tests_sts SUITE --all` runs `test_sts.py` on a server of its own, from a",
-    "copy that speaks as AWS where the suite speaks as its reference server (that file lists what is written",
-    "otherwise): ids of accounts in ARNs, no principals in identity policies, providers with audiences. 9 of 9",
-    "tests that need no Keycloak pass; one of them waits a quarter of an hour for a session to end. Of those that",
-    "want Keycloak, 21 of 24 pass with our own issuer in its place; the three want that server's own:",
-    "`aws:TagKeys` that are a session's tags, `s3:ResourceTag`, and a tag of several values. Three more of the",
-    "latter kind are not run.",
+    "`python -m tests.integration.s3_tests_sts SUITE --all` runs `test_sts.py` against a separate server. It runs a",
+    "copy of the file in which Ceph conventions are replaced by those of AWS: ARNs contain account IDs, identity",
+    "policies have no principals, and providers have audiences. The module lists all changes.",
+    "",
+    "All 9 tests that do not need Keycloak pass. One of them waits 15 minutes for a session to expire. Of the 24",
+    "Keycloak tests that are run, with a test issuer in place of Keycloak, 21 pass. The other three rely on Ceph",
+    "extensions: `aws:TagKeys` for session tags, `s3:ResourceTag`, and tags with several values. Three more tests",
+    "of the last kind are not run.",
     "",
     "## IAM",
     "",
-    "`python -m tests.integration.s3_tests_iam SUITE` runs `test_iam.py` on a server of its own, with ids of accounts",
-    "written into the ARNs of the suite's first half, and a region's name where its clients sign for none. Five",
-    "tests are not run: the suite marks them as failed by AWS or by its reference server.",
+    "`python -m tests.integration.s3_tests_iam SUITE` runs `test_iam.py` against a separate server. It adds account",
+    "IDs to the ARNs in the first half of the file, and a region where the clients sign without one. Five tests are",
+    "not run, because the suite marks them as failing on AWS or Ceph.",
     "",
     "| family | passed | failed | skipped |",
     "|---|---|---|---|",
     "| IAM | 78 | 7 | 0 |",
     "",
     "- `test_same_account_role_policy_allow`, `test_cross_account_role_policy_allow`,",
-    "  `test_account_role_policy_allow_create_bucket`, `test_account_role_policy_allow_get_role`: a role of",
-    "  another account needs the taker's own account to allow it too, as on AWS; the suite's user has no policy",
-    "- `test_account_oidc_provider`, `test_verify_add_new_client_id_to_oidc`: the URL of a provider is told",
-    "  without its scheme, as AWS tells it",
-    "- `test_account_managed_group_policy_allow`: the test before it leaves its user in a group, and such a user",
-    "  is not deleted, as on AWS",
+    "  `test_account_role_policy_allow_create_bucket`, `test_account_role_policy_allow_get_role`: Assuming a role",
+    "  in another account also requires permission in the caller's account, as on AWS. The suite's user has no",
+    "  policy.",
+    "- `test_account_oidc_provider`, `test_verify_add_new_client_id_to_oidc`: A provider's URL is returned without",
+    "  its scheme, as on AWS.",
+    "- `test_account_managed_group_policy_allow`: The preceding test leaves its user in a group. Such a user cannot",
+    "  be deleted, as on AWS.",
     "",
     "## Cloud tiers",
     "",
-    "`python -m tests.integration.s3_tests_tiers SUITE` runs the tests marked `cloud_transition` and `cloud_restore`",
-    "with a second server as the cloud, and [tiers](tiers.md) with `--archive --keep-names --hide-size`: one into a",
-    "bucket for all, one with a bucket for each (`target_by_bucket`). 10 of 10 pass. The server's days are half as",
-    "long again as the suite's: the suite wants an object to be there eleven days after its creation although a rule",
-    "removes it after nine.",
+    "`python -m tests.integration.s3_tests_tiers SUITE` runs the tests marked `cloud_transition` and",
+    "`cloud_restore`, with a second server as the remote. It creates two [tiers](tiers.md) with `--archive",
+    "--keep-names --hide-size`. One uses a shared remote bucket, and the other a remote bucket per local bucket",
+    "(`target_by_bucket`). All 10 tests pass.",
+    "",
+    "The server's lifecycle day is set to 1.5 times that of the suite. This is needed because one test expects an",
+    "object to exist after eleven days, although a rule expires it after nine.",
 )
 """What is run by a command of its own."""
 
@@ -166,12 +170,13 @@ def page(suite: Path, outcomes: Mapping[str, tuple[str, str]], left_out: int) ->
     families: dict[str, Counter[str]] = defaultdict(Counter)
     for name, (outcome, _) in outcomes.items():
         families[family_of(name)][outcome] += 1
-    lines = ["# ceph/s3-tests", "", f"`make s3-tests SUITE=path/to/checkout`, the suite at {commit_of(suite)}.", ""]
+    lines = ["# ceph/s3-tests", ""]
+    lines += [f"Results of `make s3-tests SUITE=path/to/checkout` with the suite at {commit_of(suite)}.", ""]
     functions, failing = ({name.partition("[")[0] for name in names} for names in (outcomes, _not_passed(outcomes)))
     lines += [
-        f"{len(outcomes) - len(_not_passed(outcomes))} of {len(outcomes)} cases pass, "
-        f"{len(functions) - len(failing)} of {len(functions)} test functions. {left_out} functions are not run: by the",
-        "suite's own markers AWS or its reference server fails them, or they are about that server's extensions",
+        f"{len(outcomes) - len(_not_passed(outcomes))} of {len(outcomes)} cases pass, and "
+        f"{len(functions) - len(failing)} of {len(functions)} test functions. {left_out} functions are not run,",
+        "because the suite marks them as failing on AWS or Ceph, or because they test Ceph extensions",
         "(tests/integration/s3_tests_selection.py).",
         "",
     ]
@@ -183,7 +188,7 @@ def page(suite: Path, outcomes: Mapping[str, tuple[str, str]], left_out: int) ->
         for name, (outcome, why) in outcomes.items()
         if outcome != "passed"
     )
-    lines += ["", "## What does not pass", ""]
+    lines += ["", "## Failing tests", ""]
     for (name, why), count in sorted(bad.items()):
         lines.append(f"- `{name}`{f', {count} cases' if count > 1 else ''}: {why}")
     lines += ["", *OTHER_RUNS]

@@ -50,20 +50,22 @@ FAMILIES: Final = (
 )
 """Family of a test by the first pattern found in its name."""
 
-NOT_BASE64: Final = (
-    "a checksum that is no base64 of its length is InvalidRequest, as AWS answers; the suite wants BadDigest"
+NOT_BASE64: Final = "A malformed checksum returns InvalidRequest, as on AWS. The suite expects BadDigest."
+RECREATED: Final = "Recreating your own bucket returns 200 in us-east-1, as on AWS. The suite expects 409."
+TENANT: Final = "All accounts share one bucket namespace, as on AWS. `tenant:bucket` is a Ceph extension."
+BEYOND: Final = (
+    "A part number that is too high returns 416 InvalidPartNumber, as on AWS. The suite expects 400 InvalidPart."
 )
-RECREATED: Final = "creating again what one has is 200 in us-east-1, as AWS answers; the suite wants 409"
-TENANT: Final = "one namespace of buckets, as AWS has; `tenant:bucket` is the reference server's own"
-BEYOND: Final = "a part beyond the last is 416 InvalidPartNumber, as AWS answers; the suite wants 400 InvalidPart"
-OTHER_KEY: Final = "another key than the object's is 403 AccessDenied, as AWS answers; the suite wants 400"
-SUFFIX: Final = "GetObjectAttributes tells a COMPOSITE checksum without `-N`, as AWS does; the suite wants it with"
-EXPIRES: Final = "an X-Amz-Expires out of its range is malformed, 400, as AWS answers; the suite wants 403"
-CONDITION: Final = "a write takes If-None-Match: * and If-Match with an ETag, as on AWS; the suite wants both of both"
-UNSIGNED_REGION: Final = "the suite's client signs for a region without a name, which S3 refuses"
+OTHER_KEY: Final = "A wrong SSE-C key returns 403 AccessDenied, as on AWS. The suite expects 400."
+SUFFIX: Final = "GetObjectAttributes omits the `-N` of a COMPOSITE checksum, as on AWS. The suite expects it."
+EXPIRES: Final = "An out-of-range X-Amz-Expires returns 400, as on AWS. The suite expects 403."
+CONDITION: Final = (
+    "Writes accept only `If-None-Match: *` and `If-Match: ETAG`, as on AWS. The suite also sends the other forms."
+)
+
 DIFFERENT: Final = {
     "test_bucket_policy_multipart": (
-        "PutObject on a bucket's own ARN is MalformedPolicy, as AWS answers; the suite wants it taken, to no effect"
+        "A policy for PutObject on a bucket ARN returns MalformedPolicy, as on AWS. The suite expects success."
     ),
     "test_multipart_checksum_sha256": NOT_BASE64,
     "test_object_checksum_sha256": NOT_BASE64,
@@ -71,10 +73,10 @@ DIFFERENT: Final = {
     "test_multipart_use_cksum_helper_sha1": SUFFIX,
     "test_multipart_use_cksum_helper_sha256": SUFFIX,
     "test_get_multipart_checksum_object_attributes": (
-        "a COMPOSITE upload is completed with the checksum of each part, as on AWS; the suite leaves them out"
+        "Completing a COMPOSITE upload requires the checksum of each part, as on AWS. The suite omits them."
     ),
     "test_multipart_copy_invalid_range": (
-        "a copied range that ends beyond its source is InvalidArgument, as AWS answers; the suite wants InvalidRange"
+        "A copy range past the end of the source returns InvalidArgument, as on AWS. The suite expects InvalidRange."
     ),
     "test_encryption_sse_c_other_key": OTHER_KEY,
     "test_encryption_sse_c_multipart_bad_download": OTHER_KEY,
@@ -85,21 +87,24 @@ DIFFERENT: Final = {
     "test_object_raw_get_x_amz_expires_out_max_range": EXPIRES,
     "test_object_raw_get_x_amz_expires_out_positive_range": EXPIRES,
     "test_object_raw_put_authenticated_expired": EXPIRES,
-    "test_get_object_torrent": "torrents are refused by name, 501, as all that is not there; the suite wants 404",
+    "test_get_object_torrent": "Torrents return 501, like every unsupported operation. The suite expects 404.",
     "test_bucket_recreate_overwrite_acl": RECREATED,
     "test_bucket_recreate_new_acl": RECREATED,
     "test_bucket_policy_different_tenant": TENANT,
     "test_bucket_policy_tenanted_bucket": TENANT,
     "test_post_object_tags_anonymous_request": (
-        "a form's tags need s3:PutObjectTagging, which no list gives; the suite's reference server asks nobody for it"
+        "Tags in a form require s3:PutObjectTagging, which an ACL cannot grant. Ceph does not check this permission."
     ),
-    "test_bucket_policy_deny_self_denied_policy": UNSIGNED_REGION,
-    "test_bucket_policy_deny_self_denied_policy_confirm_header": UNSIGNED_REGION,
-    "test_expected_bucket_owner": "an expected owner that is no account id is 400, as on AWS; the suite wants 403",
+    "test_bucket_policy_deny_self_denied_policy_confirm_header": (
+        "The account's root user can always replace a bucket policy. The suite expects a confirmed Deny to lock it out."
+    ),
+    "test_expected_bucket_owner": (
+        "An expected owner that is not an account ID returns 400, as on AWS. The suite expects 403."
+    ),
     r"test_copy_part_enc\[.+-sse-c-.+\]": (
-        "an upload without a checksum algorithm is completed without the key of SSE-C, as on AWS; the suite wants 400"
+        "An upload without a checksum algorithm completes without its SSE-C key, as on AWS. The suite expects 400."
     ),
-    "test_multipart_sse_c_get_part": "the last request brings no key: InvalidRequest, whatever else it asks",
+    "test_multipart_sse_c_get_part": "The last request has no SSE-C key, so it returns InvalidRequest.",
     "test_multipart_put_current_object_if_match": CONDITION,
     "test_multipart_put_current_object_if_none_match": CONDITION,
     "test_multipart_put_object_if_match": CONDITION,
@@ -107,7 +112,7 @@ DIFFERENT: Final = {
     "test_put_current_object_if_none_match": CONDITION,
     "test_put_object_current_if_match": CONDITION,
     "test_put_object_if_match": CONDITION,
-    "test_sse_kms_no_key": "aws:kms without a key takes the default key, as on AWS",
+    "test_sse_kms_no_key": "`aws:kms` without a key ID uses the default key, as on AWS.",
 }
 """Patterns of the names of tests that fail because this store and the suite read AWS differently, and in what."""
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from tests.integration.s3_tests import ARGUMENTS, MAIN, RUN_SECONDS_MAX, configuration, environment, make_accounts
-from tests.integration.server import DEVELOPMENT, Server, clean_environment, temporary_directory
+from tests.support.server import DEVELOPMENT, Server, clean_environment, temporary_directory
 
 TEST = "s3tests/functional/test_s3.py"
 SUITE_DAY_SECONDS = 4

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.integration.server import Server
-from tests.wire import framing
-from tests.wire.connection import Answer, Closed, Connection, RawClient
-from tests.wire.signer import EMPTY_SHA256, UNSIGNED, Credentials, Signer, escape
+from tests.support.raw_requests import put
+from tests.support.server import Server
+from tests.support.wire import framing
+from tests.support.wire.connection import Answer, Closed, Connection, RawClient
+from tests.support.wire.signer import EMPTY_SHA256, UNSIGNED, Credentials, Signer, escape
 
-BODY = b"twenty bytes of body"
 FRAMED = b"twenty bytes of body" * 500  # frames but the last must have 8 KiB
 KEY = "bad-key"
 
@@ -31,24 +31,6 @@ class Case:
     status: int
     code: str
     method: str = "PUT"
-
-
-def put(
-    raw: RawClient, connection: Connection, target: str, *, sign: dict[str, str] | None = None, **how: object
-) -> None:
-    """PUT with signed headers `sign`; `payload`, `body`, `change` (headers after signing; None removes) may differ."""
-    body = how.get("body", BODY)
-    assert isinstance(body, bytes)
-    signer, payload, now_s = how.get("signer", raw.signer), how.get("payload", UNSIGNED), how.get("now_s")
-    assert isinstance(signer, Signer)
-    assert now_s is None or isinstance(now_s, float)
-    head = signer.sign("PUT", target, {"host": connection.authority} | (sign or {}), str(payload), now_s)
-    head["content-length"] = str(len(body))
-    changes = how.get("change", {})
-    assert isinstance(changes, dict)
-    head = {name: value for name, value in (head | changes).items() if value is not None}
-    connection.send_head("PUT", target, head)
-    connection.send_tolerant(body)
 
 
 def signed_with(**how: object) -> Callable[[RawClient, str, Connection], None]:
@@ -130,8 +112,12 @@ CASES = [
     Case("no signature at all", signed_with(change={"authorization": None}), 403, "AccessDenied"),
     Case("no date", signed_with(change={"x-amz-date": None}), 403, "AccessDenied"),
     Case(
-        "no region in the scope",
-        signed_with(signer=Signer(Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"), "")),
+        "no service in the scope",
+        signed_with(
+            signer=Signer(
+                Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"), "us-east-1", ""
+            )
+        ),
         400,
         "AuthorizationHeaderMalformed",
     ),

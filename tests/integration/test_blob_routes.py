@@ -17,27 +17,27 @@ from app.core.blob_protocol import PATH_PREFIX, transfer_checksum
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX, INTERNAL_SKEW_MS, MIB
 from app.runtime.tasks import ThreadPool
-from tests.chunk_room import flip, name_of, payload_of
-from tests.host_room import KEY, HostRoom, guarded_at, hosting, now_ms
 from tests.integration import smuggling_corpus as corpus
+from tests.support.chunk_stores import flip, name_of, payload_of
+from tests.support.file_host import KEY, InProcessFileHost, guarded_at, hosting, now_ms
 
 NAME = name_of(1)
 BODY = payload_of(1, 5000)
 
 
 @pytest.fixture
-def room(tmp_path: Path) -> Iterator[HostRoom]:
-    with hosting(tmp_path / "device") as room:
-        yield room
-        assert room.bugs == []
+def env(tmp_path: Path) -> Iterator[InProcessFileHost]:
+    with hosting(tmp_path / "device") as env:
+        yield env
+        assert env.bugs == []
 
 
-def device_id(room: HostRoom) -> str:
-    return next(iter(room.devices))
+def device_id(env: InProcessFileHost) -> str:
+    return next(iter(env.devices))
 
 
-def put_target(room: HostRoom) -> str:
-    return f"{PATH_PREFIX}/{device_id(room)}/{NAME.blob_id.hex()}?chunk={NAME.chunk_id.hex()}&ref={NAME.ref_id.hex()}"
+def put_target(env: InProcessFileHost) -> str:
+    return f"{PATH_PREFIX}/{device_id(env)}/{NAME.blob_id.hex()}?chunk={NAME.chunk_id.hex()}&ref={NAME.ref_id.hex()}"
 
 
 def request(target: str, body: bytes = b"", method: str = "PUT", key: bytes = KEY, **changed: str) -> bytes:
@@ -55,9 +55,9 @@ def request(target: str, body: bytes = b"", method: str = "PUT", key: bytes = KE
     return "\r\n".join([*lines, "", ""]).encode() + body
 
 
-def heard(room: HostRoom, data: bytes, *, finish: bool = False) -> bytes:
+def heard(env: InProcessFileHost, data: bytes, *, finish: bool = False) -> bytes:
     """Everything the host says to these bytes until it ends the connection or falls silent."""
-    with green.create_connection(("127.0.0.1", room.port), timeout=2) as client:
+    with green.create_connection(("127.0.0.1", env.port), timeout=2) as client:
         client.sendall(data)
         if finish:
             client.shutdown(socket.SHUT_WR)
@@ -70,8 +70,8 @@ def heard(room: HostRoom, data: bytes, *, finish: bool = False) -> bytes:
     return said
 
 
-def stored(room: HostRoom) -> bool:
-    return bool(room.devices[device_id(room)].has_many([NAME.blob_id])[0])
+def stored(env: InProcessFileHost) -> bool:
+    return bool(env.devices[device_id(env)].has_many([NAME.blob_id])[0])
 
 
 OF_THE_ECHO = {"a broken answer", "more than promised"}
@@ -82,71 +82,75 @@ REFUSED = {
     "with another secret": ({"key": b"x" * 32}, b" 401 ", b"different cluster secrets"),
     "with a garbled proof": ({"zapfs_proof": "n1 1 zz"}, b" 401 ", b"no proof of membership"),
     "from a clock far off": ({"clock_off_ms": str(-INTERNAL_SKEW_MS - 60_000)}, b" 401 ", b"differ by 360 s"),
-    "of another protocol": ({"zapfs_protocol": "2"}, b" 400 ", b"internal protocol 2, this node speaks 1"),
+    "of another protocol": ({"zapfs_protocol": "2"}, b" 400 ", b"internal protocol 2, but this node uses 1"),
     "of no protocol": ({"zapfs_protocol": ""}, b" 400 ", b"internal protocol none"),
     "whose checksum was exchanged": ({"zapfs_checksum": "0" * 32}, b" 401 ", b"request was altered"),
 }
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_a_request_that_proves_nothing_is_refused_in_one_line_and_stores_nothing(room: HostRoom, case: str) -> None:
+def test_a_request_that_proves_nothing_is_refused_in_one_line_and_stores_nothing(
+    env: InProcessFileHost, case: str
+) -> None:
     changed, status, line = REFUSED[case]
-    said = heard(room, request(put_target(room), BODY, **changed))  # type: ignore[arg-type]
+    said = heard(env, request(put_target(env), BODY, **changed))  # type: ignore[arg-type]
     assert status in said.split(b"\r\n")[0]
     head, _, text = said.partition(b"\r\n\r\n")
     assert line in text
     assert text.count(b"\n") == 1
     assert b"Connection: close" in head
-    assert not stored(room)
+    assert not stored(env)
 
 
-def test_the_body_of_a_stranger_is_not_read(room: HostRoom) -> None:
-    head = request(put_target(room), BODY, key=b"x" * 32)[: -len(BODY)]
-    assert b" 401 " in heard(room, head)  # the answer comes although no byte of the body was sent
-    assert room.told[-1].bytes_in == 0
+def test_the_body_of_a_stranger_is_not_read(env: InProcessFileHost) -> None:
+    head = request(put_target(env), BODY, key=b"x" * 32)[: -len(BODY)]
+    assert b" 401 " in heard(env, head)  # the answer comes although no byte of the body was sent
+    assert env.told[-1].bytes_in == 0
 
 
-def test_a_target_signed_for_another_fragment_is_refused(room: HostRoom) -> None:
-    other = put_target(room).replace(NAME.blob_id.hex(), name_of(2).blob_id.hex())
-    said = heard(room, request(other, BODY).replace(other.encode(), put_target(room).encode(), 1))
+def test_a_target_signed_for_another_fragment_is_refused(env: InProcessFileHost) -> None:
+    other = put_target(env).replace(NAME.blob_id.hex(), name_of(2).blob_id.hex())
+    said = heard(env, request(other, BODY).replace(other.encode(), put_target(env).encode(), 1))
     assert b" 401 " in said
-    assert not stored(room)
+    assert not stored(env)
 
 
-def test_a_body_damaged_on_its_way_is_refused(room: HostRoom) -> None:
-    whole = request(put_target(room), BODY)
-    said = heard(room, whole[:-1] + bytes([whole[-1] ^ 1]))
+def test_a_body_damaged_on_its_way_is_refused(env: InProcessFileHost) -> None:
+    whole = request(put_target(env), BODY)
+    said = heard(env, whole[:-1] + bytes([whole[-1] ^ 1]))
     assert b" 400 " in said
-    assert b"damaged on its way" in said
-    assert not stored(room)
+    assert b"damaged in transit" in said
+    assert not stored(env)
 
 
-def test_a_body_that_ends_early_is_refused(room: HostRoom) -> None:
-    said = heard(room, request(put_target(room), BODY)[:-1], finish=True)
+def test_a_body_that_ends_early_is_refused(env: InProcessFileHost) -> None:
+    said = heard(env, request(put_target(env), BODY)[:-1], finish=True)
     assert b" 400 " in said
-    assert not stored(room)
-    assert room.buffers.lent_bytes == 0
+    assert not stored(env)
+    assert env.buffers.lent_bytes == 0
 
 
 @pytest.mark.parametrize(("length", "status"), [(FRAGMENT_BYTES_MAX + 1, b" 413 "), (0, b" 400 ")])
-def test_a_body_of_a_length_no_fragment_has_is_refused_unread(room: HostRoom, length: int, status: bytes) -> None:
-    said = heard(room, request(put_target(room), b"", content_length=str(length)))
+def test_a_body_of_a_length_no_fragment_has_is_refused_unread(
+    env: InProcessFileHost, length: int, status: bytes
+) -> None:
+    said = heard(env, request(put_target(env), b"", content_length=str(length)))
     assert status in said
-    assert not stored(room)
+    assert not stored(env)
 
 
-def test_a_body_of_untold_length_is_refused(room: HostRoom) -> None:
-    chunked = request(put_target(room), content_length="", transfer_encoding="chunked") + b"1\r\nx\r\n0\r\n\r\n"
-    assert b" 411 " in heard(room, chunked)
+def test_a_body_of_untold_length_is_refused(env: InProcessFileHost) -> None:
+    chunked = request(put_target(env), content_length="", transfer_encoding="chunked") + b"1\r\nx\r\n0\r\n\r\n"
+    assert b" 411 " in heard(env, chunked)
 
 
-def test_an_unknown_device_is_unavailable_and_not_missing(room: HostRoom) -> None:
+def test_an_unknown_device_is_unavailable_and_not_missing(env: InProcessFileHost) -> None:
     target = f"{PATH_PREFIX}/{'e' * 32}/{NAME.blob_id.hex()}"
-    said = heard(room, request(target, method="GET"))
+    said = heard(env, request(target, method="GET"))
     assert b" 503 " in said
     assert b"zapfs-error: Unavailable" in said
     with pytest.raises(Unavailable, match="has no device"):
-        room.peer().call("GET", target)
+        env.peer().call("GET", target)
 
 
 @pytest.mark.parametrize(
@@ -164,43 +168,43 @@ def test_an_unknown_device_is_unavailable_and_not_missing(room: HostRoom) -> Non
         ("POST", f"{PATH_PREFIX}/suspects?why=mood", b" 400 "),
     ],
 )
-def test_members_too_hear_one_line_for_nonsense(room: HostRoom, method: str, rest: str, status: bytes) -> None:
-    said = heard(room, request(rest.replace("DEV", device_id(room)), method=method))
+def test_members_too_hear_one_line_for_nonsense(env: InProcessFileHost, method: str, rest: str, status: bytes) -> None:
+    said = heard(env, request(rest.replace("DEV", device_id(env)), method=method))
     assert status in said.split(b"\r\n")[0]
 
 
-def test_a_range_outside_the_fragment_is_refused(room: HostRoom) -> None:
-    room.devices[device_id(room)].put(NAME, memoryview(BODY))
-    target = f"{PATH_PREFIX}/{device_id(room)}/{NAME.blob_id.hex()}?offset=4000&length=2000&size=5000"
-    assert b" 400 " in heard(room, request(target, method="GET"))
+def test_a_range_outside_the_fragment_is_refused(env: InProcessFileHost) -> None:
+    env.devices[device_id(env)].put(NAME, memoryview(BODY))
+    target = f"{PATH_PREFIX}/{device_id(env)}/{NAME.blob_id.hex()}?offset=4000&length=2000&size=5000"
+    assert b" 400 " in heard(env, request(target, method="GET"))
 
 
-def test_torn_lists_are_refused(room: HostRoom) -> None:
+def test_torn_lists_are_refused(env: InProcessFileHost) -> None:
     assert b"must be a multiple of 16 bytes" in heard(
-        room, request(f"{PATH_PREFIX}/{device_id(room)}/held", b"x" * 17, method="POST")
+        env, request(f"{PATH_PREFIX}/{device_id(env)}/held", b"x" * 17, method="POST")
     )
 
 
-def test_of_the_smuggling_corpus_nothing_is_ever_carried_out(room: HostRoom) -> None:
+def test_of_the_smuggling_corpus_nothing_is_ever_carried_out(env: InProcessFileHost) -> None:
     """One by one: no request of it is answered as if a member had asked, and what is refused ends the connection."""
     for name, _, data in corpus.REFUSED:
         if name in OF_THE_ECHO:
             continue
-        said = heard(room, data, finish=True)
+        said = heard(env, data, finish=True)
         assert len(re.findall(rb"HTTP/1\.1 \d{3} ", said)) <= 1, name
     for name, statuses, data in corpus.SAFE:
         if name in OF_THE_ECHO:
             continue
-        said = heard(room, data, finish=True)
+        said = heard(env, data, finish=True)
         assert len(re.findall(rb"HTTP/1\.1 \d{3} ", said)) <= len(statuses) + 1, name
-    assert [told for told in room.told if told.status < 400] == []
-    assert [told for told in room.told if "smuggled" in told.target] == []
+    assert [told for told in env.told if told.status < 400] == []
+    assert [told for told in env.told if "smuggled" in told.target] == []
 
 
 def test_damage_on_the_device_is_told_as_such(tmp_path: Path) -> None:
     offload = ThreadPool(2)
-    with hosting(tmp_path / "device") as room:
-        device = RemoteDevice(device_id(room), room.peer(), offload)
+    with hosting(tmp_path / "device") as env:
+        device = RemoteDevice(device_id(env), env.peer(), offload)
         device.put(NAME, memoryview(payload_of(1, MIB)))
         segment = next((tmp_path / "device" / "segments").iterdir())
         flip(segment, 4096 * 2 + 300_000)
@@ -208,13 +212,13 @@ def test_damage_on_the_device_is_told_as_such(tmp_path: Path) -> None:
             device.verify(NAME.blob_id)
         with pytest.raises(Corrupt):
             device.read_fragment(NAME.blob_id)
-        assert room.bugs == []
+        assert env.bugs == []
     offload.close()
 
 
 def test_a_device_whose_directory_goes_away_is_down_and_the_other_serves(tmp_path: Path) -> None:
-    with hosting(tmp_path / "a", tmp_path / "b") as room:
-        gone, well = room.devices.values()
+    with hosting(tmp_path / "a", tmp_path / "b") as env:
+        gone, well = env.devices.values()
         (tmp_path / "a").rename(tmp_path / "elsewhere")
         gone.check_health()
         assert gone.health().status == "down"
@@ -228,20 +232,20 @@ def test_a_full_device_says_so_and_the_other_takes_more(tmp_path: Path) -> None:
     offload = ThreadPool(2)
     full = guarded_at(tmp_path / "full", reserve_bytes=1 << 60)
     well = guarded_at(tmp_path / "well")
-    room = HostRoom({full.device_id: full, well.device_id: well}, offload)
+    env = InProcessFileHost({full.device_id: full, well.device_id: well}, offload)
     with pytest.raises(Full):
-        RemoteDevice(full.device_id, room.peer(), offload).put(NAME, memoryview(BODY))
-    RemoteDevice(well.device_id, room.peer(), offload).put(NAME, memoryview(BODY))
+        RemoteDevice(full.device_id, env.peer(), offload).put(NAME, memoryview(BODY))
+    RemoteDevice(well.device_id, env.peer(), offload).put(NAME, memoryview(BODY))
     assert full.health().status == "up"
-    room.close()
+    env.close()
     full.close()
     well.close()
     offload.close()
 
 
-def test_a_host_that_is_gone_is_told_at_once_after_the_first_call(room: HostRoom) -> None:
-    room.close()
-    peer = room.peer()
+def test_a_host_that_is_gone_is_told_at_once_after_the_first_call(env: InProcessFileHost) -> None:
+    env.close()
+    peer = env.peer()
     with pytest.raises(Unavailable, match="no connection"):
         peer.call("GET", "/x")
     assert peer.is_down
@@ -249,11 +253,11 @@ def test_a_host_that_is_gone_is_told_at_once_after_the_first_call(room: HostRoom
         peer.call("GET", "/x")
 
 
-def test_a_request_that_a_kept_connection_died_under_is_sent_again(room: HostRoom) -> None:
+def test_a_request_that_a_kept_connection_died_under_is_sent_again(env: InProcessFileHost) -> None:
     offload = ThreadPool(1)
-    device = RemoteDevice(device_id(room), room.peer(), offload)
+    device = RemoteDevice(device_id(env), env.peer(), offload)
     device.put(NAME, memoryview(BODY))
-    room.listener.cut()  # every connection, as a host that is restarted does
+    env.listener.cut()  # every connection, as a host that is restarted does
     assert bytes(device.read_fragment(NAME.blob_id)) == BODY
     offload.close()
 
@@ -282,11 +286,11 @@ class Damaging:
         self._server.stop()
 
 
-def test_bytes_damaged_between_host_and_reader_are_never_handed_out(room: HostRoom) -> None:
+def test_bytes_damaged_between_host_and_reader_are_never_handed_out(env: InProcessFileHost) -> None:
     offload = ThreadPool(1)
-    way = Damaging(room.port)
+    way = Damaging(env.port)
     device = RemoteDevice(
-        device_id(room), FileHostClient(way.address, NodeIdentity(KEY, "n1", now_ms, time.monotonic)), offload
+        device_id(env), FileHostClient(way.address, NodeIdentity(KEY, "n1", now_ms, time.monotonic)), offload
     )
     device.put(NAME, memoryview(BODY))
     with pytest.raises(Corrupt, match="damaged on its device or in transit"):

@@ -7,8 +7,8 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from app.core import checksums
-from tests.integration.server import Server
-from tests.integration.test_objects import MIB, code_of, noise
+from tests.support.payloads import MIB, code_of, noise
+from tests.support.server import Server
 
 ALGORITHMS = checksums.CLIENT_ALGORITHMS
 NOT_BY_SDK = "MD5"  # the one boto3 does not compute by itself

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.integration.refusals import refusal
-from tests.integration.server import Server
-from tests.integration.test_objects import code_of
+from tests.support.payloads import code_of
+from tests.support.refusals import refusal
+from tests.support.server import Server
 
 
 def versioned(s3: Any, bucket: str) -> str:

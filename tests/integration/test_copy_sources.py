@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.integration.server import Server
+from tests.support.server import Server
 
 KEY = "dir/my file+1 ü.txt"
 WRITTEN = {

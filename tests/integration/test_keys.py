@@ -1,12 +1,12 @@
 """Keys are opaque bytes: whatever S3 allows in one comes back the same from put, get, list, copy and delete."""
 
 from typing import Any
-from urllib.parse import unquote_to_bytes
 
 import pytest
 
-from tests.integration.server import Server
-from tests.wire.signer import escape
+from tests.support.raw_requests import keys_of
+from tests.support.server import Server
+from tests.support.wire.signer import escape
 
 KEYS = [
     b"..",
@@ -55,11 +55,6 @@ def test_a_strange_key_comes_back_the_same_from_every_operation(server: Server, 
     assert raw.call("GET", f"/{bucket}/copy").body == b"body of " + key
     assert raw.call("DELETE", target).status == 204
     assert raw.call("GET", target).code == "NoSuchKey"
-
-
-def keys_of(listing: bytes) -> list[bytes]:
-    """The url-encoded keys of a listing, decoded."""
-    return [unquote_to_bytes(piece.split(b"<")[0].replace(b"+", b" ")) for piece in listing.split(b"<Key>")[1:]]
 
 
 def test_every_strange_key_lives_beside_the_others_in_binary_order(server: Server, bucket: str) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.integration.test_objects import code_of
+from tests.support.payloads import code_of
 
 ALPHABET = ["a", "b", "/", "-", "é", "0"]
 

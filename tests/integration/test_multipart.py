@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.integration.server import Server
-from tests.integration.test_objects import MIB, code_of, noise
+from tests.support.payloads import MIB, code_of, noise
+from tests.support.server import Server
 
 PART = 5 * MIB
 

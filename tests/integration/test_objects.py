@@ -2,24 +2,12 @@
 
 import hashlib
 import io
-import random
 from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 
-MIB = 1024 * 1024
-
-
-def noise(size: int, seed: int = 1) -> bytes:
-    """Reproducible bytes that neither compress nor repeat."""
-    return random.Random(seed).randbytes(size)
-
-
-def code_of(error: pytest.ExceptionInfo[ClientError]) -> tuple[str, int]:
-    """S3 error code and HTTP status of a refused call."""
-    answer = error.value.response
-    return answer["Error"]["Code"], answer["ResponseMetadata"]["HTTPStatusCode"]
+from tests.support.payloads import MIB, code_of, noise
 
 
 @pytest.mark.parametrize("size", [0, 1, 5, 16 * 1024, 16 * 1024 + 1, 65_537, 8 * MIB, 8 * MIB + 1, 20 * MIB])

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.integration.server import Server
+from tests.support.server import Server
 
 _numbers = itertools.count(1)
 DEEP = 2_000  # versions of one key
@@ -102,6 +102,7 @@ def test_a_document_of_deletions_needs_a_digest(server: Server, stacked: str) ->
     assert b"<Code>InvalidRequest</Code>" in answer.body
 
 
+@pytest.mark.system
 def test_a_deep_stack_is_listed_in_pages_and_deleted(s3: Any, stacked: str) -> None:
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda _: s3.delete_object(Bucket=stacked, Key="deep"), range(DEEP)))

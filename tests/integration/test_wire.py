@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from tests.integration.server import Server, clean_environment
-from tests.integration.test_objects import noise
-from tests.wire import framing
-from tests.wire.connection import Answer, RawClient
-from tests.wire.signer import EMPTY_SHA256
+from tests.support.payloads import noise
+from tests.support.server import Server, clean_environment
+from tests.support.wire import framing
+from tests.support.wire.connection import Answer, RawClient
+from tests.support.wire.signer import EMPTY_SHA256
 
 
 def curl(*arguments: str) -> "subprocess.CompletedProcess[bytes]":
@@ -109,6 +109,7 @@ def test_a_body_of_http_chunked_coding_with_decoded_length_is_accepted(server: S
     assert raw.call("GET", f"/{bucket}/k").body == data
 
 
+@pytest.mark.system
 def test_presigned_urls_work_in_curl(s3: Any, bucket: str, tmp_path: Path) -> None:
     data = noise(200_000)
     (tmp_path / "up").write_bytes(data)
@@ -213,6 +214,7 @@ def test_a_head_that_arrives_byte_by_byte_is_understood(server: Server, bucket: 
         assert connection.answer("GET").status == 200
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("worker_class", "status"), [("lean", 200), ("gevent", 400)])
 def test_a_header_with_an_underscore_is_kept_as_it_is_or_refused(
     own_server: Callable[..., Server], worker_class: str, status: int
@@ -239,6 +241,7 @@ def test_every_answer_carries_request_ids(server: Server, bucket: str) -> None:
     assert f"<RequestId>{ids[2]}</RequestId>".encode() in answers[2].body
 
 
+@pytest.mark.system
 def test_accounts_own_their_buckets(own_server: Callable[..., Server]) -> None:
     server = own_server()
     other = server.client(server.create_account("other"))

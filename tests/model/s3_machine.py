@@ -27,7 +27,7 @@ from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import DeleteRequest, ReadSelection
-from tests.house import BytesBody, House, noise
+from tests.support.in_process_server import BytesBody, InProcessServer, noise
 
 KEYS = (b"a", b"a/1", b"a/2", b"a0", b"b")
 BODIES = (b"", b"x", b"four", noise(17_000, 1), noise(17_000, 2), noise(MIB, 3))
@@ -90,7 +90,7 @@ class S3Machine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.directory = Path(tempfile.mkdtemp(prefix="zapfs-model-"))
-        self.house = House(self.directory)
+        self.zapfs = InProcessServer(self.directory)
         self.model = Model()
         self.lockable = False
         self.uploads: dict[str, tuple[bytes, list[RequestedPart], bytes]] = {}
@@ -99,7 +99,7 @@ class S3Machine(RuleBasedStateMachine):
     @initialize(lockable=st.booleans())
     def begin(self, lockable: bool) -> None:
         self.lockable = lockable
-        self.house.buckets.create(self.house.call(), "bucket", NewBucket(object_lock=lockable))
+        self.zapfs.buckets.create(self.zapfs.call(), "bucket", NewBucket(object_lock=lockable))
         if lockable:
             self.model.versioning = Versioning.ENABLED
 
@@ -143,8 +143,8 @@ class S3Machine(RuleBasedStateMachine):
         refused = "PreconditionFailed" if only_new and self.model.current(key) is not None else ""
         wanted = WriteOptions(Attributes(), None, asked)
         incoming = UploadBody(BytesBody(body), NOTHING_DECLARED)
-        call = self.house.call()
-        stored = self.does(refused, lambda: self.house.objects.put(call, self.target(key), wanted, incoming, check))
+        call = self.zapfs.call()
+        stored = self.does(refused, lambda: self.zapfs.objects.put(call, self.target(key), wanted, incoming, check))
         if stored is not None:
             self.pushed(key, stored.version, body, asked)  # type: ignore[attr-defined]
 
@@ -152,12 +152,12 @@ class S3Machine(RuleBasedStateMachine):
         if lock == "HOLD":
             return ObjectLock(legal_hold=True)
         if isinstance(lock, tuple) and not isinstance(lock, ObjectLock):
-            return ObjectLock(lock[0], self.house.now_ms + lock[1] * 1000)
+            return ObjectLock(lock[0], self.zapfs.now_ms + lock[1] * 1000)
         return NO_LOCK
 
     @rule(key=keys)
     def delete(self, key: bytes) -> None:
-        removal = self.house.deleting.delete(self.house.call(), DeleteRequest(self.target(key)))
+        removal = self.zapfs.deleting.delete(self.zapfs.call(), DeleteRequest(self.target(key)))
         S3Machine.steps += 1
         if self.model.versioning is Versioning.OFF:
             assert removal.marker is None
@@ -170,9 +170,9 @@ class S3Machine(RuleBasedStateMachine):
     def delete_version(self, key: bytes, depth: int, bypass: bool) -> None:
         place = self.place_at(key, depth)
         entry = next((one for one in self.model.stack(key) if one.place == place), None)
-        locked = entry is not None and is_locked(entry.lock, self.house.now_ms, bypass)
+        locked = entry is not None and is_locked(entry.lock, self.zapfs.now_ms, bypass)
         wish = DeleteRequest(self.target(key, place), bypass=bypass)
-        done = self.does("AccessDenied" if locked else "", lambda: self.house.deleting.delete(self.house.call(), wish))
+        done = self.does("AccessDenied" if locked else "", lambda: self.zapfs.deleting.delete(self.zapfs.call(), wish))
         if done is not None:
             assert (done.removed is None) == (entry is None)  # type: ignore[attr-defined]
             self.model.take(key, place)
@@ -181,11 +181,11 @@ class S3Machine(RuleBasedStateMachine):
     def delete_many_versions(self, wanted: list[tuple[bytes, int]]) -> None:
         named = [(key, self.place_at(key, depth)) for key, depth in wanted]
         wishes = [DeleteRequest(self.target(key, place)) for key, place in named]
-        removals = self.house.deleting.delete_many(self.house.call(), wishes)
+        removals = self.zapfs.deleting.delete_many(self.zapfs.call(), wishes)
         S3Machine.steps += 1
         for (key, place), removal in zip(named, removals, strict=True):
             entry = next((one for one in self.model.stack(key) if one.place == place), None)
-            locked = entry is not None and is_locked(entry.lock, self.house.now_ms, False)
+            locked = entry is not None and is_locked(entry.lock, self.zapfs.now_ms, False)
             assert (removal.error is not None) == locked
             if not locked:
                 self.model.take(key, place)
@@ -193,8 +193,8 @@ class S3Machine(RuleBasedStateMachine):
     @rule(state=st.sampled_from([Versioning.ENABLED, Versioning.ENABLED, Versioning.SUSPENDED]))
     def set_versioning(self, state: Versioning) -> None:
         refused = "InvalidBucketState" if self.lockable and state is Versioning.SUSPENDED else ""
-        call = self.house.call()
-        self.does(refused, lambda: self.house.buckets.set_versioning(call, "bucket", "", state))
+        call = self.zapfs.call()
+        self.does(refused, lambda: self.zapfs.buckets.set_versioning(call, "bucket", "", state))
         if not refused:
             self.model.versioning = state
 
@@ -209,7 +209,7 @@ class S3Machine(RuleBasedStateMachine):
         else:
             refused = "InvalidRequest" if current and source == key else ""
         request = CopyRequest(self.target(source, place), ReadSelection(), self.target(key))
-        copied = self.does(refused, lambda: self.house.copying.copy(self.house.call(), request))
+        copied = self.does(refused, lambda: self.zapfs.copying.copy(self.zapfs.call(), request))
         if copied is not None and entry is not None and entry.body is not None:
             self.pushed(key, copied.version, entry.body)  # type: ignore[attr-defined]
 
@@ -224,9 +224,9 @@ class S3Machine(RuleBasedStateMachine):
         elif entry is None:
             refused = "NoSuchKey"
         else:
-            refused = "AccessDenied" if is_locked(entry.lock, self.house.now_ms, False) else ""
+            refused = "AccessDenied" if is_locked(entry.lock, self.zapfs.now_ms, False) else ""
         request = RenameRequest(self.target(key), source)
-        stored = self.does(refused, lambda: self.house.renaming.rename(self.house.call(), request))
+        stored = self.does(refused, lambda: self.zapfs.renaming.rename(self.zapfs.call(), request))
         if stored is None or entry is None or entry.body is None:
             return
         version: Version = stored.version  # type: ignore[attr-defined]
@@ -234,7 +234,7 @@ class S3Machine(RuleBasedStateMachine):
         if self.model.versioning is Versioning.OFF:
             self.model.take(source, NULL_VERSION_REF)
         else:
-            newest = self.house.store.newest(version.bucket_id, source)
+            newest = self.zapfs.store.newest(version.bucket_id, source)
             assert newest.delete_marker
             self.model.push(source, Entry(version_ref_of(newest), None, text=version_text(newest)))
 
@@ -245,9 +245,9 @@ class S3Machine(RuleBasedStateMachine):
         before = b"" if entry is None or entry.body is None else entry.body
         if len(before) > 8 * MIB:
             return
-        incoming, call = UploadBody(BytesBody(body), NOTHING_DECLARED), self.house.call()
+        incoming, call = UploadBody(BytesBody(body), NOTHING_DECLARED), self.zapfs.call()
         offset = len(before) + wrong
-        act = self.house.appends.append
+        act = self.zapfs.appends.append
         grown = self.does(
             "InvalidWriteOffset" if wrong else "",
             lambda: act(call, self.target(key), NO_WRITE_OPTIONS, incoming, offset),
@@ -257,14 +257,14 @@ class S3Machine(RuleBasedStateMachine):
 
     @rule(key=keys, body=bodies)
     def begin_upload(self, key: bytes, body: bytes) -> None:
-        upload = self.house.multipart.create(self.house.call(), self.target(key), NO_WRITE_OPTIONS, "", "")
+        upload = self.zapfs.multipart.create(self.zapfs.call(), self.target(key), NO_WRITE_OPTIONS, "", "")
         S3Machine.steps += 1
         self.uploads[upload.upload_id.hex()] = (key, [self.send_part(key, upload.upload_id.hex(), body)], body)
 
     def send_part(self, key: bytes, upload_id: str, body: bytes) -> RequestedPart:
         target = UploadTarget(self.target(key), upload_id)
-        stored = self.house.multipart.upload_part(
-            self.house.call(), target, 1, UploadBody(BytesBody(body), NOTHING_DECLARED)
+        stored = self.zapfs.multipart.upload_part(
+            self.zapfs.call(), target, 1, UploadBody(BytesBody(body), NOTHING_DECLARED)
         )
         return RequestedPart(1, stored.part.etag)
 
@@ -282,12 +282,12 @@ class S3Machine(RuleBasedStateMachine):
         upload_id = sorted(self.uploads)[which % len(self.uploads)]
         key, requested, body = self.uploads.pop(upload_id)
         target = UploadTarget(self.target(key), upload_id)
-        stored = self.house.multipart.complete(self.house.call(), target, requested, None)
+        stored = self.zapfs.multipart.complete(self.zapfs.call(), target, requested, None)
         S3Machine.steps += 1
         self.pushed(key, stored.version, body)
         if again:
-            assert self.house.multipart.complete(self.house.call(), target, requested, None) == stored
-        self.does("NoSuchUpload", lambda: self.house.multipart.abort(self.house.call(), target))
+            assert self.zapfs.multipart.complete(self.zapfs.call(), target, requested, None) == stored
+        self.does("NoSuchUpload", lambda: self.zapfs.multipart.abort(self.zapfs.call(), target))
 
     @precondition(lambda self: self.uploads)
     @rule(which=st.integers(0, 3))
@@ -295,15 +295,15 @@ class S3Machine(RuleBasedStateMachine):
         upload_id = sorted(self.uploads)[which % len(self.uploads)]
         key = self.uploads.pop(upload_id)[0]
         target = UploadTarget(self.target(key), upload_id)
-        self.does("", lambda: self.house.multipart.abort(self.house.call(), target))
+        self.does("", lambda: self.zapfs.multipart.abort(self.zapfs.call(), target))
 
     @rule(seconds=st.integers(1, 40))
     def time_goes_by(self, seconds: int) -> None:
-        self.house.later(seconds)
+        self.zapfs.later(seconds)
 
     @rule()
     def collect(self) -> None:
-        self.house.gc.run()
+        self.zapfs.gc.run()
 
     # --- what must hold after every step
 
@@ -319,7 +319,7 @@ class S3Machine(RuleBasedStateMachine):
             assert body == entry.body
 
     def read(self, key: bytes, place: VersionRef | None) -> bytes:
-        read = self.house.objects.get(self.house.call(), self.target(key, place), ReadSelection())
+        read = self.zapfs.objects.get(self.zapfs.call(), self.target(key, place), ReadSelection())
         assert read.pieces is not None
         try:
             return b"".join(bytes(piece) for piece in read.pieces)
@@ -330,7 +330,7 @@ class S3Machine(RuleBasedStateMachine):
     def every_current_version_is_the_newest_that_is_no_marker(self) -> None:
         if not self.model.stacks:
             return
-        listed = self.house.listing.objects(self.house.call(), "bucket", "", ListingQuery()).items
+        listed = self.zapfs.listing.objects(self.zapfs.call(), "bucket", "", ListingQuery()).items
         expected = [(key, entry.body) for key in KEYS if (entry := self.model.current(key)) is not None]
         assert [version.key for version in listed] == [key for key, _ in expected]
         for key, body in expected:
@@ -341,7 +341,7 @@ class S3Machine(RuleBasedStateMachine):
         rows, prefixes, after, marker = [], [], b"", ""
         while True:
             query = ListingQuery(prefix, b"/" if delimited else b"", after, limit)
-            found = self.house.listing.versions(self.house.call(), "bucket", "", query, marker)
+            found = self.zapfs.listing.versions(self.zapfs.call(), "bucket", "", query, marker)
             assert len(found.page.items) + len(found.page.prefixes) <= limit
             rows += [
                 (version.key, version_text(version), version.delete_marker, latest)
@@ -372,26 +372,26 @@ class S3Machine(RuleBasedStateMachine):
     def teardown(self) -> None:
         """Nothing is damaged, and nothing is left of what is deleted."""
         try:
-            self.house.check()
+            self.zapfs.check()
             self.end()
         finally:
-            self.house.close()
+            self.zapfs.close()
             shutil.rmtree(self.directory)
 
     def end(self) -> None:
-        self.house.later(3600)
+        self.zapfs.later(3600)
         if not self.model.versioning:
             return
         for upload_id in list(self.uploads):
             key = self.uploads[upload_id][0]
-            self.house.multipart.abort(self.house.call(), UploadTarget(self.target(key), upload_id))
+            self.zapfs.multipart.abort(self.zapfs.call(), UploadTarget(self.target(key), upload_id))
         for key, stack in self.model.stacks.items():
             for entry in stack:
                 if not entry.lock.legal_hold:
-                    self.house.deleting.delete(self.house.call(), DeleteRequest(self.target(key, entry.place)))
+                    self.zapfs.deleting.delete(self.zapfs.call(), DeleteRequest(self.target(key, entry.place)))
         if any(entry.lock.legal_hold for stack in self.model.stacks.values() for entry in stack):
             return
         for _ in range(3):
-            self.house.gc.run()
-            self.house.later(400)
-        assert self.house.blob_count() == 0
+            self.zapfs.gc.run()
+            self.zapfs.later(400)
+        assert self.zapfs.blob_count() == 0

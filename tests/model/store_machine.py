@@ -31,9 +31,9 @@ from app.core.model import (
 )
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import Append, Commit, Completion, PartCommit
-from tests.contract.metadata import BUCKET, OWNER, bucket, chunk, inline, marker, new_id, part, upload, version
 from tests.model.stacks import Stacks, held
 from tests.model.stores import count, opened
+from tests.support.metadata_values import BUCKET, OWNER, bucket, chunk, inline, marker, new_id, part, upload, version
 
 KEYS = st.sampled_from([b"a", b"key", b"\xff"])
 CHUNKS = st.lists(st.sampled_from(["x", "y", "z"]), min_size=1, max_size=3)

@@ -6,7 +6,7 @@ from pathlib import Path
 from app.adapters.metadata.mysql import MysqlStore
 from app.adapters.metadata.store import SqliteStore, SqlStore
 from migrations.run import migrate_sqlite
-from tests import sql_server
+from tests.support import sql_server
 
 
 def opened(directory: Path) -> SqlStore:

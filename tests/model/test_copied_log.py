@@ -21,18 +21,19 @@ from typing import Any
 import gevent
 import pytest
 
-from app.adapters.metadata import log_copy, sqlite
-from app.adapters.metadata.copy_check import verify_database
-from app.adapters.metadata.inspection import inspect_database
-from app.adapters.metadata.log_copy import LogCopy
-from app.adapters.metadata.log_files import DATABASE, LogFiles
-from app.adapters.metadata.page_sums import PageSums
+from app.adapters.metadata import sqlite
 from app.adapters.metadata.store import SqliteStore
-from app.adapters.server_copy.link import COMPLETE, CopyLink, read_link
-from app.adapters.server_copy.witness import read_evidence
-from roles import standbys
-from roles.standbys import Target
-from tests.stopped_server import Machine
+from app.adapters.standby import log_copy
+from app.adapters.standby.copy_check import verify_database
+from app.adapters.standby.inspection import inspect_database
+from app.adapters.standby.link import COMPLETE, CopyLink, read_link
+from app.adapters.standby.log_copy import LogCopy
+from app.adapters.standby.log_files import DATABASE, LogFiles
+from app.adapters.standby.page_sums import PageSums
+from app.adapters.standby.witness import read_evidence
+from roles.database import standbys
+from roles.database.standbys import Target
+from tests.support.stopped_server import Machine
 
 CLIENTS = 3
 ROUNDS = 4
@@ -169,6 +170,7 @@ class World:
         return found
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seed", range(3))
 def test_a_standby_has_every_acknowledged_change_and_at_most_one_more_of_each_client(tmp_path, monkeypatch, seed):
     world = World(tmp_path, seed, monkeypatch)

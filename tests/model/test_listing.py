@@ -64,6 +64,7 @@ queries = st.builds(
 )
 
 
+@pytest.mark.system
 @settings(max_examples=1500, deadline=None)
 @given(keys, queries)
 def test_a_page_is_what_a_naive_listing_gives(keys: list[bytes], query: ListingQuery) -> None:

@@ -2,9 +2,12 @@
 
 import os
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.model.s3_machine import S3Machine
+
+pytestmark = pytest.mark.system
 
 STEPS_PER_EXAMPLE = 40
 MORE = int(os.environ.get("ZAPFS_MODEL_STEPS", "0"))  # set by tests/model/__main__.py, with a seed

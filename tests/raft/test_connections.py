@@ -173,5 +173,5 @@ def test_an_address_that_leads_to_another_node_is_logged_once(node, monkeypatch,
         connection.sendall(frame(hello("m1", node)))
         assert all(dials.acquire(timeout=5) for _ in range(5))
     assert [record.getMessage() for record in caplog.records if "leads" in record.getMessage()] == [
-        "the address of m1 leads to node m0; if that one replaced it, remove m1"
+        "the address of m1 leads to node m0; if that node replaced it, remove m1"
     ]

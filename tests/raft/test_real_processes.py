@@ -9,6 +9,8 @@ import pytest
 from app.adapters.raft.node import EXIT_DISK
 from tests.raft.process import Member, addresses, leader_of
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def members(tmp_path):

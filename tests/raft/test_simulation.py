@@ -8,6 +8,7 @@ import pytest
 from tests.raft.judge import Violation
 from tests.raft.mutants import MUTANTS, mutated
 from tests.raft.schedule import run
+from tests.support.seeds import seeds
 from tests.tidy.source import ROOT
 
 SEEDS_THAT_NOTICE = {
@@ -26,7 +27,7 @@ def test_the_library_as_released_diverges_on_a_slow_network():
     assert [line.split()[3] for line in shown.splitlines()] == ["diverges"] * 3
 
 
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", seeds(50, quick=5))
 def test_no_acknowledged_command_is_lost_and_no_two_machines_differ(seed):
     world = run(seed)
     assert len(world.judge.acknowledged) > 20

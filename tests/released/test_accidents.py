@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from roles.data_dir import InvalidSetting
-from tests.stopped_server import Machine
+from roles.node.data_dir import InvalidSetting
+from tests.support.stopped_server import Machine
+
+pytestmark = pytest.mark.system
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/data.tar.xz"))
 DAMAGE = {

@@ -17,9 +17,9 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.adapters.cluster.state_machine import ControlStateMachine
 from app.core.cluster import Create, User, apply
-from tests.archive import unpack_archive
-from tests.integration.openapi_calls import ask
-from tests.integration.server import Server
+from tests.support.admin_api import ask
+from tests.support.archive import unpack_archive
+from tests.support.server import Server
 
 METRICS_TOKEN = "a-token-for-the-scraper-0123456789"
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/data.tar.xz"))
@@ -44,7 +44,7 @@ class Stored(NamedTuple):
 
 
 STORED = [Stored(release, "data") for release in RELEASES] + [
-    Stored(release, "disks", lost)
+    pytest.param(Stored(release, "disks", lost), marks=pytest.mark.system)
     for release in RELEASES
     if (release / "disks.tar.xz").exists()
     for lost in (False, True)

@@ -1,5 +1,6 @@
 """The root file system that all hosts begin with: Debian 12, made once and kept outside the clone."""
 
+import hashlib
 import os
 import shutil
 import subprocess
@@ -12,9 +13,10 @@ PACKAGES: Final = (
     "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,sudo,acl,python3,python3-apt,iproute2,ca-certificates,"
     "procps,kmod,curl,rsync,e2fsprogs,"
     # What playbooks install, because hosts under test have no way to a registry.
-    "python3-venv,mariadb-server,python3-pymysql,haproxy,nginx-light,nftables,xfsprogs"
+    "python3-venv,mariadb-server,python3-pymysql,haproxy,nginx-light,nftables,xfsprogs,"
+    "galera-4,mariadb-backup,socat,openssl,keepalived"
 )
-SERVICES: Final = ("mariadb.service", "mariadb.socket", "haproxy", "nginx", "nftables")
+SERVICES: Final = ("mariadb.service", "mariadb.socket", "haproxy", "keepalived", "nginx", "nftables")
 """Installed, and not running on a fresh host."""
 
 
@@ -24,7 +26,8 @@ def root() -> Path:
     if ready:
         return Path(ready).resolve(strict=True)
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "zapfs")
-    made = cache / "debian-12"
+    # A changed package list gets a new root.
+    made = cache / f"debian-12-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:12]}"
     if not made.exists():
         _make(made)
     return made

@@ -29,6 +29,10 @@ USER: Final = "debian"
 """Logs in by the run's key and may use sudo, as on a provider's image. So may root."""
 BOOT_SECONDS_MAX: Final = 120
 STOP_SECONDS_MAX: Final = 40
+FSTAB_UNIT: Final = (
+    "[Unit]\nDefaultDependencies=no\nBefore=local-fs.target\n[Service]\nType=oneshot\nExecStart=-/bin/mount --all\n"
+)
+"""In a container, systemd ignores the block devices in /etc/fstab, which a real host mounts when it boots."""
 
 
 def call(*command: str | Path, check: bool = True) -> str:
@@ -87,6 +91,8 @@ class Host:
             keys = self._write(f"{home}/.ssh/authorized_keys", self.run.key.with_suffix(".pub").read_text(), 0o600)
             for path in (keys.parent, keys):
                 os.chown(path, owner, owner)
+        self._write("etc/systemd/system/fstab.service", FSTAB_UNIT)
+        self._write("etc/systemd/system/local-fs.target.d/fstab.conf", "[Unit]\nWants=fstab.service\n")
         for number in range(disks):
             image = self.folder / f"disk-{number}"
             with image.open("wb") as file:
@@ -127,7 +133,9 @@ class Host:
             self.kill()
 
     def kill(self) -> None:
-        """A power cut, as far as processes go: nothing of the host runs on."""
+        """A power cut for the processes and the network. Data that was written but not flushed survives."""
+        # Otherwise the peers would see the kernel close the connections of the killed processes.
+        self.run.call("ip", "link", "delete", f"vb-{self.name}", check=False)
         for pid in self._processes():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
@@ -243,6 +251,13 @@ class Run:
             host.start()
         self.wait(booted)
         return booted
+
+    def kill(self, hosts: Sequence[Host]) -> None:
+        """A power cut of several hosts at the same moment."""
+        self.call("ip", "link", "set", "br0", "down")
+        for host in hosts:
+            host.kill()
+        self.call("ip", "link", "set", "br0", "up")
 
     def wait(self, hosts: Sequence[Host]) -> None:
         """Returns when systemd has finished booting on each of them."""

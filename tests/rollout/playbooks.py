@@ -10,8 +10,8 @@ from typing import Any
 
 import yaml
 
-from tests.integration.server import ROOT
 from tests.rollout.hosts import USER, Host, Run
+from tests.support.server import ROOT
 
 PLAYBOOKS = ROOT / "ansible"
 
@@ -24,6 +24,7 @@ class Inventory:
     ) -> None:
         self.run = run
         self.folder = folder or run.folder / "inventory"
+        self.playbooks = PLAYBOOKS
         self.variables: dict[str, Any] = variables
         self.write(groups)
 
@@ -41,6 +42,7 @@ class Inventory:
         connection = {
             "ansible_user": USER,
             "ansible_ssh_common_args": options,
+            "ansible_timeout": 120,  # all hosts share this machine's processors
             # Hosts of other runs have the same addresses.
             "ansible_control_path_dir": str(self.run.folder / "ssh"),
         }
@@ -69,7 +71,7 @@ class Inventory:
         environment = os.environ | {"ANSIBLE_FORCE_COLOR": "0", "ANSIBLE_HOME": str(self.folder / ".ansible")}
         done = subprocess.run(
             command,
-            cwd=PLAYBOOKS,
+            cwd=self.playbooks,
             env=environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -77,6 +79,8 @@ class Inventory:
             check=False,
         )
         played = Played(done.returncode, done.stdout + done.stderr)
+        with (self.folder / "played.log").open("a") as log:
+            log.write(played.text)
         assert not check or played.code == 0, played.text
         return played
 

@@ -5,15 +5,15 @@ import os
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.integration.server import ROOT
 from tests.rollout import debian
 from tests.rollout.hosts import Run
+from tests.support import waiting
+from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(3600)  # building takes minutes
 
@@ -21,6 +21,7 @@ DOCKER = ROOT / "deploy" / "docker"
 BIN = Path(sys.executable).parent
 PROGRAMS = """\
 FROM localhost/debian
+RUN find /var/lib/mysql -mindepth 1 -delete && usermod --non-unique --uid 999 mysql
 COPY start /start
 ENTRYPOINT ["/start"]
 """
@@ -30,6 +31,7 @@ START = """\
 set -eu
 [ -n "${MARIADB_DATABASE:-}" ] || exec haproxy -W -db -f /usr/local/etc/haproxy/haproxy.cfg
 cd /var/lib/mysql
+chown -R 999:999 .
 [ -d mysql ] || mariadb-install-db --user=mysql --datadir="$PWD" >/dev/null
 cat >/tmp/init.sql <<END
 CREATE DATABASE IF NOT EXISTS $MARIADB_DATABASE;
@@ -37,6 +39,7 @@ CREATE USER IF NOT EXISTS $MARIADB_USER IDENTIFIED BY '$(cat "$MARIADB_PASSWORD_
 GRANT ALL ON $MARIADB_DATABASE.* TO $MARIADB_USER;
 END
 chmod 644 /tmp/init.sql
+mkdir -p /run/mysqld && chown mysql /run/mysqld
 exec mariadbd --no-defaults --user=mysql --datadir="$PWD" --init-file=/tmp/init.sql "$@"
 """
 STORAGE = '[storage]\ndriver = "overlay"\nrunroot = "{0}/run"\ngraphroot = "{0}/storage"\n'
@@ -67,6 +70,7 @@ class Engine:
             "CONTAINERS_STORAGE_CONF": str(self.folder / "storage.conf"),
             "CONTAINERS_CONF": str(self.folder / "containers.conf"),
             "ZAPFS_IMAGE": "localhost/zapfs",
+            "ZAPFS_DATABASE_IMAGE": "localhost/zapfs-database",
             "MARIADB_IMAGE": "localhost/programs",
             "HAPROXY_IMAGE": "localhost/programs",
             "AWS_ENDPOINT_URL": "http://127.0.0.1:8082",
@@ -114,6 +118,8 @@ class Engine:
         self.call(*build, "-t", "localhost/programs", programs, inside=False)
         base = ("--build-arg", "BASE=localhost/debian")
         self.call(*build, *base, "-f", DOCKER / "Dockerfile", "-t", "localhost/zapfs", ROOT, inside=False)
+        database = ("--target=database", "-t", "localhost/zapfs-database")
+        self.call(*build, *base, "-f", DOCKER / "Dockerfile", *database, ROOT, inside=False)
 
     def remove(self) -> None:
         self.podman("rm", "--all", "--force", "--time=0", "--volumes", check=False)
@@ -131,10 +137,7 @@ def engine(run: Run) -> Iterator[Engine]:
 
 
 def until(holds: Callable[[], bool], what: str, seconds: float = 600) -> None:
-    end = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < end, f"{what} within {seconds} s"
-        time.sleep(0.5)
+    waiting.wait_until(holds, seconds, describe=lambda: what, interval_s=0.5)
 
 
 def test_the_image_serves_with_no_rights_and_keeps_what_it_stored(engine: Engine) -> None:
@@ -142,7 +145,7 @@ def test_the_image_serves_with_no_rights_and_keeps_what_it_stored(engine: Engine
     limits = ("--cpus=1", "--memory=1g", "--publish=127.0.0.1:8082:8082")
     engine.podman("run", "--detach", "--name=one", *rights, *limits, "localhost/zapfs")
     until(lambda: engine.podman("exec", "one", "zapfs", "health", check=False) == "ready\n", "ready")
-    assert "(1 workers" in engine.podman("logs", "one"), "the limit of processors counts, not the machine's"
+    assert "(1 worker," in engine.podman("logs", "one"), "the limit of processors counts, not the machine's"
     root = dict(
         line.split("=", 1) for line in engine.podman("exec", "one", "cat", "/data/secrets/root-credentials").split()
     )
@@ -179,29 +182,95 @@ def test_the_compose_file_of_one_machine_serves(engine: Engine) -> None:
     engine.call(*compose, "down")
 
 
+class Project:
+    """A copy of the Compose cluster with new secrets."""
+
+    def __init__(self, engine: Engine, name: str) -> None:
+        self._engine = engine
+        self._name = name
+        self.folder = engine.folder / name
+        shutil.copytree(DOCKER, self.folder, ignore=shutil.ignore_patterns("secrets", ".env"))
+        engine.call(self.folder / "make-secrets")
+        engine.sign_as(*(self.secret(f"root_{each}_key") for each in ("access", "secret")))
+
+    def secret(self, name: str) -> str:
+        return (self.folder / "secrets" / name).read_text().strip()
+
+    def compose(self, *words: str) -> None:
+        self._engine.call("podman-compose", f"--project-name={self._name}", "-f", self.folder / "cluster.yaml", *words)
+
+    def container(self, service: str) -> str:
+        return f"{self._name}_{service}_1"
+
+    def wait_for_s3(self, what: str) -> None:
+        """Wait until a request that needs the database succeeds."""
+        until(
+            lambda: self._responds() and "error" not in self._engine.call(BIN / "aws", "s3", "ls", check=False).lower(),
+            what,
+        )
+
+    def wait_for_members(self) -> None:
+        self._engine.podman("exec", self.container("database"), "zapfs", "database", "members", "--wait=600")
+
+    def wait_for_log(self, service: str, text: str) -> None:
+        until(lambda: text in self._engine.podman("logs", self.container(service), check=False), text)
+
+    def _responds(self) -> bool:
+        curl = ("curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "http://127.0.0.1:8082")
+        return self._engine.call(*curl, check=False) == "403"
+
+
 def test_the_cluster_of_the_compose_file_survives_the_end_of_its_nodes_and_of_all(engine: Engine) -> None:
-    folder = engine.folder / "docker"
-    shutil.copytree(DOCKER, folder, ignore=shutil.ignore_patterns("secrets"))
-    engine.call(folder / "make-secrets")
-    engine.sign_as(*((folder / "secrets" / f"root_{each}_key").read_text().strip() for each in ("access", "secret")))
-    compose = ("podman-compose", "--project-name=cluster", "-f", folder / "cluster.yaml")
-
-    def serves() -> bool:
-        code = engine.call("curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "http://127.0.0.1:8082", check=False)
-        return code == "403"
-
-    engine.call(*compose, "up", "--detach")
-    until(serves, "S3 of a new cluster")
+    project = Project(engine, "cluster")
+    project.compose("up", "--detach")
+    project.wait_for_s3("S3 of a new cluster")
+    project.wait_for_members()
     engine.aws("mb", "s3://first")
-    engine.aws("cp", "--no-progress", ROOT / "README.md", "s3://first/before")
-    for service in ("file-2", "manager-3", "gateway-1"):
-        engine.podman("kill", f"cluster_{service}_1")
-    until(serves, "S3 without some nodes")
-    engine.aws("cp", "--no-progress", ROOT / "CHANGELOG.md", "s3://first/meanwhile")
+    engine.aws("cp", "--no-progress", ROOT / "CHANGELOG.md", "s3://first/before")
+    status = ("exec", project.container("manager-1"), "zapfs", "admin", "cluster", "status")
+    until(lambda: "required by all" in engine.podman(*status, check=False), "TLS between the nodes")
+    until(lambda: bool(engine.podman("exec", project.container("gateway-2"), "ls", "/backups")), "a database backup")
+    for service in ("file-2", "manager-3", "gateway-1", "database"):
+        engine.podman("kill", project.container(service))
+    project.wait_for_s3("S3 without some nodes")
+    engine.aws("cp", "--no-progress", ROOT / "LICENSE", "s3://first/meanwhile")
 
-    engine.call(*compose, "down")
+    project.compose("down")
     assert engine.podman("ps", "--all", "--quiet") == ""
-    engine.call(*compose, "up", "--detach")
-    until(serves, "S3 after a stop of all")
-    assert engine.aws("cp", "s3://first/before", "-") == (ROOT / "README.md").read_text()
-    assert engine.aws("cp", "s3://first/meanwhile", "-") == (ROOT / "CHANGELOG.md").read_text()
+    project.compose("up", "--detach")
+    project.wait_for_s3("S3 after a stop of all")
+    assert engine.aws("cp", "s3://first/before", "-") == (ROOT / "CHANGELOG.md").read_text()
+    assert engine.aws("cp", "s3://first/meanwhile", "-") == (ROOT / "LICENSE").read_text()
+    project.compose("down")
+
+
+def test_a_project_with_one_database_server_keeps_it_until_it_is_converted(engine: Engine) -> None:
+    project = Project(engine, "old")
+    settings, url = project.folder / ".env", project.folder / "secrets/metadata_url"
+    members_url = url.read_text()
+    settings.unlink()
+    url.write_text(f"mysql://zapfs:{project.secret('mariadb_password')}@database:3306/zapfs")
+    project.compose("up", "--detach")
+    project.wait_for_s3("S3 with one database server")
+    assert "database-2" not in engine.podman("ps", "--all", "--format={{.Names}}")
+    engine.aws("mb", "s3://first")
+    engine.aws("cp", "--no-progress", ROOT / "CHANGELOG.md", "s3://first/before")
+    project.compose("down", "--timeout=60")
+
+    settings.write_text("DATABASE=replicated\n")
+    project.compose("up", "--detach", "--no-deps", "database")
+    project.wait_for_log("database", "contains the database of a single MariaDB server")
+    engine.podman("rm", "--force", "--time=0", project.container("database"))
+
+    settings.write_text("DATABASE=replicated\nCONVERT_DATABASE=true\n")
+    url.write_text(members_url)
+    project.compose("up", "--detach")
+    project.wait_for_members()
+    project.wait_for_s3("S3 after the conversion")
+    assert engine.aws("cp", "s3://first/before", "-") == (ROOT / "CHANGELOG.md").read_text()
+    project.compose("down")
+
+    settings.unlink()
+    project.compose("up", "--detach", "--no-deps", "database")
+    project.wait_for_log("database", "ibdata1")  # the single server fails instead of creating an empty database
+    project.compose("down")

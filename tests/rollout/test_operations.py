@@ -3,60 +3,21 @@
 The tests build on each other in their order: each finds the cluster that the ones before it left.
 """
 
-import json
-import os
 import re
 import shutil
-import subprocess
 import sys
-import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.integration.server import ROOT
+from tests.rollout.cluster import ask, clients, wheelhouse
 from tests.rollout.hosts import Host, Run, call
 from tests.rollout.playbooks import Inventory
+from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(7200)
 ENDPOINT = "http://10.77.0.11"
-
-
-@contextmanager
-def clients(inventory: Inventory) -> Iterator[dict[str, int]]:
-    """Write and read meanwhile. What they counted is in the dictionary afterwards; no request may fail."""
-    secrets = inventory.secrets
-    credentials = {
-        "AWS_ACCESS_KEY_ID": secrets["zapfs_root_access_key"],
-        "AWS_SECRET_ACCESS_KEY": secrets["zapfs_root_secret_key"],
-        "AWS_DEFAULT_REGION": "us-east-1",
-    }
-    command = [*inventory.run.inside, sys.executable, "-m", "tests.rollout.load", ENDPOINT]
-    counts: dict[str, int] = {}
-    with subprocess.Popen(
-        command,
-        cwd=ROOT,
-        env=os.environ | credentials,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
-        assert process.stdout
-        process.stdout.readline()
-        begin = time.monotonic()
-        try:
-            yield counts
-        finally:
-            said, errors = process.communicate("")
-    counts.update(json.loads(said))
-    print(f"{time.monotonic() - begin:.0f} s: {counts}")
-    assert counts["read at the end"] > 0
-    assert "failed" not in counts, errors
-    assert "wrong" not in counts
 
 
 def make_release(folder: Path, version: str, more: str = "") -> Path:
@@ -68,18 +29,11 @@ def make_release(folder: Path, version: str, more: str = "") -> Path:
         shutil.copy(ROOT / name, tree)
     project = re.sub(r'^version = ".*"', f'version = "{version}"', (ROOT / "pyproject.toml").read_text(), flags=re.M)
     (tree / "pyproject.toml").write_text(project)
-    with (tree / "app/cli/cluster_manager.py").open("a") as program:
+    with (tree / "app/cli/serve/cluster_manager.py").open("a") as program:
         program.write(more)
     shutil.copytree(ROOT / "build/wheelhouse", wheelhouse, ignore=shutil.ignore_patterns("zapfs-*"))
     call(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", wheelhouse, tree)
     return wheelhouse
-
-
-def ask(host: Host, command: str) -> Mapping[str, Any]:
-    """The answer to `zapfs admin cluster`, as root on a manager gets it."""
-    settings = "ZAPFS_CONFIG=/etc/zapfs/manager.toml ZAPFS_IAM_MASTER_KEY_FILE=/etc/zapfs/credentials/iam_master_key"
-    answer: Mapping[str, Any] = json.loads(host.ssh(f"{settings} zapfs admin cluster {command} --json"))
-    return answer
 
 
 def groups(*hosts: Host) -> Mapping[str, list[Host]]:
@@ -91,8 +45,7 @@ def groups(*hosts: Host) -> Mapping[str, list[Host]]:
 
 @pytest.fixture(scope="module")
 def cluster(run: Run) -> Inventory:
-    if not list(ROOT.glob("build/wheelhouse/zapfs-*.whl")):
-        call("make", "-C", ROOT, "wheelhouse")
+    wheelhouse()
     inventory = Inventory(run, groups(*run.boot(3, disks=1)))
     inventory.play("site.yml")
     return inventory
@@ -102,7 +55,7 @@ def test_an_upgrade_fails_no_request(cluster: Inventory, tmp_path: Path) -> None
     release = make_release(tmp_path, "90.1")
     cluster.variables["zapfs_wheelhouse"] = str(release)
     cluster.write(groups(*cluster.run.hosts))
-    with clients(cluster):
+    with clients(cluster, ENDPOINT):
         cluster.play("upgrade.yml")
     assert set(ask(cluster.run.hosts[0], "status")["releases"].values()) == {"90.1"}
     assert cluster.play("upgrade.yml").changes == []
@@ -111,11 +64,11 @@ def test_an_upgrade_fails_no_request(cluster: Inventory, tmp_path: Path) -> None
 def test_a_release_that_does_not_start_is_taken_back(cluster: Inventory, tmp_path: Path) -> None:
     broken = "\n\ndef run(settings: Settings) -> int:\n    raise SystemExit('it cannot start')\n"
     release = make_release(tmp_path, "90.2", broken)
-    with clients(cluster):
+    with clients(cluster, ENDPOINT):
         played = cluster.play("upgrade.yml", "-e", f"zapfs_wheelhouse={release}", check=False)
     assert played.code != 0
     assert re.search(
-        r"h1: zapfs-manager does not start with 90\.2-\w+: it cannot start. It runs again with 90\.1-", played.text
+        r"h1: zapfs-manager does not start with 90\.2-\w+: it cannot start. It was rolled back to 90\.1-", played.text
     )
     for host in cluster.run.hosts:
         assert "/90.1-" in host.ssh("readlink /opt/zapfs/.venv")
@@ -127,7 +80,7 @@ def test_a_new_host_takes_the_place_of_a_dead_one(cluster: Inventory) -> None:
     dead.kill()
     [new] = cluster.run.boot(1, disks=1)
     cluster.write(groups(first, second, new))
-    with clients(cluster):
+    with clients(cluster, ENDPOINT):
         cluster.play("replace.yml", "-e", f"lost={dead.name}")
     managers, status = ask(first, "manager list")["managers"], ask(first, "status")
     assert sorted(manager["node_id"] for manager in managers) == ["manager-h1", "manager-h2", "manager-h4"]
@@ -143,7 +96,7 @@ def test_a_host_that_is_added_gets_its_share(cluster: Inventory) -> None:
     managers = [host for host in cluster.run.hosts if host.name != "h3"]
     [new] = cluster.run.boot(1, disks=1)
     cluster.write(groups(*managers) | {group: [*managers, new] for group in ("file_hosts", "gateways")})
-    with clients(cluster):
+    with clients(cluster, ENDPOINT):
         cluster.play("add.yml")
     [device] = [each for each in ask(managers[0], "devices")["devices"] if each["node_id"] == f"file-{new.name}"]
     assert (device["state"], device["fragments"] > 0) == ("in", True)

@@ -6,12 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.server import ROOT
 from tests.rollout.hosts import Host, Run, call
 from tests.rollout.playbooks import Inventory
+from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(7200)
 BALANCER = "10.77.0.11"
+PUBLIC = ("zapfs_root_access_key", "zapfs_node_tls")
+"""Entries of the secrets file that are not secret."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -77,7 +79,7 @@ def test_three_fresh_hosts_become_a_cluster(run: Run, tmp_path: Path) -> None:
     closed = [port for port in (22, 443, 3306, 8050, 8051, 8060, 8081, 8082, 8085) if not answers(run, port)]
     assert closed == [3306, 8050, 8051, 8060, 8081, 8082, 8085]
     logged = "".join(host.ssh("journalctl --no-pager --output=cat; ps -eo args") for host in hosts)
-    assert [name for name, secret in inventory.secrets.items() if secret in logged and "access_key" not in name] == []
+    assert [name for name, secret in inventory.secrets.items() if secret in logged and name not in PUBLIC] == []
 
     again = inventory.play("site.yml")
     assert again.changes == []
@@ -87,7 +89,7 @@ def test_three_fresh_hosts_become_a_cluster(run: Run, tmp_path: Path) -> None:
     (inventory.folder / "group_vars/zapfs_vault.yml").rename(inventory.folder / "lost")
     refused = inventory.play("site.yml", check=False)
     assert refused.code != 0
-    assert "Bring that file back from its copy" in refused.text
+    assert "Restore that file from your backup" in refused.text
     assert set(refused.changed.values()) == {0}
     assert not (inventory.folder / "group_vars/zapfs_vault.yml").exists()
     for host in hosts:  # the next test needs the processors
@@ -118,5 +120,5 @@ def test_a_single_machine_serves_from_its_disk(run: Run, tmp_path: Path) -> None
 
     inventory.variables["zapfs_server_settings"] = {"log_level": "warning"}
     inventory.write({"servers": [host]})
-    assert inventory.play("site.yml").changes == ["service : Write the settings", "service : Restart it"]
+    assert inventory.play("site.yml").changes == ["service : Write the settings", "service : Restart the service"]
     assert "sent" in inventory.aws("s3", "ls", "first", endpoint=f"http://{host.address}:8082")

@@ -1,4 +1,4 @@
-"""The one list of what may be larger than the house allows, each with its reason and the size it must not outgrow.
+"""Exemptions from the size limits and other rules, each with its reason and the size that it must not exceed.
 
 It only shrinks: an entry larger than what it exempts, or for something that is fine by now, fails the tests.
 """
@@ -17,11 +17,14 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
         frozenset({"os.urandom", "time.monotonic"}),
         "its mark needs a value no other process would choose, and its memory an end; neither reaches a stored byte",
     ),
-    "app/adapters/metadata/log_copy.py": (
+    "app/adapters/standby/log_copy.py": (
         frozenset({"time.monotonic"}),
         "bounds the wait for standbys; it dates nothing",
     ),
     "app/adapters/metadata/mysql.py": (frozenset({"time.monotonic"}), "ends what it remembers; it dates nothing"),
+    "app/adapters/metadata/mysql_pool.py": (frozenset({"time.monotonic"}), "times connections; it dates nothing"),
+    "app/adapters/metadata/mysql_writer.py": (frozenset({"time.monotonic"}), "delays a takeover; it dates nothing"),
+    "app/adapters/cluster/local.py": (frozenset({"time.monotonic"}), "limits how often it checks; it dates nothing"),
     "app/services/context.py": (frozenset({"time.perf_counter"}), "measures stages; it dates nothing"),
     "app/services/s3/objects.py": (frozenset({"time.perf_counter"}), "measures a stage; it dates nothing"),
     "app/services/storage/writer.py": (
@@ -36,6 +39,6 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
 """path -> what it may reach for although it lies below roles/, and why"""
 
 SKIPS: dict[str, str] = {
-    "tests/integration/test_applications.py": "s3fs needs FUSE, which containers lack; CI has it, and fails on skips",
+    "tests/system/test_applications.py": "s3fs needs FUSE, which containers lack; CI has it, and fails on skips",
 }
 """path of a test file -> reason"""

@@ -64,7 +64,7 @@ def test_every_bound_is_used():
 
 
 def test_every_requirement_is_pinned_exactly():
-    for file in ("requirements.txt", "tests/requirements.txt"):
+    for file in ("requirements.txt", "tests/requirements-quick.txt", "tests/requirements.txt"):
         for line in (ROOT / file).read_text().splitlines():
             if line and not line.startswith(("#", "-r ")):
                 assert re.fullmatch(r"[A-Za-z0-9_.-]+==[A-Za-z0-9_.]+", line), f"{file}: {line}"
@@ -126,5 +126,5 @@ def test_the_package_says_the_version_the_changelog_is_at():
 
 def test_make_without_a_word_shows_the_words():
     shown = subprocess.run(["make"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    for word in ("install", "run", "test", "lint", "bench", "s3-tests", "clean"):
+    for word in ("install", "run", "test", "test-system", "lint", "bench", "s3-tests", "clean"):
         assert f"make {word}" in shown

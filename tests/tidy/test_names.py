@@ -6,15 +6,13 @@ import re
 from app.api.iam.app import SUPPORTED_ACTIONS
 from app.api.iam.sts import StsActions
 from app.core.s3.operations import SUPPORTED
-from tests.tidy.source import ROOT, files, files_of_tests, name_of, nodes, tree
+from tests.tidy.source import ROOT, files, files_of_tests, imported, name_of, nodes, tree
 
-BANNED = {"utils", "util", "helpers", "helper", "common", "misc", "base", "managers"}
+BANNED = {"utils", "util", "helpers", "helper", "common", "misc", "base", "manager", "managers"}
 
 
 def test_no_module_has_a_name_that_says_nothing():
-    # roles/manager.py is the one manager: the role of that name.
     wrong = [name_of(path) for path in files() if path.stem in BANNED]
-    wrong += [name_of(path) for path in files() if path.stem == "manager" and path.parent.name != "roles"]
     assert wrong == []
 
 
@@ -58,3 +56,9 @@ def test_every_operation_can_be_found_by_its_name():
 def test_every_page_that_the_code_names_is_there():
     named = {(name_of(path), page) for path in files() for page in re.findall(r"\bdocs/[\w/-]+\.md", path.read_text())}
     assert sorted((name, page) for name, page in named if not (ROOT / page).exists()) == []
+
+
+def test_test_modules_do_not_import_each_other():
+    shared = re.compile(r"tests\..*\b(test_\w+|conftest)\b")
+    found = [(name_of(path), name) for path in files_of_tests() for name in imported(path) if shared.match(name)]
+    assert found == []

@@ -4,12 +4,14 @@ import re
 import tomllib
 from importlib.metadata import distribution
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.tidy.source import ROOT
 
-LINES = {name: (ROOT / name).read_text().splitlines() for name in ("requirements.txt", "tests/requirements.txt")}
+FILES = ("requirements.txt", "tests/requirements-quick.txt", "tests/requirements.txt")
+LINES = {name: (ROOT / name).read_text().splitlines() for name in FILES}
 
 
 def pinned(file):
@@ -43,11 +45,13 @@ def test_what_the_server_needs_is_pinned_to_the_last_package():
     assert needed(pinned("requirements.txt")) - pinned("requirements.txt") == set()
 
 
-def test_what_the_tests_need_is_pinned_to_the_last_package():
-    everything = pinned("requirements.txt") | pinned("tests/requirements.txt")
+@pytest.mark.parametrize("files", [FILES[:2], pytest.param(FILES, marks=pytest.mark.system)], ids=["quick", "all"])
+def test_what_the_tests_need_is_pinned_to_the_last_package(files):
+    everything = set().union(*map(pinned, files))
     assert needed(everything) - everything == set()
 
 
+@pytest.mark.system
 def test_extras_are_pinned_as_in_the_tests_and_have_their_reason():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     reasons = (ROOT / "docs/internals/architecture.md").read_text()

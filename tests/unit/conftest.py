@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from app.services.s3.buckets import NewBucket
-from tests.house import House
+from tests.support.in_process_server import InProcessServer
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> Iterator[House]:
-    """A house with the bucket "bucket"."""
-    made = House(tmp_path)
+def zapfs(tmp_path: Path) -> Iterator[InProcessServer]:
+    """A server with the bucket "bucket"."""
+    made = InProcessServer(tmp_path)
     made.buckets.create(made.call(), "bucket", NewBucket())
     yield made
     made.close()

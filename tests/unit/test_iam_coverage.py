@@ -1,41 +1,42 @@
 """docs/iam-coverage.md says which actions of IAM's service model work; it is generated and may not go stale.
 
-Write it anew: `.venv/bin/python -m tests.unit.test_iam_coverage`.
+To regenerate it: `.venv/bin/python -m tests.unit.test_iam_coverage`.
 """
-
-from pathlib import Path
 
 import botocore.session
 
 from app.api.iam.app import SUPPORTED_ACTIONS, UNSUPPORTED_ACTIONS
+from tests.support.server import ROOT
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "iam-coverage.md"
+PAGE = ROOT / "docs" / "iam-coverage.md"
 NAMES = frozenset(botocore.session.get_session().get_service_model("iam").operation_names)
 HEAD = """# IAM actions
 
-Generated from `app/api/iam/app.py` against botocore's service model; a test keeps it true.
-**works**: answered as IAM does, and it acts. refused: 501 NotImplemented, with a message that names the action.
+This page is generated from `app/api/iam/app.py` and botocore's service model. A test checks that it is current.
+
+- **supported**: the action behaves as on AWS.
+- rejected: the action returns 501 NotImplemented, with a message that names it.
 
 | action | state |
 |---|---|
 """
 NOTES = {
-    "GetAccessKeyLastUsed": "tells whose a key is, and when the node that answers last accepted it",
-    "ListAccountAliases": "there are none",
-    "ListInstanceProfilesForRole": "there are none",
+    "GetAccessKeyLastUsed": "returns the key's owner and its last use on the responding node",
+    "ListAccountAliases": "the list is always empty",
+    "ListInstanceProfilesForRole": "the list is always empty",
 }
 
 
 def page() -> str:
     """The whole page."""
-    states = {name: "**works**" if name in SUPPORTED_ACTIONS else "refused" for name in NAMES}
+    states = {name: "**supported**" if name in SUPPORTED_ACTIONS else "rejected" for name in NAMES}
     rows = [
         f"| {name} | {': '.join(filter(None, (state, NOTES.get(name))))} |" for name, state in sorted(states.items())
     ]
     return (
         HEAD
         + "\n".join(rows)
-        + f"\n\n{len(SUPPORTED_ACTIONS)} of {len(NAMES)} work, {len(UNSUPPORTED_ACTIONS)} are refused.\n"
+        + f"\n\n{len(SUPPORTED_ACTIONS)} of {len(NAMES)} are supported, and {len(UNSUPPORTED_ACTIONS)} are rejected.\n"
     )
 
 

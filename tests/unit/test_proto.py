@@ -2,19 +2,20 @@
 
 import shutil
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
-from grpc_tools import protoc
 
 from app.core.placement.cluster_map import DeviceReport, HealingProgress, NodeHealth, NodeReport, RedundancyCounts
+from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
 from app.proto import control_pb2 as pb
 from app.proto.control import METHODS, HealthMessages, health_values
+from tests.support.server import ROOT
 
-ROOT = Path(__file__).parents[2]
 
-
+@pytest.mark.system
 def test_the_generated_code_is_that_of_the_description(tmp_path):
+    from grpc_tools import protoc  # not installed for `make test`
+
     description = tmp_path / "app/proto/control.proto"
     description.parent.mkdir(parents=True)
     shutil.copy(ROOT / "app/proto/control.proto", description)
@@ -47,7 +48,14 @@ def test_a_report_comes_through_the_wire_with_every_field(up):
         "https://10.0.0.1:8082", "https://10.0.0.1:8085", "-----BEGIN CERTIFICATE-----", True,
         "no database", "db:3306/z", 2,
     )  # fmt: skip
-    healths = [NodeHealth("file-1", up, 5, report), NodeHealth("gateway-1", up, 6)]
+    members = DatabaseMember("a:1", "synced", "a", True, True, 0, "fine"), DatabaseMember("b:1", "unreachable")
+    backup = BackupReport("/backups", 60, 0, "full", "a") if up else BackupReport()
+    report = replace(report, database_report=DatabaseReport("Galera", members, backup))
+    healths = [
+        NodeHealth("file-1", up, 5, report),
+        NodeHealth("gateway-1", up, 6),
+        NodeHealth("old", up, 6, NodeReport("old", "metadata", 1)),
+    ]
     messages = HealthMessages()
     for now in (healths, healths, healths[1:], [replace(healths[1], seen_ms=7), healths[0]]):
         sent = pb.HeartbeatReply(nodes=messages.of(now)).SerializeToString()

@@ -1,39 +1,65 @@
 """docs/s3-coverage.md says which operations of S3's service model work; it is generated and may not go stale.
 
-Write it anew: `.venv/bin/python -m tests.unit.test_s3_coverage`.
+To regenerate it: `.venv/bin/python -m tests.unit.test_s3_coverage`.
 """
 
 from collections import Counter
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Iterable, Iterator
 from typing import cast
 
 import botocore.session
 
 from app.api.s3.app import S3UseCases, operation_handlers
 from app.core.s3 import operations as table
+from app.core.s3.parameters import refuse_unimplemented
+from tests.support import s3_parameters as parameters
+from tests.support.server import ROOT
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "s3-coverage.md"
+PAGE = ROOT / "docs" / "s3-coverage.md"
 NAMES = botocore.session.get_session().get_service_model("s3").operation_names
 
 HEAD = """# S3 operations
 
-Generated from `app/core/s3/operations.py` against botocore's service model; a test keeps it true.
-**works**: answered as S3 does, and it acts. stored only: checked, kept and given back as S3 does, and nothing here acts
-on it. refused: 501 NotImplemented, with a message that names the operation. No operation is accepted and ignored. A
-parameter nobody knows is ignored, but refused where a request would write and it has the form of a sub-resource.
+This page is generated from `app/core/s3/operations.py` and botocore's service model. A test checks that it is current.
+
+- **supported**: the operation behaves as on AWS.
+- stored only: the configuration is validated, stored and returned as on AWS, but has no effect.
+- rejected: the operation returns 501 NotImplemented, with a message that names it.
+
+No operation is silently ignored. Unknown query parameters are ignored, except in a write request where the parameter
+looks like a subresource. Such a request is rejected.
 
 | operation | state |
 |---|---|
 """
 CONTROL = """
-Of S3 Control's operations these work on buckets, on the same port; every other one is refused by its path:
+S3 Control is served on the same port. The following operations are supported for buckets, and all others are rejected:
+"""
+
+PARAMETERS = """
+## Parameters
+
+Every header, query parameter and XML element of the supported operations is implemented, except for the
+following. A write is also rejected for any unknown header that begins with `x-amz-object-lock-`,
+`x-amz-server-side-encryption` or `x-amz-if-`.
+
+| rejected with 501 NotImplemented | feature |
+|---|---|
+{rejected}
+| accepted but not used | reason |
+|---|---|
+{harmless}
+Some values are also rejected. Inventories in ORC or Parquet format return 501. The following return 400:
+
+- the inventory fields for event holds, and `IntelligentTieringReferenceDate`;
+- the events `MultipartUpload:*`, `ObjectRetention:Put` and `ObjectAnnotation:*`;
+- storage classes that are not configured.
 """
 
 NOTES = {
-    "GetBucketAccelerateConfiguration": "there is no faster way than the one there is",
-    "ListDirectoryBuckets": "there are no directory buckets",
-    "WriteGetObjectResponse": "there are no object lambdas",
+    "GetBucketAccelerateConfiguration": "ZapFS has no accelerated endpoint",
+    "ListDirectoryBuckets": "ZapFS has no directory buckets",
+    "WriteGetObjectResponse": "ZapFS has no Object Lambda",
 }
 
 
@@ -44,9 +70,9 @@ def state(name: str) -> str:
     if name in table.STORED_ONLY:
         return "stored only"
     if name in table.SUPPORTED:
-        return "**works**"
+        return "**supported**"
     if name in table.UNSUPPORTED or name in table.OTHER_KINDS:
-        return "refused"
+        return "rejected"
     raise KeyError(name)
 
 
@@ -54,12 +80,45 @@ def page() -> str:
     """The whole page."""
     rows = [f"| {name} | {': '.join(filter(None, (state(name), NOTES.get(name))))} |" for name in sorted(NAMES)]
     counts = Counter(state(name).partition(",")[0] for name in NAMES)
-    told = f"{counts['**works**']} of {len(NAMES)} work, {counts['stored only']} are stored only"
+    told = f"{counts['**supported**']} of {len(NAMES)} are supported, {counts['stored only']} are stored only"
     return (
         HEAD
         + "\n".join(rows)
-        + f"\n\n{told}, {counts['refused']} are refused.\n{CONTROL}{', '.join(sorted(table.CONTROL_OPERATIONS))}.\n"
+        + f"\n\n{told}, and {counts['rejected']} are rejected.\n"
+        + f"{CONTROL}{', '.join(sorted(table.CONTROL_OPERATIONS))}.\n"
+        + parameter_section()
     )
+
+
+def _names(names: Iterable[str]) -> str:
+    owners: dict[str, list[str]] = {}
+    for name in names:
+        owner, _, member = name.partition(".")
+        owners.setdefault(f"`{member}`", []).append(owner)
+    return "; ".join(f"{member} of {', '.join(found)}" for member, found in owners.items())
+
+
+def parameter_section() -> str:
+    """The parameters that are not implemented."""
+    rejected = "".join(f"| {_names(entry.requests)} | {entry.feature} |\n" for entry in parameters.REJECTED)
+    harmless = "".join(f"| {_names(entry.names)} | {entry.reason} |\n" for entry in parameters.HARMLESS)
+    return PARAMETERS.format(rejected=rejected, harmless=harmless)
+
+
+def test_every_parameter_of_the_service_model_is_classified_once() -> None:
+    """Implement a new parameter, reject it, or explain in tests/support/s3_parameters.py why it is harmless."""
+    classified = [*parameters.IMPLEMENTED, *parameters.HARMLESS_NAMES, *parameters.REJECTED_REQUESTS]
+    assert sorted(parameters.parameters_of_model() - set(classified)) == []
+    assert sorted(classified) == sorted(parameters.parameters_of_model())
+
+
+def test_no_implemented_header_is_rejected() -> None:
+    for name in parameters.IMPLEMENTED:
+        owner, _, member = name.partition(".")
+        if owner in NAMES:
+            wire = parameters.MODEL.operation_model(owner).input_shape.members[member].serialization
+            if wire.get("location") == "header":
+                refuse_unimplemented({wire["name"].lower(): "value"})
 
 
 def test_every_operation_of_the_service_model_is_classified_once() -> None:

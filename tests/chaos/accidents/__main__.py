@@ -15,7 +15,7 @@ from tests.chaos.accidents.layouts import CLUSTER, FOUR_DISKS, ONE_DISK
 from tests.chaos.accidents.scenario import INVARIANTS, MOMENTS, Outcome, Plan, plan_of
 from tests.chaos.accidents.suite import BROKEN, Suite
 from tests.chaos.upgrade import releases
-from tests.integration.server import ROOT
+from tests.support.server import ROOT
 
 
 def main() -> int:

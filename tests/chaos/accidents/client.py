@@ -11,11 +11,11 @@ from dataclasses import dataclass, field, replace
 from hashlib import md5
 from typing import NamedTuple, Protocol
 
-from app.cli.admin import AdminClient
+from app.cli.admin.client import AdminClient
 from app.core.limits import WAL_CHECKPOINT_COMMITS
 from tests.chaos.ledger import ABSENT, Allowed, Model
-from tests.wire.connection import Answer, Closed, RawClient
-from tests.wire.signer import Credentials
+from tests.support.wire.connection import Answer, Closed, RawClient
+from tests.support.wire.signer import Credentials
 
 WRONG_BYTES = "wrong bytes"
 SILENT_LOSS = "silent loss"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from hashlib import md5
 from pathlib import Path
 
-from app.adapters.metadata import mysql
+from app.adapters.metadata import mysql, mysql_dialect
 from tests.chaos.accidents.sandbox import call
 
 DELETE, TRUNCATE, FLIP, ROLL_BACK, SWAP = ACCIDENTS = ("delete", "truncate", "flip a bit", "roll back", "swap")
@@ -133,7 +133,7 @@ def dump(address: mysql.MysqlAddress) -> list[str]:
             cursor.execute(f"SHOW CREATE TABLE {table}")
             statements.append(cursor.fetchall()[0][1])
             cursor.execute(f"SELECT * FROM {table}")
-            if rows := [f"({', '.join(map(mysql.literal, row))})" for row in cursor.fetchall()]:
+            if rows := [f"({', '.join(map(mysql_dialect.literal, row))})" for row in cursor.fetchall()]:
                 statements.append(f"INSERT INTO {table} VALUES {', '.join(rows)}")
     return statements
 
@@ -197,4 +197,6 @@ class SqlAccident:
 
     def _change_inline(self, old: bytes, new: bytes) -> None:
         with mysql.cursor(self._address) as cursor:
-            cursor.execute(f"UPDATE content SET inline = {mysql.literal(new)} WHERE inline = {mysql.literal(old)}")
+            cursor.execute(
+                f"UPDATE content SET inline = {mysql_dialect.literal(new)} WHERE inline = {mysql_dialect.literal(old)}"
+            )

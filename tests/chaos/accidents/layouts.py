@@ -9,12 +9,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from app.adapters.metadata.mysql import MysqlAddress, parse_mysql_url
-from app.cli.admin import AdminClient, AdminCredentials
-from app.cli.local_cluster import ClusterProcess, ClusterSize, LocalCluster, PlanOptions, write_plan
+from app.cli.admin.client import AdminClient, AdminCredentials
+from app.cli.serve.local_cluster import ClusterProcess, ClusterSize, LocalCluster, PlanOptions, write_plan
 from tests.chaos.accidents.sandbox import mount_tmpfs, program
-from tests.integration.server import Server, pids_of_group
-from tests.wire.connection import RawClient
-from tests.wire.signer import Credentials
+from tests.support.server import Server, pids_of_group
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import Credentials
 
 ONE_DISK, FOUR_DISKS, CLUSTER = "one disk", "four disks", "cluster"
 GATEWAY, MANAGER = "gateway-1", "manager-1"

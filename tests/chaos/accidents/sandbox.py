@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.cluster.stepped import sitecustomize
-from tests.integration.server import ROOT, ZAPFS, clean_environment
+from tests.support.server import ROOT, ZAPFS, clean_environment
 
 SECONDS_MAX = 900
 _STEPPED = Path(sitecustomize.__file__).parent

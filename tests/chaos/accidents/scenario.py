@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from app.cli.admin import RequestRefused
+from app.cli.admin.client import RequestRefused
 from tests.chaos.accidents import damage, kinds
 from tests.chaos.accidents.client import CHUNKED, INLINE, RESURRECTED, SILENT_LOSS, WRONG_BYTES, Client, Finding
 from tests.chaos.accidents.damage import ACCIDENTS, DELETE, FLIP, ROLL_BACK, SWAP, TRUNCATE, FileAccident, SqlAccident
@@ -30,7 +30,9 @@ _SCRUB_WINDOW_SECONDS = 3.0  # a step of the scrub, a look of the front process,
 _READ_UNVERIFIED = ("database", "database log", "log index")
 FOREIGN_DISK = "a disk or data directory of another server stops the start until it is removed"
 _IDENTITIES = ("device marker", "standby folder", kinds.WHOLE_DIRECTORY)
-_FOREIGN_REFUSAL = re.compile("belong to different servers|belongs to cluster|is of another server")
+_FOREIGN_REFUSAL = re.compile(
+    "belong to different servers|belongs to cluster|has a database, but .* belongs to another server"
+)
 
 STOPPED, KILLED, RUNNING = MOMENTS = ("stopped", "killed", "running")
 _LAYOUT_WEIGHTS = {ONE_DISK: 8, FOUR_DISKS: 10, CLUSTER: 2}

@@ -8,7 +8,7 @@ from tests.chaos.accidents.damage import SWAP
 from tests.chaos.accidents.layouts import CLUSTER, FOUR_DISKS, ONE_DISK
 from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.chaos.accidents.scenario import Outcome, Plan, make_other_server, run_seed
-from tests.integration.server import ROOT
+from tests.support.server import ROOT
 
 BROKEN = "the seed could not be run"
 

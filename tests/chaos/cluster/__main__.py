@@ -11,10 +11,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from app.cli.local_cluster import ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
 from tests.chaos.cluster.checks import Violation
 from tests.chaos.cluster.run import Run, run_fresh
-from tests.integration.server import ServerFailed
+from tests.support.server import ServerFailed
 
 
 def main() -> int:

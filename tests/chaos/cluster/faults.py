@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from app.cli.admin import RequestRefused
-from app.cli.local_cluster import FILE_HOST, GATEWAY, MANAGER
+from app.cli.admin.client import RequestRefused
+from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER
 from tests.chaos.cluster.links import BREAK, DELAY, HOLD
 from tests.chaos.cluster.under_test import DATABASE, ClusterUnderTest
 

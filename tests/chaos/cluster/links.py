@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from tests.integration.server import ROOT
+from tests.support.server import ROOT
 
 HOLD = "hold"
 DELAY = "delay"

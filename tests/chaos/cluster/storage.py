@@ -11,16 +11,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import lmdb
-import pymysql
 
-from app.adapters.metadata.mysql import parse_mysql_url
+from app.adapters.metadata import mysql
 from app.adapters.storage.segments import DeviceFiles
-from app.cli.local_cluster import FILE_HOST, GATEWAY
+from app.cli.serve.local_cluster import FILE_HOST, GATEWAY
 from app.core.errors import Corrupt, Missing
 from app.core.limits import INDEX_MAP_BYTES
 from app.core.placement.cluster_map import blob_id_of
 from tests.chaos.cluster.under_test import ClusterUnderTest
-from tests.chunk_room import opened
+from tests.support.chunk_stores import opened
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,15 +85,8 @@ def rows(cluster: ClusterUnderTest) -> tuple[frozenset[bytes], Mapping[bytes, in
             return frozenset(row[0] for row in file.execute(live)), dict(file.execute(waiting))
         finally:
             file.close()
-    at = parse_mysql_url(url)
-    server = pymysql.connect(
-        host=at.host, port=at.port, user=at.user, password=at.password, database=at.database, autocommit=True
-    )
-    try:
-        with server.cursor() as cursor:
-            cursor.execute(live)
-            living = frozenset(bytes(row[0]) for row in cursor.fetchall())
-            cursor.execute(waiting)
-            return living, {bytes(row[0]): row[1] for row in cursor.fetchall()}
-    finally:
-        server.close()
+    with mysql.cursor(mysql.parse_mysql_url(url)) as cursor:
+        cursor.execute(live)
+        living = frozenset(bytes(row[0]) for row in cursor.fetchall())
+        cursor.execute(waiting)
+        return living, {bytes(row[0]): row[1] for row in cursor.fetchall()}

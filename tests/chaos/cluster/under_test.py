@@ -8,14 +8,14 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from app.cli import local_cluster
-from app.cli.admin import RequestRefused
-from app.cli.local_cluster import (
+from app.cli.admin.client import RequestRefused
+from app.cli.serve import local_cluster
+from app.cli.serve.local_cluster import (
     FILE_HOST,
     GATEWAY,
     MANAGER,
@@ -27,13 +27,14 @@ from app.cli.local_cluster import (
     claim_directory,
     write_plan,
 )
-from roles.data_dir import CannotStart
+from roles.node.data_dir import CannotStart
 from tests.chaos.cluster.clocks import Clocks
 from tests.chaos.cluster.links import Links
 from tests.chaos.cluster.switchboard import OUTER
-from tests.integration.server import ROOT, ServerFailed, clean_environment, pids_of_group
-from tests.wire.connection import RawClient
-from tests.wire.signer import Credentials
+from tests.support.ports import own_ports
+from tests.support.server import ROOT, ServerFailed, clean_environment, pids_of_group
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import Credentials
 
 DATABASE = "mariadb"
 STEP_SECONDS = 0.1
@@ -50,12 +51,20 @@ QUICK: Mapping[str, Mapping[str, Any]] = {
 class ClusterUnderTest:
     """Names are node ids, and DATABASE."""
 
-    def __init__(self, root: Path, shape: ClusterSize, extra: Mapping[str, Mapping[str, Any]] = QUICK) -> None:
+    def __init__(
+        self,
+        root: Path,
+        shape: ClusterSize,
+        extra: Mapping[str, Mapping[str, Any]] = QUICK,
+        database_hosts: Sequence[str] = (),
+    ) -> None:
         """Plan it in `root`; nothing runs yet. With one gateway metadata is in SQLite."""
         database = shape.gateways > 1 and local_cluster.has_mariadb()
         self.root = root
         self._lock = claim_directory(root)
-        wishes = PlanOptions(database, extra, advertised=OUTER, usual_ports=False)
+        wishes = PlanOptions(
+            database, extra, advertised=OUTER, usual_ports=False, ports=own_ports(), database_hosts=database_hosts
+        )
         self.cluster = LocalCluster(write_plan(root, shape, wishes))
         self.links = Links(self._ports())
         self.clocks = Clocks(root / "clocks")
@@ -104,8 +113,7 @@ class ClusterUnderTest:
     @property
     def processes(self) -> dict[str, ClusterProcess]:
         """By name."""
-        found = dict(self.cluster.processes)
-        return found | ({DATABASE: self.cluster.database} if self.cluster.database else {})
+        return self.cluster.processes | self.cluster.databases
 
     def names(self, kind: str) -> list[str]:
         """Node ids of MANAGER, GATEWAY or FILE_HOST, in order."""

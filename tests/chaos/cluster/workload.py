@@ -14,8 +14,8 @@ from html import unescape
 
 from tests.chaos.cluster.history import ABSENT, TORN, History, Kind, Operation, Outcome
 from tests.chaos.cluster.values import Etags, bytes_of, parts_of, value_of
-from tests.wire.connection import Answer, Closed, Connection, RawClient
-from tests.wire.signer import Credentials
+from tests.support.wire.connection import Answer, Closed, Connection, RawClient
+from tests.support.wire.signer import Credentials
 
 HOT_KEYS = 4
 MANY_KEYS = 60

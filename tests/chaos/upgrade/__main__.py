@@ -10,7 +10,7 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from app.cli.local_cluster import ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
 from tests.chaos.upgrade import releases, single
 from tests.chaos.upgrade.rolling import Plan, upgrade
 

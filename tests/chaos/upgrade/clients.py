@@ -18,7 +18,7 @@ from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.wire.signer import Credentials
+from tests.support.wire.signer import Credentials
 
 KEYS = 12
 PAUSE_SECONDS = 0.05

@@ -6,9 +6,9 @@ import time
 from functools import partial
 from pathlib import Path
 
-from app.cli import local_cluster
-from app.cli.admin import RequestRefused
-from app.cli.local_cluster import (
+from app.cli.admin.client import RequestRefused
+from app.cli.serve import local_cluster
+from app.cli.serve.local_cluster import (
     FILE_HOST,
     GATEWAY,
     MANAGER,
@@ -22,10 +22,11 @@ from app.cli.local_cluster import (
     write_plan,
 )
 from app.runtime.process import die_with_parent
-from roles.data_dir import write_durably
+from roles.node.data_dir import write_durably
 from tests.chaos.upgrade.balancer import Balancer
 from tests.chaos.upgrade.releases import old_settings
-from tests.wire.signer import Credentials
+from tests.support.ports import own_ports
+from tests.support.wire.signer import Credentials
 
 READY_SECONDS_MAX = 90.0
 STOP_SECONDS_MAX = 60.0
@@ -37,7 +38,7 @@ class RollingCluster:
     def __init__(self, root: Path, size: ClusterSize, zapfs: tuple[str, ...], *, database: bool) -> None:
         self._at_birth = partial(die_with_parent, os.getpid())
         self._lock = claim_directory(root)
-        self.plan = write_plan(root, size, PlanOptions(database, usual_ports=False))
+        self.plan = write_plan(root, size, PlanOptions(database, usual_ports=False, ports=own_ports()))
         for member in self.plan.members:
             write_durably(member.config, old_settings(member.settings), 0o600)
         self.cluster = LocalCluster(self.plan, zapfs=zapfs)

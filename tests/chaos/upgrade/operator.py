@@ -9,7 +9,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.chaos.upgrade.clients import client_of
-from tests.wire.signer import Credentials
+from tests.support.wire.signer import Credentials
 
 SEEN_SECONDS_MAX = 20.0
 _READ = "s3:GetObject"

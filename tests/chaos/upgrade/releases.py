@@ -9,10 +9,10 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from app.cli.local_cluster import ZAPFS
+from app.cli.serve.local_cluster import ZAPFS
 from app.config.settings import OLD_NAMES
-from tests.archive import unpack_archive
-from tests.integration.server import ROOT
+from tests.support.archive import unpack_archive
+from tests.support.server import ROOT
 
 FIRST = "4eb2e79"
 _NEW_NAMES = {name: old for old, name in OLD_NAMES.items()}

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import permutations
 from pathlib import Path
 
-from app.cli.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize
+from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize
 from app.core.cluster.state import FORMATS
 from app.core.limits import FORMATS_SETTLE_SECONDS
 from tests.chaos.upgrade.clients import Application, Figures, Load, client_of

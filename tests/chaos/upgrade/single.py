@@ -11,12 +11,12 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from app.cli.local_cluster import ZAPFS, ClusterProcess, is_ready
+from app.cli.serve.local_cluster import ZAPFS, ClusterProcess, is_ready
 from app.runtime.process import die_with_parent
 from tests.chaos.upgrade.balancer import Balancer
 from tests.chaos.upgrade.clients import Application, Load, client_of
 from tests.chaos.upgrade.rolling import Outcome
-from tests.integration.server import DEVELOPMENT, free_port
+from tests.support.server import DEVELOPMENT, free_port
 
 BUCKET = "load"
 READY_SECONDS_MAX = 120.0

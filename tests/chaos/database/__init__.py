@@ -1,0 +1,1 @@
+"""Failures of the replicated database under load: `python -m tests.chaos.database`. Needs root."""

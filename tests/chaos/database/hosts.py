@@ -1,0 +1,116 @@
+"""A host for each database member: a network namespace on a bridge, and a file system that can lose power.
+
+The calling process must be in network and mount namespaces of its own, so that nothing here outlives it.
+"""
+
+import fcntl
+import os
+import signal
+import struct
+import subprocess
+from pathlib import Path
+
+import pymysql
+
+from app.cli.serve.local_cluster import ClusterProcess
+from tests.chaos.mounted_disks import call
+from tests.support.galera import signal_session
+from tests.support.waiting import wait_until
+
+ADDRESSES = ("10.78.0.11", "10.78.0.12", "10.78.0.13")
+_DISK_BYTES = 2 << 30  # sparse
+_SHUTDOWN, _WITHOUT_FLUSH = 0x8004587D, 2  # EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
+
+
+def create_network() -> None:
+    call("ip", "link", "set", "lo", "up")
+    call("ip", "link", "add", "switch", "address", "02:00:00:00:00:01", "type", "bridge")
+    call("ip", "address", "add", "10.78.0.1/24", "dev", "switch")
+    call("ip", "link", "set", "switch", "up")
+
+
+class Disk:
+    """An ext4 file system in a file."""
+
+    def __init__(self, mount: Path) -> None:
+        self.mount = mount
+        mount.mkdir()
+        self._create()
+
+    def _create(self) -> None:
+        self._image = self.mount.with_suffix(".image")
+        self._image.unlink(missing_ok=True)
+        with self._image.open("wb") as file:
+            file.truncate(_DISK_BYTES)
+        call("mkfs.ext4", "-q", "-E", "lazy_itable_init=1,lazy_journal_init=1", self._image)
+        call("mount", "-o", "loop,noinit_itable", self._image, self.mount)
+
+    def cut_power(self) -> None:
+        """From now on nothing reaches the disk, and what was not flushed is lost."""
+        fd = os.open(self.mount, os.O_RDONLY)
+        try:
+            fcntl.ioctl(fd, _SHUTDOWN, struct.pack("I", _WITHOUT_FLUSH))
+        finally:
+            os.close(fd)
+
+    def remount(self, *, wiped: bool = False) -> None:
+        wait_until(lambda: subprocess.run(["umount", self.mount], capture_output=True).returncode == 0)
+        if wiped:
+            self._create()
+        else:
+            call("mount", "-o", "loop,noinit_itable", self._image, self.mount)
+
+
+class Host:
+    """`process`: the member's supervisor, not started yet. `name`: HOST:PORT."""
+
+    def __init__(self, name: str, process: ClusterProcess, data_dir: Path) -> None:
+        self.name, self.process = name, process
+        self.address = name.partition(":")[0]
+        self.disk = Disk(data_dir)
+        self._cable = f"cable{ADDRESSES.index(self.address)}"
+        holder = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE)
+        assert holder.stdout is not None
+        holder.stdout.readline()
+        self._inside = ["nsenter", f"--net=/proc/{holder.pid}/ns/net"]
+        call("ip", "link", "add", self._cable, "type", "veth", "peer", "name", "eth0", "netns", str(holder.pid))
+        call("ip", "link", "set", self._cable, "master", "switch", "up")
+        for words in ("link set lo up", f"address add {self.address}/24 dev eth0", "link set eth0 up"):
+            call(*self._inside, "ip", *words.split())
+        process.command = [*self._inside, *process.command]
+
+    def signal(self, which: signal.Signals) -> None:
+        assert self.process.pid is not None
+        signal_session(self.process.pid, which)
+
+    def kill(self) -> None:
+        self.signal(signal.SIGKILL)
+        self.process.wait(30)
+        self.signal(signal.SIGKILL)  # what was forked meanwhile
+
+    def unplug(self) -> None:
+        """Packets vanish, and neither end is told."""
+        call("ip", "link", "set", self._cable, "nomaster")
+
+    def plug_in(self) -> None:
+        call("ip", "link", "set", self._cable, "master", "switch")
+
+    def isolate(self, how: str) -> None:
+        """`how`: add or delete. The other members become unreachable, but gateways still reach this one."""
+        for other in set(ADDRESSES) - {self.address}:
+            call(*self._inside, "ip", "route", how, "blackhole", other)
+
+    def cut_power(self) -> None:
+        self.unplug()
+        self.disk.cut_power()
+        self.kill()
+
+    def boot(self, *, wiped: bool = False) -> None:
+        self.disk.remount(wiped=wiped)
+        self.plug_in()
+        self.process.start()
+
+    def connect(self) -> "pymysql.Connection":
+        """As the member's administrator."""
+        options = str(self.disk.mount / "client.cnf")
+        return pymysql.connect(read_default_file=options, database="zapfs", autocommit=True, ssl_disabled=True)

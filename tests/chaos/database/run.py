@@ -1,0 +1,211 @@
+"""One seed: faults of the database's members under load, one after another, and then the checks."""
+
+import base64
+import random
+import signal
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from urllib.parse import quote
+
+import pymysql
+
+from app.adapters.galera.peers import Peers
+from app.adapters.node_tls import create_identity
+from app.cli.serve.local_cluster import GATEWAY, ClusterSize
+from app.core.database_members import Phase
+from tests.chaos.cluster import checks
+from tests.chaos.cluster.run import make_bucket
+from tests.chaos.cluster.storage import stored
+from tests.chaos.cluster.under_test import ClusterUnderTest
+from tests.chaos.cluster.workload import CONTENT, Scene, Workload
+from tests.chaos.database.clients import ConditionalClient, LedgerClient, SharingClient
+from tests.chaos.database.hosts import ADDRESSES, Host, create_network
+from tests.support.waiting import wait_until
+
+SHAPE = ClusterSize(managers=1, gateways=2, hosts=1, devices=1, databases=3)
+FAULTS = {
+    "kill": 4,
+    "freeze": 4,
+    "unplug": 4,
+    "isolate": 4,
+    "power-cut": 4,
+    "wipe": 1,
+    "power-cut-of-all": 1,
+    "follower-and-gateway": 1,
+}
+"""By weight. The first six strike the writer."""
+SECONDS_MAX = 400.0
+
+
+@dataclass(frozen=True, slots=True)
+class Round:
+    """`pause`: seconds from the fault until every running gateway had acknowledged a new write."""
+
+    fault: str
+    pause: float
+    is_failover: bool
+
+
+class DatabaseCluster:
+    """A cluster whose database members run on hosts of their own."""
+
+    def __init__(self, root: Path) -> None:
+        create_network()
+        self.cluster = ClusterUnderTest(root, SHAPE, database_hosts=ADDRESSES)
+        local = self.cluster.cluster
+        self.hosts = [
+            Host(one.settings["advertise"], local.databases[one.node_id], Path(one.settings["data_dir"]))
+            for one in local.plan.databases
+        ]
+        identity = create_identity(base64.b64decode(local.plan.kept["cluster_secret"]), "test")
+        self._peers = Peers([host.name for host in self.hosts], identity)
+
+    def wait_synced(self) -> None:
+        """Until all members are in one cluster and caught up. A supervisor's report can be a second old."""
+
+        def is_synced() -> bool:
+            reports = self._peers.collect().values()
+            if [report.phase for report in reports] != [Phase.SYNCED] * len(self.hosts):
+                return False
+            status = "SHOW STATUS WHERE Variable_name IN ('wsrep_cluster_size', 'wsrep_local_state')"
+            try:
+                return all(sorted(value for _, value in self.query(host, status)) == ["3", "4"] for host in self.hosts)
+            except pymysql.MySQLError:
+                return False
+
+        wait_until(is_synced, SECONDS_MAX, describe=self._peers.collect, interval_s=0.5)
+
+    def writer(self) -> Host:
+        ((name,),) = self.query(
+            self.hosts[0], "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT DISTINCT writer FROM writer_fence"
+        )
+        return next(host for host in self.hosts if host.name == name)
+
+    @staticmethod
+    def query(host: Host, statement: str):
+        with host.connect() as connection:
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            return cursor.fetchall()
+
+
+@dataclass(slots=True)
+class Run:
+    """`say` gets a line for each fault."""
+
+    database: DatabaseCluster
+    seed: int
+    say: Callable[[str], object]
+    rounds: list[Round] = field(default_factory=list)
+    ledgers: list[LedgerClient] = field(default_factory=list)
+
+    def run(self, count: int, only: Sequence[str]) -> str:
+        """`only`: these faults in turn, instead of random ones. Raises AssertionError."""
+        cluster, dice = self.database.cluster, random.Random(self.seed)
+        scene = Scene(cluster.gateways(), cluster.credentials, f"database-{self.seed}")
+        for bucket in (scene.bucket, f"{scene.bucket}-ledger"):
+            make_bucket(cluster, bucket)
+        self.ledgers = [LedgerClient(scene, number, self.seed) for number in range(SHAPE.gateways)]
+        others = [
+            kind(scene, f"{kind.__name__[0]}{n}", self.seed)
+            for kind in (ConditionalClient, SharingClient)
+            for n in range(3)
+        ]
+        workload = Workload(scene, [*self.ledgers, *others])
+        workload.start()
+        try:
+            for number in range(count):
+                time.sleep(dice.uniform(0.5, 2))
+                self._round(
+                    only[number % len(only)] if only else dice.choices(list(FAULTS), list(FAULTS.values()))[0], dice
+                )
+            statuses = workload.stop()
+        finally:
+            scene.stop.set()
+        checks.listing_agrees(cluster, scene, checks.read_everything(scene))
+        checks.explained(scene)
+        self._check_ledgers(scene)
+        self._check_members_agree()
+        assert not (missing := stored(cluster).missing()), f"{len(missing)} chunks are missing"
+        written = sum(len(ledger.acknowledged) for ledger in self.ledgers)
+        return f"seed {self.seed}: {written} ledger writes, responses {statuses}: clean"
+
+    def _round(self, fault: str, dice: random.Random) -> None:
+        writer = self.database.writer()
+        undo, ledgers = self._strike(fault, writer, dice)
+        since = time.monotonic()
+        for ledger in ledgers:
+            wait_until(
+                partial(ledger.resumed_at, since),
+                SECONDS_MAX,
+                describe=lambda: f"no write after {fault}",
+                interval_s=0.2,
+            )
+        pause = max(ledger.resumed_at(since) or 0 for ledger in ledgers) - since
+        undo()
+        self.database.wait_synced()
+        self.rounds.append(Round(fault, pause, fault != "power-cut-of-all" and self.database.writer() is not writer))
+        self.say(f"{self.rounds[-1]}, synced after {time.monotonic() - since:.0f} s")
+
+    def _strike(self, fault: str, writer: Host, dice: random.Random) -> tuple[Callable[[], object], list[LedgerClient]]:
+        """Returns what ends the fault, and the clients that must be served before that."""
+        followers = [host for host in self.database.hosts if host is not writer]
+        if fault == "power-cut-of-all":
+            self._cut_power_of_all(writer, followers, dice)
+            return lambda: None, self.ledgers
+        if fault == "follower-and-gateway":  # one machine; the gateway's open transactions keep their locks
+            cluster, follower = self.database.cluster, dice.choice(followers)
+            cluster.hold(gateway := cluster.names(GATEWAY)[0])
+            follower.cut_power()
+            return lambda: (cluster.go_on(gateway), follower.boot()), self.ledgers[1:]
+        do, undo = {
+            "kill": (writer.kill, writer.process.start),
+            "freeze": (partial(writer.signal, signal.SIGSTOP), partial(writer.signal, signal.SIGCONT)),
+            "unplug": (writer.unplug, writer.plug_in),
+            "isolate": (partial(writer.isolate, "add"), partial(writer.isolate, "delete")),
+            "power-cut": (writer.cut_power, writer.boot),
+            "wipe": (writer.cut_power, partial(writer.boot, wiped=True)),
+        }[fault]
+        do()
+        return undo, self.ledgers
+
+    def _cut_power_of_all(self, writer: Host, followers: list[Host], dice: random.Random) -> None:
+        """The worst order: the followers cannot apply the last writes, and they are back long before the writer."""
+        blockers = [follower.connect() for follower in followers]
+        for blocker in blockers:
+            blocker.cursor().execute("FLUSH TABLES WITH READ LOCK")
+        since = time.monotonic()
+        wait_until(lambda: any(ledger.resumed_at(since) for ledger in self.ledgers), SECONDS_MAX)
+        writer.cut_power()
+        for follower in followers:
+            follower.disk.cut_power()
+        for follower in followers:
+            follower.unplug()
+            follower.kill()
+        for follower in followers:
+            follower.boot()
+        time.sleep(dice.uniform(5, 10))
+        writer.boot()
+
+    def _check_ledgers(self, scene: Scene) -> None:
+        found: set[str] = set()
+        while True:
+            after = quote(max(found, default=""), safe="")
+            answer = self.database.cluster.raw().call("GET", f"/{scene.bucket}-ledger?list-type=2&start-after={after}")
+            assert answer.status == 200, answer.body
+            found |= {key.decode() for key, _ in CONTENT.findall(answer.body)}
+            if b"<IsTruncated>true" not in answer.body:
+                break
+        lost = sorted(key for ledger in self.ledgers for key in ledger.acknowledged if key not in found)
+        assert not lost, f"{len(lost)} acknowledged writes are lost: {lost[:10]}"
+
+    def _check_members_agree(self) -> None:
+        statement = "CHECKSUM TABLE obj_head, content, chunk, chunk_ref, bucket"
+        wait_until(
+            lambda: len({self.database.query(host, statement) for host in self.database.hosts}) == 1,
+            describe=lambda: "the members have different rows",
+            interval_s=1,
+        )

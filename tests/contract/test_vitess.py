@@ -1,0 +1,91 @@
+"""ZapFS works on an unsharded Vitess keyspace, and rejects a sharded one. `make vitess` runs this."""
+
+import base64
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from botocore.exceptions import ClientError
+
+from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql_dump import query
+from app.adapters.metadata.mysql_errors import UnsupportedServer
+from app.adapters.metadata.mysql_replicas import observe_database
+from app.cli.command import main
+from tests.support import sql_server
+from tests.support.server import Server
+from tests.support.server_fixtures import own_server as own_server
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
+
+
+@pytest.mark.parametrize("database", ["sharded", "sharded@primary"])
+def test_a_sharded_keyspace_is_rejected(database: str) -> None:
+    with pytest.raises(UnsupportedServer, match="has 2 shards, but it must be unsharded"):
+        mysql.MysqlStore(sql_server.shared().url(database), 1)
+
+
+@pytest.mark.parametrize("database", ["sharded:-80", "zapfs:0"])
+def test_a_url_that_names_a_shard_is_rejected(database: str) -> None:
+    with pytest.raises(UnsupportedServer, match="without a shard or tablet type"):
+        mysql.MysqlStore(sql_server.shared().url(database), 1)
+
+
+def test_a_sharded_keyspace_is_not_migrated(monkeypatch, capsys, tmp_path: Path) -> None:
+    monkeypatch.setenv("ZAPFS_METADATA_URL", sql_server.shared().url("sharded"))
+    assert main(["migrate", "--data-dir", str(tmp_path)]) == 1
+    assert "must be unsharded" in capsys.readouterr().err
+
+
+def test_status_counts_no_replica_that_it_cannot_see() -> None:
+    found = observe_database(mysql.parse_mysql_url(sql_server.shared().url()))
+    assert ([member.state for member in found.members], found.replicas) == (["synced"], 0)
+
+
+def test_objects_survive_an_s3_round_trip(own_server: Callable[..., Server], tmp_path: Path) -> None:
+    sql_server.shared().wipe()
+    settings = tmp_path / "zapfs.toml"
+    settings.write_text(f'metadata_url = "{sql_server.shared().url()}"\n')
+    server = own_server(workers=2, arguments=["--config", str(settings)])
+    s3 = server.client()
+    s3.create_bucket(Bucket="bucket")
+    s3.put_bucket_versioning(Bucket="bucket", VersioningConfiguration={"Status": "Enabled"})
+    objects = {"large": os.urandom(9_000_000), "small": b"\0small\xff", "small ": b"space", "ünï": b""}
+    for key, body in objects.items():
+        s3.put_object(Bucket="bucket", Key=key, Body=body)
+    where = {"Bucket": "bucket", "Key": "üparts"}
+    upload = s3.create_multipart_upload(**where)["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**where, UploadId=upload, PartNumber=1, Body=b"part")["ETag"]}
+    s3.complete_multipart_upload(**where, UploadId=upload, MultipartUpload={"Parts": [part]})
+    objects["üparts"] = b"part"
+    assert [one["Key"] for one in s3.list_objects_v2(Bucket="bucket")["Contents"]] == list(objects)
+    assert {key: s3.get_object(Bucket="bucket", Key=key)["Body"].read() for key in objects} == objects
+    with pytest.raises(ClientError, match="PreconditionFailed"):
+        s3.put_object(Bucket="bucket", Key="small", Body=b"x", IfNoneMatch="*")
+    s3.delete_object(Bucket="bucket", Key="small")
+    assert len(s3.list_object_versions(Bucket="bucket")["DeleteMarkers"]) == 1
+    checked = server.launch_raw(["fsck", "--config", str(settings), "--data-dir", str(server.data_dir)])
+    assert checked.returncode == 0, checked.stderr
+
+
+def test_a_table_above_the_row_limit_of_vitess_is_backed_up_and_restored(monkeypatch, capsys, tmp_path: Path) -> None:
+    vitess = sql_server.shared()
+    vitess.wipe()
+    rows = [(number.to_bytes(4), b"\xff\0'") for number in range(12_000)]
+    with mysql.cursor(mysql.parse_mysql_url(vitess.url())) as cursor:
+        cursor.execute("INSERT INTO note VALUES ('database', 'ab')")
+        cursor.executemany("INSERT INTO chunk_ref VALUES (%s, %s)", rows)
+    monkeypatch.setenv("ZAPFS_IAM_MASTER_KEY", base64.b64encode(bytes(32)).decode())
+    monkeypatch.setenv("ZAPFS_DATABASE_BACKUP_TO", str(tmp_path / "backups"))
+    for verb, database in (("backup", "zapfs"), ("restore", "restored")):
+        monkeypatch.setenv("ZAPFS_METADATA_URL", vitess.url(database))
+        code, output = main(["database", verb, "--json", "--data-dir", str(tmp_path / "data")]), capsys.readouterr()
+        assert code == 0, output.err
+    assert json.loads(output.out)["restored"]
+    with mysql.cursor(mysql.parse_mysql_url(vitess.url("restored"))) as cursor:
+        assert query(cursor, "SELECT count(*), max(ref_id) FROM chunk_ref") == [(12_000, b"\xff\0'")]
+    with mysql.cursor(mysql.parse_mysql_url(vitess.url())) as cursor:
+        cursor.execute("DELETE FROM chunk_ref LIMIT 6000")  # the limit applies to deletions too
+    vitess.wipe()

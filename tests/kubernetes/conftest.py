@@ -1,0 +1,10 @@
+"""The control plane is large and slow to start: the tests run only when they are named, as `make kubernetes` does."""
+
+from pathlib import Path
+
+import pytest
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """None leaves the decision to others."""
+    return None if any("tests/kubernetes" in argument for argument in config.args) else True

@@ -1,0 +1,94 @@
+"""Observes a deployed cluster: clients that load it, and the commands that an operator runs on its hosts."""
+
+import itertools
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from tests.rollout.hosts import Host, call
+from tests.rollout.playbooks import Inventory
+from tests.support.server import ROOT
+
+VIRTUAL_ADDRESS = "10.77.0.100"
+_DATABASE = "ZAPFS_CONFIG=/etc/zapfs/database.toml CREDENTIALS_DIRECTORY=/etc/zapfs/credentials zapfs database"
+
+
+@dataclass
+class Load:
+    """The result of `clients`, which is available after they have stopped."""
+
+    counts: dict[str, int] = field(default_factory=dict)
+    acknowledged: list[float] = field(default_factory=list)
+    """The time of each acknowledged write, in seconds since the epoch."""
+
+    def write_pause(self, begin: float, end: float) -> float:
+        """The longest time between `begin` and `end` in which no write was acknowledged, in seconds."""
+        times = [begin, *(each for each in self.acknowledged if begin < each < end), end]
+        return max(later - earlier for earlier, later in itertools.pairwise(times))
+
+
+@contextmanager
+def clients(inventory: Inventory, endpoint: str, *, outage: bool = False) -> Iterator[Load]:
+    """Writes and reads during the block. No request may fail, unless the block causes an `outage`.
+
+    In both cases, every acknowledged object must be readable at the end.
+    """
+    secrets = inventory.secrets
+    credentials = {
+        "AWS_ACCESS_KEY_ID": secrets["zapfs_root_access_key"],
+        "AWS_SECRET_ACCESS_KEY": secrets["zapfs_root_secret_key"],
+        "AWS_DEFAULT_REGION": "us-east-1",
+    }
+    command = [*inventory.run.inside, sys.executable, "-m", "tests.rollout.load", endpoint, *["--keep"] * outage]
+    load, pipe = Load(), subprocess.PIPE
+    with tempfile.NamedTemporaryFile("w+", dir=inventory.folder, prefix="load-", delete=False) as log:
+        with subprocess.Popen(
+            command, cwd=ROOT, env=os.environ | credentials, stdin=pipe, stdout=pipe, stderr=log, text=True
+        ) as process:
+            assert process.stdout
+            assert process.stdout.readline(), Path(log.name).read_text()
+            begin = time.time()
+            try:
+                yield load
+            finally:
+                end = time.time()
+                output, _ = process.communicate("")
+        errors = Path(log.name).read_text()
+    vars(load).update(json.loads(output))
+    print(f"{end - begin:.0f} s, longest write pause {load.write_pause(begin, end):.1f} s: {load.counts}")
+    assert load.counts["read at the end"] > 0
+    assert "wrong" not in load.counts
+    assert "NoSuchKey" not in errors
+    assert load.counts["read at the end"] == load.counts["written"] if outage else "failed" not in load.counts, errors
+
+
+def wheelhouse() -> Path:
+    """The wheels of this tree, for the Python of the hosts."""
+    if not list(ROOT.glob("build/wheelhouse/zapfs-*.whl")):
+        call("make", "-C", ROOT, "wheelhouse")
+    return ROOT / "build/wheelhouse"
+
+
+def everywhere(*hosts: Host) -> dict[str, list[Host]]:
+    """The groups of inventories/3-machines.yml."""
+    return {group: list(hosts) for group in ("managers", "file_hosts", "gateways", "database", "balancers")}
+
+
+def wait_until_synced(host: Host) -> None:
+    """Returns when the member on `host` reports that all members are synced."""
+    host.ssh(f"{_DATABASE} members --wait 600")
+
+
+def ask(host: Host, command: str) -> Mapping[str, Any]:
+    """The answer to `zapfs admin cluster`, as root on a manager gets it."""
+    settings = "ZAPFS_CONFIG=/etc/zapfs/manager.toml ZAPFS_IAM_MASTER_KEY_FILE=/etc/zapfs/credentials/iam_master_key"
+    answer: Mapping[str, Any] = json.loads(host.ssh(f"{settings} zapfs admin cluster {command} --json"))
+    return answer

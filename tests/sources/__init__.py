@@ -1,0 +1,1 @@
+"""Bucket migration from real Garage and SeaweedFS servers: `make sources`."""

@@ -1,0 +1,125 @@
+"""A file host in this process: devices in directories, the blob routes on a socket, and clients of them.
+
+The sessions are the worker's own, so what is on the wire is what a real host says.
+"""
+
+import logging
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from gevent import monkey
+
+from app.adapters.storage import recovery
+from app.adapters.storage.device import IsolatedDevice
+from app.adapters.storage.remote_device import FileHostClient, NodeIdentity
+from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
+from app.config.settings import Settings
+from app.core import blob_protocol, limits
+from app.core.model import BlobId
+from app.runtime.buffers import BufferPool
+from app.runtime.http1.connection import ClientConnection, WireLimits
+from app.runtime.http1.tls import TlsConnection
+from app.runtime.http1.worker import HttpSession, Listener, TlsSession, WorkerState
+from app.runtime.tasks import ThreadPool
+from roles.storage.node_credentials import signing_key, tls_context
+from tests.support.chunk_stores import device_at
+
+KEY = blob_protocol.derive_cluster_key(b"s" * 32, blob_protocol.KEY_PURPOSE)
+PLAIN = Settings(node_id="n1", cluster_secret=b"s" * 32)
+CLUSTER = "c" * 32
+_SILENT = logging.getLogger("host_room")
+_SILENT.setLevel(logging.CRITICAL)
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+class Desk:
+    """app.ports.storage.RepairQueue that remembers."""
+
+    def __init__(self) -> None:
+        self.told: list[tuple[BlobId, str]] = []
+
+    def report(self, blob_ids: Sequence[BlobId], why: str) -> None:
+        self.told += [(blob_id, why) for blob_id in blob_ids]
+
+
+class InProcessFileHost:
+    """One host. `told`: what its door observed. `bugs`: what it could not explain."""
+
+    def __init__(self, devices: Mapping[str, Any], offload: ThreadPool, settings: Settings = PLAIN) -> None:
+        self.devices = dict(devices)
+        self.desk = Desk()
+        self.told: list[BlobRequestRecord] = []
+        self.bugs: list[BaseException] = []
+        self.unready = ""
+        self.buffers = BufferPool(limits.HOST_BUFFER_BYTES)
+        fragments = BlobHandlers(self.devices, self.desk, self.buffers, offload)
+        self.door = BlobApplication(
+            fragments.handlers(),
+            PeerAuthentication(
+                signing_key(settings.cluster_secret),
+                now_ms,
+                signing_key(settings.cluster_secret_secondary),
+                settings.node_tls,
+            ),
+            lambda: self.unready,
+            self.told.append,
+            lambda what, error: self.bugs.append(error),
+        )
+        bounds = WireLimits()
+        zapfs = WorkerState(self.door, bounds, _SILENT, lambda: None, 100)
+        raw = monkey.get_original("socket", "socket")()
+        raw.bind(("127.0.0.1", 0))
+        raw.listen(64)
+        raw.setblocking(False)
+        self.port = raw.getsockname()[1]
+        prepared = {"REMOTE_ADDR": "", "zapfs.spans": True}
+        context = tls_context(settings, server=True)
+
+        def serve(client: Any, _: object) -> None:
+            if context is None:
+                HttpSession(zapfs, ClientConnection(client, bounds), prepared).run()
+            else:
+                TlsSession(zapfs, TlsConnection(client, bounds, context, optional=True), dict(prepared)).run()
+
+        self.listener = Listener(raw, serve, _SILENT, seats=100, siblings=False)
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.port}"
+
+    def peer(self, key: bytes = KEY, clock_off_ms: int = 0) -> FileHostClient:
+        return FileHostClient(self.address, NodeIdentity(key, "n1", lambda: now_ms() + clock_off_ms, time.monotonic))
+
+    def close(self) -> None:
+        self.listener.close()
+        self.listener.cut()
+
+
+def guarded_at(root: Path, **settings: object) -> IsolatedDevice:
+    """A device of the cluster, prepared and looked at."""
+    device = device_at(root, **settings)
+    made = recovery.prepare_device(device, CLUSTER, "n1")
+    guarded = IsolatedDevice(made.device_id, device, (CLUSTER, "n1"), time.monotonic)
+    guarded.check_health()
+    return guarded
+
+
+@contextmanager
+def hosting(*roots: Path, settings: Settings = PLAIN) -> Iterator[InProcessFileHost]:
+    """A host with a device in each directory."""
+    offload = ThreadPool(2)
+    devices = [guarded_at(root) for root in roots]
+    env = InProcessFileHost({device.device_id: device for device in devices}, offload, settings)
+    try:
+        yield env
+    finally:
+        env.close()
+        for device in devices:
+            device.close()
+        offload.close()

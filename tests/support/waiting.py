@@ -1,0 +1,30 @@
+"""Waits for a condition instead of sleeping for a fixed time."""
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+SECONDS_MAX = 60.0
+
+
+def eventually(condition: Callable[[], T], seconds: float = SECONDS_MAX, interval_s: float = 0.05) -> T:
+    """Poll until the condition returns a true value or the time is up; returns its last value."""
+    deadline = time.monotonic() + seconds
+    while not (found := condition()) and time.monotonic() < deadline:
+        time.sleep(interval_s)
+    return found
+
+
+def wait_until(
+    condition: Callable[[], T],
+    seconds: float = SECONDS_MAX,
+    *,
+    describe: Callable[[], object] = str,
+    interval_s: float = 0.05,
+) -> T:
+    """As `eventually`, but fails the test on a timeout. `describe` supplies details for the failure."""
+    found = eventually(condition, seconds, interval_s)
+    assert found, f"the condition was not met within {seconds} s\n{describe()}"
+    return found

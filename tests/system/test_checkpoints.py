@@ -1,0 +1,131 @@
+"""`zapfs checkpoint` with real servers: the schedule, a damaged database, lost disks, and undoing a deletion."""
+
+import json
+import random
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from tests.support.backups import (
+    BUCKET,
+    Objects,
+    flip_bit,
+    metric,
+    put,
+    read_everything,
+    server_at,
+    store_every_kind,
+    zapfs,
+    zapfs_json,
+)
+from tests.support.waiting import wait_until
+
+
+def test_server_is_recovered_from_two_of_four_disks_without_its_data_directory(tmp_path):
+    server = server_at(tmp_path, "server", 4)
+    with server:
+        objects, complete_upload = store_every_kind(server.client())
+        created = zapfs_json(server, "checkpoint", "create")["result"]
+        assert "in use" in zapfs(server, "checkpoint", "restore", code=1).stderr
+        server.stop()
+    copies = [Path(path) for path in created["copies"]]
+    assert len({copy.parents[1] for copy in copies}) == 3
+    flip_bit(copies[0] / "zapfs.db.zst", 100)
+    assert "2 of 3 copies intact" in zapfs(server, "checkpoint", "verify", code=1).stdout
+    spare = next(disk for disk in tmp_path.glob("server-disk?") if not (disk / "checkpoints").exists())
+    for lost in (server.data_dir, *tmp_path.glob("server-disk?/server"), spare, copies[1].parents[1]):
+        shutil.rmtree(lost)
+    assert "objects whose data is gone: 0" in zapfs(server, "checkpoint", "restore").stdout
+    with server:
+        assert read_everything(server) == objects
+        complete_upload(server.client())
+        assert json.loads(server.admin("gc", "status", "--json"))["safety"]["paused"]
+
+
+def test_deleted_objects_come_back_and_what_is_lost_is_listed(tmp_path):
+    server, chance, objects = server_at(tmp_path, "server"), random.Random(1), Objects()
+    with server:
+        client = server.client()
+        client.create_bucket(Bucket=BUCKET)
+        for key in ("deleted", "collected", "uploaded again"):
+            put(client, objects, key, chance.randbytes(50_000))
+        put(client, objects, "inline", b"small")
+        zapfs(server, "checkpoint", "create")
+        for key in ("collected", "uploaded again"):
+            client.delete_object(Bucket=BUCKET, Key=key)
+        wait_until(lambda: server.admin("gc", "run") and metric(server, "zapfs_chunk_bytes_live") < 100_000)
+        client.put_object(Bucket=BUCKET, Key="other name", Body=objects["uploaded again", "null"])
+        client.put_object(Bucket=BUCKET, Key="newer", Body=chance.randbytes(50_000))
+        client.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": "deleted"}, {"Key": "inline"}]})
+        server.admin("user", "create", "ann")
+        server.stop()
+    database = (server.data_dir / "metadata" / "zapfs.db").read_bytes()
+    for flags in (["--dry-run"], []):
+        assert (server.data_dir / "metadata" / "zapfs.db").read_bytes() == database
+        report = zapfs(server, "checkpoint", "restore", *flags, code=1).stdout
+        assert "objects whose data is gone: 1\n  photos/collected\n" in report
+        assert "objects written since: 2\n  photos/newer\n  photos/other name\n" in report
+        assert "newer data that belongs to no object: 1 chunks" in report
+    (kept,) = server.data_dir.glob("set-aside/*/metadata/zapfs.db")
+    assert kept.read_bytes() == database
+    assert json.loads((kept.parents[1] / "lost-objects.jsonl").read_text())["key"] == "collected"
+    with server:
+        server.client().delete_object(Bucket=BUCKET, Key="collected")
+        del objects["collected", "null"]
+        assert read_everything(server) == objects
+        assert "ann" in server.admin("user", "list")
+
+
+def test_damaged_database_is_reported_pauses_collection_and_displaces_no_checkpoint(tmp_path):
+    server, objects = server_at(tmp_path, "server", 0, "--checkpoint-interval-s", "1"), Objects()
+
+    def names() -> list[str]:
+        return sorted(path.name for path in (server.data_dir / "checkpoints").glob("*[0-9]"))
+
+    with server:
+        server.client().create_bucket(Bucket=BUCKET)
+        put(server.client(), objects, "order", b"PAY 1000 to the bearer")
+        count = len(names())
+        wait_until(lambda: len(names()) >= count + 2)
+        assert metric(server, "zapfs_checkpoint_age_seconds") < float("inf")
+        # As after a memory error: the wrong value is committed, so the checksums of the pages are right.
+        with closing(sqlite3.connect(server.data_dir / "metadata" / "zapfs.db", timeout=30)) as db, db:
+            db.execute("UPDATE content SET inline = ?", (b"PAY 9000 to the bearer",))
+        wait_until(lambda: metric(server, "zapfs_database_integrity_failed"))
+        good = names()
+        wait_until(lambda: metric(server, "zapfs_checkpoint_failures_total") >= 2)
+        assert names() == good
+        assert "'order' in bucket photos is damaged" in server.admin_get("/ready")[1]
+        assert metric(server, "zapfs_gc_paused") == 1
+        assert "database integrity check failed" in server.log_path.read_text()
+    zapfs(server, "checkpoint", "restore")
+    with server:
+        assert read_everything(server) == objects
+
+
+def test_lost_master_key_and_control_state_are_restored_without_rolling_back_the_database(tmp_path):
+    server, objects = server_at(tmp_path, "server"), Objects()
+    with server:
+        server.client().create_bucket(Bucket=BUCKET)
+        zapfs(server, "checkpoint", "create")
+        put(server.client(), objects, "newer", b"secret" * 10_000, ServerSideEncryption="AES256")
+        server.admin("user", "create", "ann")
+    (server.data_dir / "secrets" / "master.key").unlink()
+    assert "restored the master key;" in zapfs(server, "checkpoint", "restore", "--keep-database").stdout
+    with server:
+        assert read_everything(server) == objects
+        assert "ann" in server.admin("user", "list")
+    shutil.rmtree(server.data_dir / "cluster")
+    assert "zapfs database accept" in zapfs(server, "checkpoint", "restore", "--keep-database").stdout
+    zapfs(server, "database", "accept")
+    with server:
+        assert read_everything(server) == objects
+
+
+def test_commands_are_refused_on_a_node_of_a_cluster(tmp_path):
+    node = server_at(tmp_path, "node")
+    node.data_dir.mkdir()
+    (node.data_dir / "zapfs.json").write_text(json.dumps({"format": "zapfs", "version": 2, "owner": "gateway-1"}))
+    for words in (["checkpoint", "restore"], ["backup", "create", tmp_path / "backup"]):
+        assert "In a cluster" in zapfs(node, *words, code=1).stderr

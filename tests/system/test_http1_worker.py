@@ -1,0 +1,138 @@
+"""The lean worker under a real gunicorn: flows, slow clients, failures of the application, and the end."""
+
+import collections
+import contextlib
+import os
+import signal
+import time
+
+import pytest
+
+from tests.integration.wire import IMPATIENT, PATIENT, Gunicorn, hear, request
+from tests.system.http1_cases import AnswersCases, BodiesCases, KeepAliveCases, SlowClientsCases, put
+
+
+@pytest.fixture(scope="module")
+def gunicorn(tmp_path_factory):
+    served = Gunicorn(tmp_path_factory.mktemp("lean"), IMPATIENT)
+    yield served
+    served.close()
+
+
+class TestKeepAlive(KeepAliveCases):
+    pass
+
+
+class TestBodies(BodiesCases):
+    pass
+
+
+class TestSlowClients(SlowClientsCases):
+    pass
+
+
+class TestAnswers(AnswersCases):
+    pass
+
+
+class TestSiblings:
+    def test_connections_are_shared_by_the_workers(self, tmp_path):
+        gunicorn = Gunicorn(tmp_path, PATIENT, "-w", "3")
+        try:
+            with contextlib.ExitStack() as stack:
+                up, deadline = set[bytes](), time.monotonic() + 20
+                while len(up) < 3 and time.monotonic() < deadline:  # all have to be up for a fair share
+                    with gunicorn.connect() as probe:
+                        probe.sendall(request("/pid"))
+                        up.add(hear(probe, answers=1).answers[0].body)
+                guests = []
+                for _ in range(24):
+                    guests.append(stack.enter_context(gunicorn.connect()))
+                    time.sleep(0.005)
+                for guest in guests:
+                    guest.sendall(request("/pid"))
+                shares = collections.Counter(hear(guest, answers=1).answers[0].body for guest in guests)
+            assert len(shares) == 3
+            assert min(shares.values()) >= 3
+        finally:
+            gunicorn.close()
+
+
+class TestTheEnd:
+    def test_a_stop_finishes_the_request_in_flight_and_closes_idle_connections_at_once(self, tmp_path):
+        gunicorn = Gunicorn(tmp_path, PATIENT)
+        try:
+            with gunicorn.connect() as idle, gunicorn.connect() as sending, gunicorn.connect() as waiting:
+                idle.sendall(request("/ignore"))
+                hear(idle, answers=1)
+                sending.sendall(put(size=10, body=b"hello"))
+                waiting.sendall(request("/slow?0.8"))
+                time.sleep(0.2)
+                begin = time.monotonic()
+                gunicorn.terminate()
+                assert hear(idle).closed
+                assert time.monotonic() - begin < 1
+                sending.sendall(b"world")
+                finished = hear(sending)
+                assert finished.statuses == [200]
+                assert finished.answers[0].headers["connection"] == "close"
+                assert hear(waiting).statuses == [200]
+            assert gunicorn.process.wait(5) == 0
+            assert time.monotonic() - begin < 4
+        finally:
+            gunicorn.close()
+
+    def test_a_stop_does_not_wait_for_ever(self, tmp_path):
+        gunicorn = Gunicorn(tmp_path, PATIENT, "--graceful-timeout", "1")
+        try:
+            with gunicorn.connect(10) as client:
+                client.sendall(put(size=10, body=b"hello"))
+                time.sleep(0.2)
+                gunicorn.terminate()
+                assert gunicorn.process.wait(8) == 0
+                assert not any(answer.status == 200 for answer in hear(client).answers)
+        finally:
+            gunicorn.close()
+
+    def test_a_worker_is_replaced_after_its_last_request(self, tmp_path):
+        gunicorn = Gunicorn(tmp_path, PATIENT, "--max-requests", "3")
+        try:
+            answers = [gunicorn.ask(request("/pid"), answers=1).answers[0] for _ in range(3)]
+            assert len({answer.body for answer in answers}) == 1
+            assert answers[2].headers["connection"] == "close"
+            assert gunicorn.ask(request("/pid"), answers=1).answers[0].body != answers[0].body
+        finally:
+            gunicorn.close()
+
+    def test_a_killed_worker_is_replaced(self, tmp_path):
+        gunicorn = Gunicorn(tmp_path, PATIENT)
+        try:
+            first = gunicorn.ask(request("/pid"), answers=1).answers[0].body
+            os.kill(int(first), signal.SIGKILL)
+            assert gunicorn.ask(request("/pid"), answers=1).answers[0].body != first
+        finally:
+            gunicorn.close()
+
+    def test_a_full_house_sheds_its_oldest_idle_guest(self, tmp_path):
+        gunicorn = Gunicorn(tmp_path, PATIENT, "--worker-connections", "3")
+        try:
+            with contextlib.ExitStack() as stack:
+                for _ in range(7):
+                    guest = stack.enter_context(gunicorn.connect())
+                    guest.sendall(request("/ignore"))
+                    assert hear(guest, answers=1).statuses == [200]
+        finally:
+            gunicorn.close()
+
+    def test_the_last_seat_is_for_a_newcomer_even_if_it_is_slow_to_ask(self, tmp_path):
+        gunicorn = Gunicorn(tmp_path, PATIENT, "--worker-connections", "3")
+        try:
+            with gunicorn.connect() as one, gunicorn.connect() as two, gunicorn.connect() as newcomer:
+                one.sendall(request("/slow?0.6"))
+                two.sendall(request("/slow?0.6"))
+                time.sleep(0.3)
+                newcomer.sendall(request("/ignore"))
+                assert hear(newcomer, answers=1).statuses == [200]
+                assert hear(one, answers=1).statuses == hear(two, answers=1).statuses == [200]
+        finally:
+            gunicorn.close()

@@ -1,0 +1,67 @@
+"""The deletion of KMS keys on a real server with disks, whose control state is prepared while it is stopped."""
+
+import base64
+import json
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from app.adapters.cluster.local import StateFileWriter
+from app.core.cluster.commands import ScheduleKmsKeyDestruction, SetKmsKeyState
+from tests.support.refusals import refusal
+from tests.support.waiting import eventually
+
+
+@pytest.fixture
+def second() -> Iterator[Path]:
+    """A directory on another file system than the data directory, so that it gets a standby."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm", prefix="zapfs-keys-") as directory:
+        yield Path(directory)
+
+
+def test_a_due_key_is_destroyed_on_every_disk_and_an_old_deletion_is_reported(own_server, tmp_path, second):
+    server = own_server(workers=1, arguments=["--devices", f"{second}/b,{second}/c"])
+    s3 = server.client()
+    s3.create_bucket(Bucket="bucket")
+    for key_id in ("due", "old"):
+        server.admin("kms", "create", "--key-id", key_id)
+    s3.put_object(Bucket="bucket", Key="k", Body=b"text", ServerSideEncryption="aws:kms", SSEKMSKeyId="due")
+    server.stop()
+    with closing(StateFileWriter(server.data_dir / "cluster")) as cluster:
+        material = base64.b64encode(cluster.state().kms_keys["due"].versions[0])
+        cluster.submit(ScheduleKmsKeyDestruction("due", "due", 1_000_000_000_000))
+        cluster.submit(SetKmsKeyState("old", "old", "PendingDeletion", 1_000_000_000_000))
+
+    def holders():
+        files = [file for root in (tmp_path, second) for file in root.rglob("state*") if file.is_file()]
+        return [file for file in files if material in file.read_bytes()]
+
+    def shown(key_id):
+        return json.loads(server.admin("kms", "show", key_id, "--json"))
+
+    server.start()
+    status = server.admin("status")
+    assert "awaits confirmation (old)" in status
+    assert "overdue after downtime or a clock jump (due)" in status
+    assert eventually(lambda: any(file.is_relative_to(second) for file in holders()))
+    server.admin("gc", "resume", "--clock")
+    assert eventually(lambda: shown("due")["state"] == "Deleted")
+    assert eventually(lambda: holders() == [])
+    journals = [file.read_bytes() for root in (tmp_path, second) for file in root.rglob("state.journal")]
+    assert len(journals) > len(set(journals)) == 1
+    assert (shown("old")["state"], shown("old")["awaits_confirmation"]) == ("PendingDeletion", True)
+    assert eventually(lambda: refusal(server.client().get_object, Bucket="bucket", Key="k").startswith("KMS."))
+    checked = server.fsck()
+    assert (checked.returncode, "key/due was deleted" in checked.stdout) == (1, True), checked.stderr
+    scheduled = json.loads(server.admin("kms", "delete", "old", "--days", "7", "--json"))
+    assert (scheduled["state"], scheduled["awaits_confirmation"]) == ("PendingDeletion", False)
+
+
+def test_a_server_without_devices_says_what_compression_needs(server):
+    words = ["admin", "cluster", "profile", "STANDARD", "1", "--compression", "zstd"]
+    done = server.launch_raw([*words, "--endpoint", f"http://127.0.0.1:{server.admin_port}", "--dev"])
+    assert done.returncode == 1
+    assert "--devices" in done.stderr

@@ -1,0 +1,199 @@
+"""Gateways and supervisors on one real Galera cluster. Each test leaves three synced members."""
+
+import signal
+
+import gevent
+import gevent.event
+import pymysql
+import pytest
+
+from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
+from app.adapters.metadata.mysql_connection import connect_server
+from app.adapters.metadata.mysql_errors import UnsupportedServer, is_read_only
+from app.adapters.metadata.mysql_replicas import observe_database
+from app.core.database_members import Data, Phase
+from app.core.errors import Missing
+from tests.support.galera import PASSWORD, Galera, running_galera
+from tests.support.metadata_values import BUCKET, bucket, inline
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture(scope="module")
+def galera(tmp_path_factory):
+    with running_galera(tmp_path_factory.mktemp("galera")) as cluster:
+        store = MysqlStore(cluster.url, 1)
+        store.bucket_create(bucket())
+        store.close()
+        yield cluster
+
+
+@pytest.fixture
+def store(galera):
+    opened = MysqlStore(galera.url, 4)
+    yield opened
+    opened.close()
+
+
+def session_on(galera, number):
+    return Pipeline(connect_server(parse_mysql_url(galera.url).servers[number]))
+
+
+def test_members_are_synced_and_use_tls(galera):
+    done = galera.command(0, "members")
+    assert (done.returncode, done.stdout.count("synced")) == (0, 3), done.stdout
+    ((options,),) = galera.sql(0, "SELECT @@wsrep_provider_options")
+    assert "socket.ssl = YES" in options
+    assert "openssl-listen" in (galera.root / "member-2.log").read_text() + (galera.root / "member-1.log").read_text()
+
+
+def test_status_shows_the_members_the_writer_and_a_donor(galera):
+    def observed():
+        found = observe_database(parse_mysql_url(galera.url))
+        assert (found.replication, found.replicas) == ("Galera", 0), "all members are on one host"
+        return [(one.address, one.state, one.is_writer, one.lag) for one in found.members]
+
+    writer = galera.writer()
+    synced = [(name, "synced", number == writer, 0) for number, name in enumerate(galera.names)]
+    wait_until(lambda: observed() == synced, describe=observed)
+    other = (writer + 1) % 3
+    galera.sql(other, "SET GLOBAL wsrep_desync = ON")
+    try:
+        wait_until(lambda: observed()[other][1] == "donor", describe=observed)
+    finally:
+        galera.sql(other, "SET GLOBAL wsrep_desync = OFF")
+    galera.wait_synced()
+
+
+def test_status_names_a_member_that_rejects_the_gateways_password(galera):
+    other = (galera.writer() + 1) % 3
+    change = "ALTER USER zapfs IDENTIFIED BY '{}'"
+    galera.sql(other, "SET SESSION wsrep_on = OFF", change.format("another"))
+    try:
+        member = observe_database(parse_mysql_url(galera.url)).members[other]
+    finally:
+        galera.sql(other, "SET SESSION wsrep_on = OFF", change.format(PASSWORD))
+    assert member.state == "unusable"
+    assert "Access denied" in member.detail
+
+
+def test_a_transaction_on_another_member_than_the_writer_is_refused(galera):
+    session = session_on(galera, (galera.writer() + 1) % 3)
+    session.begin()
+    session.execute("INSERT INTO note (name, document) VALUES ('fenced', '')")
+    with pytest.raises(pymysql.MySQLError) as refused:
+        session.commit()
+    mysql.drop_connection(session.connection)
+    assert is_read_only(refused.value)
+    assert not galera.sql(0, "SELECT 1 FROM note WHERE name = 'fenced'")
+
+
+def test_a_takeover_aborts_the_open_transactions_of_the_former_writer(galera, store):
+    former = galera.writer()
+    session = session_on(galera, former)
+    session.begin()
+    assert session.execute("INSERT INTO note (name, document) VALUES ('late', '')").rowcount == 1
+    following = (former + 1) % 3
+    galera.sql(following, f"UPDATE writer_fence SET writer = '{galera.names[following]}'")
+    with pytest.raises(pymysql.MySQLError):
+        session.commit()
+    mysql.drop_connection(session.connection)
+    assert store.commit(inline(b"after the takeover")).seq == 1
+    assert galera.writer() == following
+
+
+def test_a_writer_that_stays_in_the_cluster_but_is_read_only_is_replaced(galera, store):
+    former = galera.writer()
+    galera.sql(former, "SET GLOBAL read_only = ON")
+    try:
+        assert store.commit(inline(b"elsewhere")).seq == 1
+        assert galera.writer() != former
+    finally:
+        galera.sql(former, "SET GLOBAL read_only = OFF")
+
+
+def test_an_unsafe_setting_is_rejected_by_name(galera):
+    galera.sql(0, "SET GLOBAL wsrep_provider_options = 'pc.ignore_sb=true'")
+    try:
+        with pytest.raises(UnsupportedServer, match=r"pc\.ignore_sb must be false"):
+            session_on(galera, 0)
+    finally:
+        galera.sql(0, "SET GLOBAL wsrep_provider_options = 'pc.ignore_sb=false'")
+
+
+def test_the_locks_of_a_gateway_that_has_lost_power_are_released(galera, store):
+    def hang(db):
+        db.execute("SELECT 1 FROM bucket WHERE name = 'bucket' FOR UPDATE").fetchall()
+        locked.set()
+        gevent.sleep(600)
+
+    locked = gevent.event.Event()
+    dead = gevent.spawn(store._database.change, hang)
+    try:
+        assert locked.wait(60)
+        assert store.commit(inline(b"not blocked")).seq == 1
+    finally:
+        dead.kill()
+
+
+def test_a_lost_member_blocks_the_restart_until_an_operator_continues_without_it(galera, store):
+    """One scenario, because every restart of a member takes long."""
+    lost = galera.writer()
+    first, second = (number for number in range(3) if number != lost)
+    store.commit(inline(b"kept"))
+    for number in (first, second):
+        wait_until(lambda number=number: galera.sql(number, "SELECT 1 FROM obj_head WHERE `key` = 'kept'"))
+        galera.processes[number].send_signal(signal.SIGTERM)
+        assert galera.processes.pop(number).wait(120) == 0
+    store.commit(inline(b"only on the lost member"))
+    states = [member.state for member in observe_database(parse_mysql_url(galera.url)).members]
+    assert (states[first], states[second]) == ("unreachable", "unreachable")
+    assert "the database is running" in galera.command(lost, "continue-without", galera.names[first], "--yes").stderr
+    galera.kill(lost)
+    galera.start(first, second)
+
+    def blocked():
+        reports = galera.reports().values()
+        return [report.phase for report in reports if "continue-without" in report.detail] == [Phase.WAITING] * 2
+
+    wait_until(blocked, 120, describe=galera.logs, interval_s=0.5)
+    assert "--yes" in galera.command(first, "continue-without", galera.names[lost]).stderr
+    assert blocked()
+    done = galera.command(first, "continue-without", galera.names[lost], "--yes")
+    assert done.returncode == 0, done.stdout + done.stderr
+    galera.start(lost)
+    galera.wait_synced()
+    wait_until(lambda: galera.sql(lost, "SELECT 1 FROM obj_head WHERE `key` = 'kept'"))
+    assert store.current(BUCKET, b"kept").key == b"kept"
+    with pytest.raises(Missing):
+        store.current(BUCKET, b"only on the lost member")
+    assert not galera.sql(lost, "SELECT 1 FROM obj_head WHERE `key` LIKE 'only%'")
+    (aside,) = (galera.directory(lost) / "set-aside").iterdir()
+    assert b"only on the lost member" in b"".join(path.read_bytes() for path in aside.rglob("ib_logfile0"))
+    assert not (galera.directory(first) / "set-aside").exists()
+
+
+def test_a_wrong_option_is_not_mistaken_for_damaged_data(tmp_path):
+    def reported(text):
+        return wait_until(
+            lambda: [one for one in alone.reports().values() if text(one)], 200, describe=alone.logs, interval_s=0.3
+        )
+
+    alone = Galera(tmp_path, 1)
+    options, data = tmp_path / "extra.cnf", tmp_path / "single"
+    options.write_text("[mysqld]\ninnodb_flush_method = typo\n")
+    data.mkdir()
+    (data / "ibdata1").write_bytes(b"not a tablespace" * 4096)
+    with alone.config(0).open("a") as settings:
+        settings.write(f'database_options = "{options}"\ndatabase_dir = "{data}"\n')
+    alone.start(0)
+    try:
+        (report,) = reported(lambda one: "check database_options" in one.detail)
+        assert report.phase is Phase.CHECKING
+        options.write_text("")
+        reported(lambda one: one.data is Data.DAMAGED)
+    finally:
+        alone.kill(0)
+    assert (data / "ibdata1").read_bytes() == b"not a tablespace" * 4096

@@ -1,0 +1,116 @@
+"""When a checkpoint of SQLite's log may begin: never while a commit may start over a log that is copied already."""
+
+import fcntl
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import gevent
+import pytest
+
+from app.adapters.metadata.sqlite import Checkpointer, connect
+from app.adapters.metadata.store import SqliteStore
+from app.adapters.standby.wal_index import WalIndex
+from migrations.run import migrate_sqlite
+
+
+class Database:
+    """One writer, and the lock that writers take turns by."""
+
+    def __init__(self, path: Path) -> None:
+        migrate_sqlite(path)
+        self.path = str(path)
+        self.writer = connect(path)
+        self.turn = os.open(f"{path}.commit", os.O_RDWR | os.O_CREAT)
+
+    def commit(self, rows: int = 1) -> None:
+        self.writer.execute("BEGIN IMMEDIATE")
+        for row in range(rows):
+            self.writer.execute("REPLACE INTO note (name, document) VALUES (?, randomblob(3000))", (f"{row}",))
+        self.writer.execute("COMMIT")
+
+    def goes_on_beside_commits(self, checkpointer: Checkpointer) -> bool:
+        """Whether a step ends while the test holds the lock that commits take turns by."""
+        fcntl.flock(self.turn, fcntl.LOCK_EX)
+        job = checkpointer._native.submit(checkpointer._step)
+        gevent.sleep(0.1)
+        ended = job.done
+        fcntl.flock(self.turn, fcntl.LOCK_UN)
+        job.wait()
+        return ended
+
+
+@pytest.fixture
+def database(tmp_path: Path) -> Iterator[Database]:
+    made = Database(tmp_path / "zapfs.db")
+    yield made
+    made.writer.close()
+    os.close(made.turn)
+
+
+def test_a_log_copied_whole_is_not_copied_again_while_commits_go_on(database: Database) -> None:
+    one, another = (Checkpointer(database.path, f"{database.path}.commit") for _ in range(2))
+    database.commit(20)
+    one._step()
+    assert not database.goes_on_beside_commits(
+        another
+    )  # nothing was committed since: the next commit starts the log over
+    database.commit()
+    assert database.goes_on_beside_commits(another)
+    database.commit(5)
+    assert database.goes_on_beside_commits(one)
+    one.close()
+    another.close()
+
+
+def test_a_log_that_a_reader_keeps_from_starting_over_is_copied_beside_commits(database: Database) -> None:
+    checkpointer = Checkpointer(database.path, f"{database.path}.commit")
+    database.commit(20)
+    reader = connect(database.path, reader=True)
+    reader.execute("BEGIN")
+    reader.execute("SELECT count(*) FROM note").fetchall()
+    checkpointer._step()
+    assert not database.goes_on_beside_commits(checkpointer)
+    database.commit()  # behind what was copied
+    assert database.goes_on_beside_commits(checkpointer)
+    reader.execute("COMMIT")
+    reader.close()
+    checkpointer.close()
+
+
+def test_the_index_tells_what_the_log_has_and_whether_it_is_copied(database: Database) -> None:
+    checkpoint = connect(database.path)
+    index = WalIndex(database.path)
+    seen = []
+    for mode in ("PASSIVE", "RESTART", "PASSIVE"):
+        for _ in range(2):
+            database.commit(10)
+            assert not index.is_copied()
+        ((_, frames, copied),) = checkpoint.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
+        assert index.is_copied()
+        assert index.committed().frames == frames == copied
+        seen.append(index.committed().salts)
+    assert len({*seen}) == len(seen)  # each time the log has started over
+    checkpoint.close()
+
+
+def test_commits_go_on_while_a_busy_log_is_copied(database: Database) -> None:
+    checkpointer = Checkpointer(database.path, f"{database.path}.commit")
+    database.commit(20)
+    for _ in range(5):
+        begun = checkpointer._native.submit(checkpointer._step)
+        while not begun.done:
+            database.commit(20)
+            gevent.sleep(0)
+        begun.wait()
+        database.commit()
+        assert database.goes_on_beside_commits(checkpointer)
+        database.commit()
+    checkpointer.close()
+
+
+def test_no_other_connection_of_a_store_makes_checkpoints(database: Database) -> None:
+    store = SqliteStore(database.path)
+    for connection in (store._database._writer._db, store._database._reader, store._database._checkpointer._db):
+        assert connection.execute("PRAGMA wal_autocheckpoint").fetchall() == [(0,)]
+    store.close()

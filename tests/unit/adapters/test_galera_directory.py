@@ -1,0 +1,62 @@
+"""What the files of a database member say about its data."""
+
+import pytest
+
+from app.adapters.galera.directory import MemberDirectory
+from app.core.database_members import Data, Lineage
+
+LINEAGE = Lineage("db", "branch")
+
+
+@pytest.fixture
+def member(tmp_path):
+    directory = MemberDirectory(tmp_path, tmp_path / "mysql")
+    (directory.data / "zapfs").mkdir(parents=True)
+    for name in ("ibdata1", "zapfs/chunk.ibd"):
+        (directory.data / name).write_text(name)
+    return directory
+
+
+def test_a_directory_is_empty_only_if_it_has_no_files(tmp_path):
+    directory = MemberDirectory(tmp_path, tmp_path / "mysql")
+    assert directory.examine()[0] is Data.EMPTY
+    (directory.data / "lost+found").mkdir(parents=True)
+    assert directory.examine()[0] is Data.EMPTY
+    (directory.data / "photo.jpg").touch()
+    assert directory.examine()[0] is Data.DAMAGED
+
+
+def test_a_join_that_replaced_nothing_leaves_the_data_intact(member):
+    assert member.examine()[0] is Data.SINGLE
+    member.complete(LINEAGE)
+    member.begin_copy()
+    assert member.examine() == (Data.INTACT, LINEAGE)
+
+
+@pytest.mark.parametrize("deleted", ["zapfs/chunk.ibd", "zapfs-member.json"])
+def test_a_copy_that_was_interrupted_while_deleting_is_incomplete(member, deleted):
+    member.complete(LINEAGE)
+    member.begin_copy()
+    (member.data / deleted).unlink()
+    assert member.examine()[0] is Data.INCOMPLETE
+    (member.data / ".sst").mkdir()
+    member.discard_transfer()
+    assert member.examine()[0] is Data.INCOMPLETE
+    assert not (member.data / ".sst").exists()
+    assert member.has_tables()
+
+
+def test_an_interrupted_copy_says_nothing_about_another_directory(member):
+    MemberDirectory(member.root, member.root / "forgotten").begin_copy()
+    assert member.examine()[0] is Data.SINGLE
+
+
+def test_an_unreadable_marker_is_damage(member):
+    (member.data / "zapfs-member.json").write_text("{")
+    assert member.examine()[0] is Data.DAMAGED
+
+
+def test_data_that_is_set_aside_is_kept(member):
+    target = member.set_aside("now")
+    assert (target / "zapfs/chunk.ibd").read_text() == "zapfs/chunk.ibd"
+    assert not list(member.data.iterdir())

@@ -1,0 +1,189 @@
+"""What the admin face must not be talked into: rights wider than a caller's own, by any of its paths."""
+
+import os
+
+import pytest
+
+from app.adapters.kms.local import Sealer
+from app.api.admin import iam as admin_iam
+from app.api.admin import permissions, system
+from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
+from app.core.cluster import AccessKey, apply
+from app.services.auth.authentication import BearerTokens
+from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
+from app.services.iam.iam import Accounts, Iam
+from app.services.kms import KmsKeys
+from tests.support.identities import TEAM, Identities, allow, text, user_arn
+
+BOUND = f"arn:aws:iam::{TEAM}:policy/bound"
+EVERYTHING = {"Effect": "Allow", "Action": "*", "Resource": "*"}
+
+
+def deny(action, **more):
+    """A policy that allows everything but this."""
+    return text(EVERYTHING, {"Effect": "Deny", "Action": action, "Resource": "*", **more})
+
+
+class AdminService(Identities):
+    """`Identities` with the admin API; callers authenticate with bearer tokens."""
+
+    def __init__(self):
+        super().__init__()
+        made = CredentialGenerator(
+            lambda: f"AKIA{os.urandom(8).hex().upper()}", lambda: os.urandom(20).hex(), os.urandom
+        )
+        sources = ClockAndIds(lambda: self.now_ms, lambda: os.urandom(16))
+        desk = CommandSubmitter(self, sources, made)
+        box = self.sealer.box("bearer token")
+        self.bearers = BearerTokens(box.seal, box.open, sources.now_ms)
+        iam, control = Iam(desk), Accounts(desk, Sealer(b"k" * 32, os.urandom).seal)
+        keyring = KmsKeys(desk, lambda *_: b"sealed", "here")
+        envs = (
+            system.kms_endpoints(keyring)
+            + admin_iam.account_endpoints(control, iam)
+            + admin_iam.identity_endpoints(iam, control)
+            + permissions.permission_endpoints(iam)
+        )
+        face = AdminApi(Probes(str, lambda: (b"", "")), [*envs, *admin_iam.token_endpoints(self.bearers, self.callers)])
+        self.bugs = []
+        self.face = admin_application(
+            AdminAuthenticator(self, self.callers, sources, bearers=self.bearers), face, self.bugs.append
+        )
+
+    def submit(self, command):
+        self.now, outcome = apply(self.now, command)
+        return outcome
+
+    def ask(self, by, method, path, **body):
+        """The status of a call; `by`: an access key."""
+        token = self.bearers.mint(self.call(by).caller, f"secret of {by}", 900).token
+        return self.ask_with(token, method, path, **body)
+
+    def ask_with(self, token, method, path, **body):
+        headers = {"Authorization": f"Bearer {token}"}
+        kept = {"environ_overrides": {"RAW_URI": path}, "headers": headers}
+        given = {"json": body} if body else {}
+        answer = self.face.test_client().open(path, method=method, **kept, **given)
+        assert not self.bugs
+        return answer.status_code
+
+    def mia_may(self, policy):
+        self.set_user("mia", inline={"all": policy})
+
+
+@pytest.fixture
+def env():
+    made = AdminService()
+    assert made.ask("AKIATEAM", "POST", "/v1/iam/policies", name="bound", document=EVERYTHING_BUT_IAM) == 201
+    return made
+
+
+EVERYTHING_BUT_IAM = {"Version": "2012-10-17", "Statement": [EVERYTHING]}
+
+
+def test_a_denial_for_whoever_has_a_boundary_or_a_tag_holds_on_every_path_to_them(env):
+    env.set_user("tom", boundary=BOUND, tags={"team": "red"})
+    paths = (
+        ("GET", "/v1/iam/users/tom", {}),
+        ("PATCH", "/v1/iam/users/tom", {"disabled": False}),
+        ("POST", "/v1/iam/users/tom/access-keys", {}),
+        ("PUT", "/v1/iam/users/tom/inline-policies/x", {"document": EVERYTHING_BUT_IAM}),
+        ("PUT", "/v1/iam/users/tom/attached-policies/" + BOUND, {}),
+        ("PUT", "/v1/iam/users/tom/tags", {"tags": {"team": "blue"}}),
+        ("DELETE", "/v1/iam/users/tom/boundary", {}),
+        ("DELETE", "/v1/iam/users/tom", {}),
+    )
+    for key, value in (
+        ("iam:PermissionsBoundary", BOUND), ("aws:ResourceTag/team", "red"), ("iam:ResourceTag/team", "red")
+    ):  # fmt: skip
+        env.mia_may(deny("admin:*", Condition={"StringEquals": {key: value}}))
+        assert {env.ask("AKIAMIA", method, path, **body) for method, path, body in paths} == {403}
+        assert env.ask("AKIAMIA", "GET", "/v1/iam/users/mia") == 200
+
+
+def test_new_users_have_the_tags_they_may_have_and_who_may_not_tag_makes_none_with_tags(env):
+    env.mia_may(deny("admin:*", Condition={"StringEquals": {"aws:RequestTag/role": "admin"}}))
+    assert env.ask("AKIAMIA", "POST", "/v1/iam/users", username="a", tags={"role": "admin"}) == 403
+    assert env.ask("AKIAMIA", "POST", "/v1/iam/users", username="a", tags={"role": "guest"}) == 201
+    env.mia_may(deny("admin:TagUser"))
+    assert env.ask("AKIAMIA", "POST", "/v1/iam/users", username="b", tags={"role": "guest"}) == 403
+    assert env.ask("AKIAMIA", "POST", "/v1/iam/users", username="b") == 201
+
+
+def test_replacing_all_tags_takes_none_away_from_which_one_is_kept(env):
+    env.set_user("tom", tags={"locked": "yes"})
+    env.mia_may(deny("admin:UntagUser", Condition={"ForAnyValue:StringEquals": {"aws:TagKeys": "locked"}}))
+    assert env.ask("AKIAMIA", "PUT", "/v1/iam/users/tom/tags", tags={"role": "x"}) == 403
+    assert env.ask("AKIAMIA", "PUT", "/v1/iam/users/tom/tags", tags={"role": "x", "locked": "yes"}) == 204
+
+
+def test_nobody_moves_or_renames_to_where_they_may_not(env):
+    env.mia_may(allow(resource=[user_arn("tom"), user_arn("t/*")]))
+    assert env.ask("AKIAMIA", "PATCH", "/v1/iam/users/tom", new_username="admin") == 403
+    assert env.ask("AKIAMIA", "PATCH", "/v1/iam/users/tom", new_path="/admins/") == 403
+    assert env.ask("AKIAMIA", "PATCH", "/v1/iam/users/tom", new_path="/t/") == 200
+
+
+def test_what_iam_denies_the_admin_face_does_not_do_instead(env):
+    spared = text({"Effect": "Allow", "NotAction": ["iam:*", "organizations:*"], "Resource": "*"})
+    for policy in (deny("iam:*"), deny("iam:CreateAccessKey"), spared):
+        env.mia_may(policy)
+        assert env.ask("AKIAMIA", "POST", "/v1/iam/users/tom/access-keys") == 403
+    env.mia_may(allow("admin:*"))
+    assert env.ask("AKIAMIA", "POST", "/v1/iam/users/tom/access-keys") == 201
+
+
+def test_only_the_operator_itself_changes_its_keys_whatever_its_users_may(env):
+    root = "/v1/accounts/root/access-keys"
+    assert env.ask("AKIAROOT", "POST", "/v1/iam/users", username="op") == 201
+    env.set_user("op", "root", inline={"all": allow()}, keys=(AccessKey("AKIAOP", b"s"),))
+    assert env.ask("AKIAOP", "POST", "/v1/accounts/team/access-keys") == 201
+    assert env.ask("AKIAOP", "POST", root) == 403
+    assert env.ask("AKIAOP", "PATCH", root + "/AKIAROOT", active=False) == 403
+    assert env.ask("AKIAOP", "DELETE", root + "/AKIAROOT") == 403
+    assert env.ask("AKIAROOT", "POST", root) == 201
+
+
+def test_a_key_of_the_keyring_that_may_not_be_touched_is_not_touched_by_its_other_names(env):
+    assert env.ask("AKIAROOT", "POST", "/v1/iam/users", username="op") == 201
+    spared = text(EVERYTHING, {"Effect": "Deny", "Action": "*", "Resource": "arn:aws:zapfs:::kms/keys/k1*"})
+    env.set_user("op", "root", inline={"all": spared}, keys=(AccessKey("AKIAOP", b"s"),))
+    assert env.ask("AKIAROOT", "POST", "/v1/kms/keys", key_id="k1", alias="alias/one") == 201
+    arn = f"arn:aws:kms:here:{'9' * 12}:"
+    for name in ("k1", "alias/one", arn + "key/k1", arn + "alias/one"):
+        assert env.ask("AKIAOP", "PATCH", f"/v1/kms/keys/{name}", enabled=False) == 403
+        assert env.ask("AKIAOP", "POST", f"/v1/kms/keys/{name}/rotate") == 403
+        assert env.ask("AKIAOP", "DELETE", f"/v1/kms/keys/{name}") == 403
+    assert env.ask("AKIAOP", "GET", "/v1/kms/keys") == 200
+
+
+def test_a_token_dies_with_the_secret_it_was_made_for(env):
+    old = env.bearers.mint(env.call("AKIAMIA").caller, "the secret before", 900).token
+    assert env.ask_with(old, "GET", "/v1/iam/users") == 401
+    assert env.ask("AKIAMIA", "GET", "/v1/iam/users") == 200
+
+
+def test_a_token_that_is_good_pays_for_no_guesses_at_keys(env):
+    for number in range(12):
+        env.ask_with(f"zapfs_guess{number}", "GET", "/v1/iam/users")
+    head = "AWS4-HMAC-SHA256 Credential=AK/20270115/x/zapfs/aws4_request, SignedHeaders=host, Signature=0"
+    asked = {"headers": {"Authorization": head, "Date": "Fri, 15 Jan 2027 08:00:00 GMT"}}
+    raw = {"environ_overrides": {"RAW_URI": "/v1/iam/users"}}
+    assert env.face.test_client().get("/v1/iam/users", **asked, **raw).status_code == 429
+    env.now_ms += 5_000
+    assert env.ask("AKIAMIA", "GET", "/v1/iam/users") == 200
+    for _ in range(2):
+        answer = env.face.test_client().get("/v1/iam/users", **asked, **raw)
+    assert answer.status_code == 429
+
+
+def test_what_is_no_token_or_no_longer_one_is_challenged(env):
+    over = env.bearers.mint(env.call("AKIAMIA").caller, "secret of AKIAMIA", 900).token
+    gone = env.bearers.mint(env.call("AKIAMIA").caller, "the secret before", 900).token
+    env.now_ms += 900_000
+    invalid, expired = "InvalidBearerToken", "ExpiredBearerToken"
+    for token, code in (("", invalid), ("abc", invalid), (over, expired), (gone, expired)):
+        headers = {"Authorization": f"Bearer {token}"}
+        answer = env.face.test_client().get("/v1/iam/users", headers=headers, environ_overrides={"RAW_URI": "/"})
+        assert (answer.status_code, answer.json["error"]) == (401, code)
+        assert answer.headers["WWW-Authenticate"].startswith("Bearer")

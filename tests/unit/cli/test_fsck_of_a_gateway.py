@@ -1,0 +1,20 @@
+"""What `zapfs fsck` must be told to read a cluster's bytes."""
+
+import os
+
+from app.cli import maintenance
+from app.config.settings import Settings
+from migrations.run import migrate_sqlite
+from roles.node import data_dir
+from roles.node.data_dir import DataDir
+
+
+def test_a_check_that_no_file_host_would_answer_calls_nothing_corrupt(tmp_path, capsys):
+    directory = DataDir(tmp_path)
+    os.close(data_dir.claim(tmp_path, "", 0))
+    data_dir.create_directories(directory)
+    migrate_sqlite(directory.database)
+    assert maintenance.fsck(Settings(data_dir=tmp_path, cluster_secret=bytes(32))) == 1
+    said = capsys.readouterr()
+    assert "node_id is required" in said.err
+    assert said.out == ""

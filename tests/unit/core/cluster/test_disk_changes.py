@@ -1,0 +1,281 @@
+"""Disks of a single machine, in the layout: taken into use, replaced, removed, and out for a while."""
+
+import os
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from app.adapters.cluster.local import StateFileWriter
+from app.core.cluster.commands import GroupsMoved
+from app.core.errors import CommandRefused, Conflict
+from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
+from app.core.placement.cluster_map import DRAINING, IN, OUT, DeviceReport, NodeHealth, NodeReport
+from app.core.placement.local_disks import profile_for_disks
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, PreparedDisk
+from app.services.cluster.admin import ClusterChanges, redundancy_text
+from app.services.cluster.disks import DiskChanges, DiskWatch
+from app.services.cluster.rehearsal import Rehearsal
+from app.services.context import ClockAndIds
+from roles.control import credentials
+from roles.storage.known_devices import REMOVED, relocated
+
+SIZE = 1 << 40
+
+
+class Bay:
+    """DiskDirectories in memory. `broken`: device ids that do not work."""
+
+    def __init__(self) -> None:
+        self.at: dict[str, str] = {}
+        self.mounted: dict[str, str] = {}
+        self.broken: set[str] = set()
+        self.unmounted: set[str] = set()
+
+    def known(self) -> Mapping[str, str]:
+        return self.at
+
+    def prepare(self, path: str, cluster_id: str) -> PreparedDisk:
+        return PreparedDisk(self.mounted.setdefault(path, os.urandom(16).hex()), SIZE)
+
+    def check_new(self, paths: Sequence[str]) -> None:
+        if self.unmounted.intersection(paths):
+            raise Conflict("mount it first")
+
+    def identify(self, path: str) -> str:
+        return self.mounted.get(path, "")
+
+    def size(self, path: str) -> int:
+        return SIZE
+
+    def use(self, disks: Mapping[str, str]) -> None:
+        self.at |= disks
+
+    def forget(self, path: str) -> None:
+        del self.at[path]
+
+    def health(self, device_id: str) -> DeviceHealth:
+        there = device_id in self.at.values() and device_id not in self.broken
+        return DeviceHealth(DEVICE_UP if there else DEVICE_DOWN)
+
+    def lose(self, path: str) -> None:
+        """The disk at this path breaks; a new, empty one takes its place."""
+        self.broken.add(self.at[path])
+        self.mounted[path] = os.urandom(16).hex()
+
+
+class Machine:
+    """A control state in a file, and the disks."""
+
+    def __init__(self, directory: Path, disks: int) -> None:
+        self.writer = StateFileWriter(directory, create=True)
+        ids = iter(range(1, 1 << 20))
+        self.commands = credentials.command_submitter(
+            self.writer, ClockAndIds(lambda: 1_000, lambda: next(ids).to_bytes(16))
+        )
+        self.bay = Bay()
+        self.changes = DiskChanges(self.commands, self.bay)
+        self.changes.add([f"/disks/{letter}" for letter in "abcdefghijkl"[:disks]])
+
+    def states(self) -> dict[str, str]:
+        """The state of each disk that is known by a path."""
+        devices = {one.device_id: one.state for one in self.writer.state().placement.devices.values()}
+        return {path: devices[device_id] for path, device_id in self.bay.at.items()}
+
+    def redundancy(self) -> str:
+        profile = self.writer.state().placement.profile_for("STANDARD")
+        assert profile is not None
+        return redundancy_text(profile)
+
+    def number(self, path: str) -> int:
+        device_id = self.bay.at[path]
+        return next(n for n, one in self.writer.state().placement.devices.items() if one.device_id == device_id)
+
+    def report(self, **fragments: int) -> NodeReport:
+        """What each disk holds, by the last letter of its path; nothing by default."""
+        devices = [
+            DeviceReport(self.number(path), DEVICE_UP, SIZE, SIZE, fragments.get(path[-1], 0)) for path in self.bay.at
+        ]
+        return NodeReport("server", "file", 1_000, devices=tuple(devices))
+
+    def settle(self) -> None:
+        """Report all groups as moved, until no transition is left."""
+        while (placement := self.writer.state().placement).previous is not None:
+            for width, groups in placement.pending.items():
+                epoch, moved = placement.current.epoch, tuple(groups)
+                self.commands.submit(lambda one, w=width, e=epoch, m=moved: GroupsMoved(one, e, w, m))
+
+
+@pytest.mark.parametrize(
+    ("disks", "kept_as", "losses"),
+    [
+        (1, "1 copy", 0),
+        (2, "2 copies", 1),
+        (3, "2 copies", 1),
+        (4, "2+2", 2),
+        (6, "4+2", 2),
+        (8, "6+2", 2),
+        (9, "6+3", 3),
+        (12, "8+3", 3),
+    ],
+)
+def test_the_default_follows_the_number_of_disks(tmp_path, disks, kept_as, losses):
+    machine = Machine(tmp_path, disks)
+    assert machine.redundancy() == kept_as
+    profile = profile_for_disks(disks)
+    assert profile.width - profile.needed == losses
+    assert set(machine.states().values()) == {IN}
+
+
+def test_a_new_disk_changes_the_default_but_not_an_operator_s_choice(tmp_path):
+    machine = Machine(tmp_path, 4)
+    machine.changes.add(["/disks/new"])
+    assert machine.redundancy() == "3+2"
+    ClusterChanges(machine.commands, None).put_profile("STANDARD", {"copies": 3})
+    machine.settle()
+    machine.changes.add(["/disks/newer"])
+    assert machine.redundancy() == "3 copies"
+
+
+def test_a_profile_wider_than_the_disks_is_refused(tmp_path):
+    machine = Machine(tmp_path, 4)
+    changes = ClusterChanges(machine.commands, None, wide=False)
+    with pytest.raises(CommandRefused, match=r"6\+2 needs 8 disks, and there are 4"):
+        changes.put_profile("STANDARD", {"data": 6, "parity": 2})
+    changes.put_profile("STANDARD", {"data": 3, "parity": 1})
+
+
+def test_a_disk_that_works_is_not_replaced_and_a_broken_one_is(tmp_path):
+    machine = Machine(tmp_path, 4)
+    with pytest.raises(CommandRefused, match="is still working"):
+        machine.changes.replace("/disks/b")
+    old = machine.number("/disks/b")
+    machine.bay.lose("/disks/b")
+    machine.changes.replace("/disks/b")
+    placement = machine.writer.state().placement
+    assert machine.states()["/disks/b"] == IN
+    assert placement.devices[old].state == OUT
+    assert machine.redundancy() == "2+2"
+    machine.settle()
+    assert machine.changes.finish_removals(machine.report()) != []
+    assert old not in machine.writer.state().placement.devices
+    assert "/disks/b" in machine.bay.at
+
+
+def test_an_empty_mount_point_does_not_replace_a_disk(tmp_path):
+    machine = Machine(tmp_path, 4)
+    machine.bay.lose("/disks/b")
+    machine.bay.unmounted.add("/disks/b")
+    before = machine.writer.state()
+    with pytest.raises(Conflict, match="mount it first"):
+        machine.changes.replace("/disks/b")
+    assert machine.writer.state() is before
+
+
+def test_a_removed_disk_is_forgotten_when_it_is_empty(tmp_path):
+    machine = Machine(tmp_path, 5)
+    machine.changes.remove("/disks/e")
+    assert machine.states()["/disks/e"] == DRAINING
+    assert machine.redundancy() == "2+2"
+    assert machine.changes.finish_removals(machine.report()) == []  # groups are still moving
+    machine.settle()
+    assert machine.changes.finish_removals(machine.report(e=3)) == []
+    assert machine.changes.finish_removals(machine.report()) == ["disk /disks/e is no longer used"]
+    assert "/disks/e" not in machine.bay.at
+
+
+def test_the_last_disk_that_works_stays(tmp_path):
+    machine = Machine(tmp_path, 2)
+    machine.bay.lose("/disks/a")
+    for lost in (False, True):
+        with pytest.raises(CommandRefused, match="the last working disk: add another one first"):
+            machine.changes.remove("/disks/b", lost)
+
+
+def test_an_unknown_path_names_the_disks(tmp_path):
+    with pytest.raises(CommandRefused, match="its disks are: /disks/a, /disks/b"):
+        Machine(tmp_path, 2).changes.remove("/disks/z")
+
+
+def test_a_disk_that_is_down_for_long_goes_out_and_comes_back_by_itself(tmp_path):
+    machine, clock = Machine(tmp_path, 3), [0.0]
+    watch = DiskWatch(machine.commands, machine.bay, lambda: clock[0], 900)
+    broken = machine.bay.at["/disks/a"]
+    machine.bay.broken.add(broken)
+    assert watch.step() == []
+    clock[0] = 899.0
+    assert watch.step() == []
+    clock[0] = 900.0
+    assert watch.step() == ["disk /disks/a has been down for 900 s: its data is being rebuilt on the other disks"]
+    assert machine.states()["/disks/a"] == OUT
+    assert watch.step() == []
+    machine.bay.broken.clear()
+    assert watch.step() == ["disk /disks/a is available again"]
+    assert machine.states()["/disks/a"] == IN
+
+
+def test_no_disk_goes_out_while_no_other_one_works(tmp_path):
+    machine, clock = Machine(tmp_path, 2), [0.0]
+    watch = DiskWatch(machine.commands, machine.bay, lambda: clock[0], 1)
+    machine.bay.broken.update(machine.bay.at.values())
+    watch.step()
+    clock[0] = 1e6
+    assert watch.step() == []
+    assert set(machine.states().values()) == {IN}
+
+
+def test_a_dry_run_tells_what_a_change_of_disks_means_and_changes_nothing(tmp_path: Path) -> None:
+    machine = Machine(tmp_path, 4)
+    state, known = machine.writer.state(), dict(machine.bay.at)
+    reports = tuple(DeviceReport(number, "up", SIZE, SIZE // 2, 10) for number in state.placement.devices)
+    health = {"server": NodeHealth("server", True, 1, NodeReport("server", "file", 1, devices=reports))}
+
+    class Own:
+        health = staticmethod(lambda: health)
+
+    rehearse = partial(Rehearsal(machine.commands, Own(), wide=False).disks, machine.bay)
+    removed = rehearse(lambda disks: disks.remove("/disks/a"))
+    assert removed["effects"][0] == "new objects of STANDARD are stored as 2 copies instead of 2+2"
+    assert (removed["space"]["filled_percent"], removed["space"]["filled_percent_after"]) == (50, 66)
+    added = rehearse(lambda disks: disks.add(["/disks/x"]))
+    assert added["redundancy"][0]["kept_as_after"] == "3+2"
+    assert added["space"]["bytes_to_move"] == 4 * SIZE // 2 // 5
+    with pytest.raises(CommandRefused, match="is already a disk of this server"):
+        rehearse(lambda disks: disks.add(["/disks/a"]))
+    assert (machine.writer.state(), machine.bay.at) == (state, known)
+
+
+def test_replace_and_add_refuse_a_disk_of_the_server_itself(tmp_path):
+    machine = Machine(tmp_path, 4)
+    bay, before = machine.bay, machine.states()
+    bay.broken |= {bay.at["/disks/a"], bay.at["/disks/b"]}
+    bay.mounted |= {"/disks/a": bay.at["/disks/b"], "/disks/e": bay.at["/disks/c"]}
+    with pytest.raises(CommandRefused, match="this server's disk from /disks/b"):
+        machine.changes.replace("/disks/a")
+    with pytest.raises(CommandRefused, match="this server's disk from /disks/c"):
+        machine.changes.add(["/disks/e"])
+    assert machine.states() == before
+
+
+def test_remove_refuses_the_disk_of_the_database_and_waits_for_a_standby(tmp_path):
+    machine = Machine(tmp_path, 4)
+    copies = [MetadataCopies("/disks/a/server", (Standby("/disks/b/server", CURRENT),))]
+    changes = DiskChanges(machine.commands, machine.bay, copies=lambda: copies[-1])
+    with pytest.raises(CommandRefused, match="has held the database"):
+        changes.remove("/disks/a")
+    changes.remove("/disks/b")
+    machine.settle()
+    assert changes.finish_removals(machine.report()) == []
+    copies.append(MetadataCopies("/disks/a/server", (Standby("/disks/c/server", CURRENT),)))
+    assert changes.finish_removals(machine.report()) == ["disk /disks/b is no longer used"]
+
+
+@pytest.mark.parametrize(
+    ("found", "expected"),
+    [("123", "123"), ("231", "231"), ("2--", "213"), ("-12", "312"), ("113", "123"), ("9-3", "123"), ("33-", "321")],
+)
+def test_disks_are_identified_by_id_and_none_is_forgotten(found, expected):
+    known = {"a": "1", "b": "2", "c": "3", "d": REMOVED}
+    markers = {path: device_id.strip("-") for path, device_id in zip("abc", found, strict=True)}
+    assert relocated(known, markers) == dict(zip("abc", expected, strict=True)) | {"d": REMOVED}

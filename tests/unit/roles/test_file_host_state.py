@@ -1,0 +1,44 @@
+"""What a worker of a file host knows of the cluster: as much as its node."""
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from app.adapters.cluster.local import StateFileWriter
+from app.config.settings import resolve_settings
+from app.core.cluster.commands import FoundCluster, PutProfile, RegisterNode, SetDeviceState
+from app.core.placement.cluster_map import IN, STANDARD, replicated_profile
+from roles.file import _ClusterStateWaiter
+from roles.node.data_dir import DataDir
+
+FIRST, SECOND = "1" * 32, "2" * 32
+
+
+def register(writer: StateFileWriter, number: int, *devices: str) -> None:
+    capacities = dict.fromkeys(devices, 10**12)
+    command = RegisterNode(f"{number:032x}", f"host-{number}", f"127.0.0.1:{number}", "zone", capacities, number)
+    assert not writer.submit(command).error
+
+
+def test_a_device_of_which_the_node_has_just_heard_is_not_refused(tmp_path: Path) -> None:
+    directory = DataDir(tmp_path).cluster
+    directory.mkdir(parents=True)
+    writer = StateFileWriter(directory, create=True)
+    assert not writer.submit(FoundCluster("f" * 32, "c" * 32, 16)).error
+    assert not writer.submit(PutProfile("e" * 32, replicated_profile(0, STANDARD, 1))).error
+    register(writer, 1, FIRST)
+    assert not writer.submit(SetDeviceState("d" * 32, (1,), IN)).error
+    running: Any = SimpleNamespace(
+        config=SimpleNamespace(settings=resolve_settings({"data_dir": str(tmp_path)}, {})),
+        offload=SimpleNamespace(call=lambda function, *args: function(*args)),
+    )
+    begun: list[str] = []
+    state = _ClusterStateWaiter(running, begun.append)
+    state.step()
+    assert begun == ["c" * 32]
+    assert writer.state().placement.current.epoch
+    assert not state.is_out(FIRST)
+    assert state.is_out(SECOND)
+    register(writer, 2, SECOND)
+    assert not state.is_out(SECOND)
+    writer.close()

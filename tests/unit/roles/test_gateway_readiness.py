@@ -1,0 +1,21 @@
+"""Why a gateway is of no use yet, by what it knows of its cluster."""
+
+from app.adapters.kms.local import Sealer
+from app.core.cluster import AccessKey, Account, ClusterState, PutRoot, apply
+from app.core.cluster.commands import FoundCluster
+from roles import metadata_agent
+
+
+def sealer(key: bytes) -> Sealer:
+    return Sealer(key * 32, lambda count: bytes(count))
+
+
+def test_a_gateway_whose_master_key_opens_nothing_is_not_ready_and_says_so() -> None:
+    sealed = AccessKey("AKROOT", sealer(b"a").seal("AKROOT", "secret"))
+    root = Account("0" * 12, "f" * 64, "root", "", 1, (sealed,), root=True)
+    state = ClusterState()
+    for command in (FoundCluster("f", "ab" * 16, 16), PutRoot("r", root)):
+        state, outcome = apply(state, command)
+        assert not outcome.error
+    assert "iam_master_key differs from the managers' key" in metadata_agent._not_ready_reason(state, sealer(b"b"))
+    assert "no device has been added" in metadata_agent._not_ready_reason(state, sealer(b"a"))

@@ -1,0 +1,51 @@
+"""S3 workers load only what they need: there are several of them, and each takes its memory."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.tidy.source import ROOT
+
+pytestmark = pytest.mark.system
+
+UNUSED = ("app.api.admin", "app.services.cluster", "boto3", "grpc", "jwt", "ldap3", "pydantic", "pymysql")
+
+BROKERS = ("amqp", "confluent_kafka", "nats", "redis")
+
+
+@pytest.mark.parametrize("role", ["roles.server_agent", "roles.metadata_agent"])
+def test_clients_of_brokers_are_loaded_with_the_first_event_only(role):
+    code = f"import sys, {role}; print([name for name in {BROKERS} if name in sys.modules])"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert done.stdout == "[]\n"
+
+
+def test_an_s3_worker_does_without_the_packages_of_other_processes():
+    code = f"import sys, roles.s3; print([name for name in {UNUSED} if name in sys.modules])"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert done.stdout == "[]\n"
+
+
+@pytest.mark.parametrize(
+    ("role", "is_there"), [("roles.s3", True), ("roles.server_agent", False), ("roles.file", False)]
+)
+def test_the_library_for_crcs_is_loaded_by_what_stores_objects(role, is_there):
+    code = f"import sys, {role}; print('_awscrt' in sys.modules)"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert done.stdout == f"{is_there}\n"
+
+
+READER_OF_A_REMOTE = """
+import sys, time
+from app.adapters.remotes import RemoteClients, RemoteClocks
+from app.core.cluster.remotes import Remote
+clients = RemoteClients(dict, lambda *_: "secret", RemoteClocks(int, time.monotonic, time.sleep, time.time))
+assert clients.of(Remote("there", "http://127.0.0.1:9", "us-east-1", "key", b"", 0)).open
+print("boto3" in sys.modules)
+"""
+
+
+def test_what_only_reads_a_remote_does_without_boto3():
+    done = subprocess.run([sys.executable, "-c", READER_OF_A_REMOTE], cwd=ROOT, capture_output=True, text=True)
+    assert done.stdout == "False\n", done.stderr

@@ -1,0 +1,148 @@
+"""Background tasks: their rhythm, their failures and their end."""
+
+from types import SimpleNamespace
+
+import gevent
+import pytest
+
+from app.runtime import tasks
+from app.runtime.tasks import PeriodicTask
+
+
+def ignore(name, error):
+    raise AssertionError(f"{name}: {error!r}")
+
+
+def test_a_task_is_called_again_and_again_until_it_is_stopped():
+    calls = []
+    task = PeriodicTask("sweep", 0.01, lambda: calls.append(1), ignore)
+    task.start()
+    task.start()
+    gevent.sleep(0.1)
+    task.stop()
+    seen = len(calls)
+    assert seen >= 3
+    gevent.sleep(0.05)
+    assert len(calls) == seen
+
+
+def test_a_failure_is_reported_and_the_next_turn_comes_all_the_same():
+    failures = []
+
+    def fail():
+        raise OSError("disk")
+
+    task = PeriodicTask("sweep", 0.01, fail, lambda name, error: failures.append((name, str(error))))
+    task.start()
+    gevent.sleep(0.1)
+    task.stop()
+    assert len(failures) >= 2
+    assert failures[0] == ("sweep", "disk")
+
+
+def test_a_report_that_fails_too_does_not_end_the_task():
+    calls = []
+
+    def fails():
+        calls.append(1)
+        raise OSError("the disk is gone")
+
+    def reports(name, error):
+        raise error
+
+    task = PeriodicTask("sweep", 0.01, fails, reports)
+    task.start()
+    gevent.sleep(0.1)
+    task.stop()
+    assert len(calls) > 1
+
+
+def test_the_first_call_waits_one_interval():
+    calls = []
+    task = PeriodicTask("sweep", 10, lambda: calls.append(1), ignore)
+    task.start()
+    gevent.sleep(0.02)
+    task.stop()
+    assert calls == []
+
+
+def test_a_poke_brings_the_next_call_forward():
+    calls = []
+    task = PeriodicTask("sweep", 10, lambda: calls.append(1), ignore)
+    task.start()
+    task.run_now()
+    gevent.sleep(0.02)
+    task.stop()
+    assert calls == [1]
+
+
+def test_stop_waits_for_the_call_in_progress():
+    ended = []
+    task = PeriodicTask("sweep", 10, lambda: (gevent.sleep(0.05), ended.append(1)), ignore)
+    task.start()
+    task.run_now()
+    gevent.sleep(0.01)
+    task.stop()
+    assert ended == [1]
+
+
+def test_stop_kills_a_call_that_does_not_end():
+    task = PeriodicTask("sweep", 10, lambda: gevent.sleep(60), ignore)
+    task.start()
+    task.run_now()
+    gevent.sleep(0.01)
+    with gevent.Timeout(2):
+        task.stop(timeout_s=0.01)
+
+
+def test_a_stopped_task_may_start_again():
+    calls = []
+    task = PeriodicTask("sweep", 0.01, lambda: calls.append(1), ignore)
+    task.start()
+    task.stop()
+    calls.clear()
+    task.start()
+    gevent.sleep(0.05)
+    task.stop()
+    assert calls
+
+
+def test_an_interval_of_nothing_is_refused():
+    with pytest.raises(ValueError, match="positive"):
+        PeriodicTask("sweep", 0, lambda: None, ignore)
+
+
+@pytest.mark.parametrize("process_id", [1, 4711, 32_768, 4_194_303])
+def test_the_tasks_of_a_process_run_at_the_same_moments(monkeypatch, process_id):
+    monkeypatch.setattr(tasks, "getpid", lambda: process_id)
+    moments = []
+    for interval_s in (0.25, 0.5, 1.0, 60.0):
+        for chance in (0.0, 0.4, 0.999):
+            task = PeriodicTask("sweep", interval_s, lambda: None, ignore, uniform=lambda: chance)  # noqa: B023
+            for now_s in (7.0, 7.11, 1e6 + 0.2):
+                monkeypatch.setattr(tasks, "monotonic", lambda: now_s)  # noqa: B023
+                pause_s = task._pause_s()
+                assert abs(pause_s - interval_s) <= interval_s * tasks.JITTER + tasks._MOMENT_S / 2 + 1e-6
+                moments.append(now_s + pause_s)
+    for moment_s in moments:
+        periods = (moment_s - moments[0]) / tasks._MOMENT_S
+        assert periods == pytest.approx(round(periods), abs=1e-6)
+
+
+def test_a_job_backs_off_while_it_fails_and_returns_to_its_interval(monkeypatch):
+    waits, outcomes = [], iter([False] * 4 + [True])
+
+    def step():
+        if not next(outcomes):
+            raise OSError("disk")
+
+    def wait(seconds):
+        waits.append(round(seconds, 3))
+        task._stopping = len(waits) == 6
+
+    monkeypatch.setattr("app.runtime.tasks._MOMENT_S", 2.0)
+    task = PeriodicTask("sweep", 1, step, lambda *_: None, uniform=lambda: 0.5)
+    task.backoff_s_max = 10
+    task._wake = SimpleNamespace(wait=wait, clear=bool)
+    task._run()
+    assert waits == [1, 2, 4, 8, 10, 1]

@@ -1,0 +1,191 @@
+"""Inventories over a whole server in one process, with the clock set by hand."""
+
+import csv
+import gzip
+import io
+import json
+from collections.abc import Iterator
+from hashlib import md5
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from app.core import limits
+from app.core.model import Bucket, Versioning
+from app.core.s3 import inventory
+from app.core.s3.inventory import INVENTORY_GRAMMAR
+from app.core.s3.lifecycle import LifecycleClock
+from app.services.background.inventory import InventoryWriter
+from app.services.context import ObjectRef
+from app.services.s3.objects import ReadSelection
+from tests.support.in_process_server import OTHER, OWNER, InProcessServer
+
+DAY = 1_000
+
+
+class Counting:
+    """A server with a bucket to count and one to keep the lists."""
+
+    def __init__(self, zapfs: InProcessServer, lists_owner: str = OWNER.canonical_id) -> None:
+        self.zapfs, self.failed = zapfs, list[str]()
+        for name, owner in (("bucket", OWNER.canonical_id), ("lists", lists_owner)):
+            zapfs.store.bucket_create(
+                Bucket(zapfs.sources.new_id(), name, owner, zapfs.now_ms, versioning=Versioning.ENABLED)
+            )
+        self.inventories = InventoryWriter(
+            zapfs.store, zapfs.objects, zapfs.sources, "one", LifecycleClock(DAY), self.failed.append
+        )
+
+    def ask(
+        self,
+        versions: str = "Current",
+        prefix: str = "",
+        fields: str = "Size",
+        enabled: str = "true",
+        destination: str = "",
+    ) -> None:
+        chosen = f"<Filter><Prefix>{prefix}</Prefix></Filter>" if prefix else ""
+        columns = "".join(f"<Field>{name}</Field>" for name in fields.split())
+        text = (
+            "<InventoryConfiguration><Destination><S3BucketDestination><Bucket>arn:aws:s3:::lists</Bucket>"
+            f"<Format>CSV</Format>{destination}</S3BucketDestination></Destination>"
+            f"<IsEnabled>{enabled}</IsEnabled>{chosen}<Id>i</Id>"
+            f"<IncludedObjectVersions>{versions}</IncludedObjectVersions><OptionalFields>{columns}</OptionalFields>"
+            "<Schedule><Frequency>Daily</Frequency></Schedule></InventoryConfiguration>"
+        ).encode()
+        bucket_id = self.zapfs.store.bucket_get("bucket").bucket_id
+        self.zapfs.store.config_put(bucket_id, "inventory", "i", INVENTORY_GRAMMAR.canonical(text), 9)
+
+    def keys(self) -> list[bytes]:
+        bucket_id = self.zapfs.store.bucket_get("lists").bucket_id
+        return [each.key for each in self.zapfs.store.currents_scan(bucket_id, b"", True, None, 99)]
+
+    def read(self, key: bytes) -> bytes:
+        read = self.zapfs.objects.get(self.zapfs.call(), ObjectRef("lists", key), ReadSelection())
+        assert read.pieces is not None
+        with_all = b"".join(bytes(piece) for piece in read.pieces)  # type: ignore[arg-type]
+        read.pieces.close()
+        return with_all
+
+    def manifest(self) -> dict[str, Any]:
+        [key] = [key for key in self.keys() if key.endswith(b"manifest.json")]
+        text = self.read(key)
+        assert self.read(key.replace(b".json", b".checksum")) == md5(text).hexdigest().encode()
+        plain: dict[str, Any] = json.loads(text)
+        return plain
+
+    def rows(self) -> list[list[str]]:
+        found = []
+        for file in self.manifest()["files"]:
+            data = self.read(file["key"].encode())
+            assert md5(data).hexdigest() == file["MD5checksum"]
+            found += list(csv.reader(io.StringIO(gzip.decompress(data).decode())))
+        return found
+
+
+@pytest.fixture
+def zapfs(tmp_path: Path) -> Iterator[InProcessServer]:
+    zapfs = InProcessServer(tmp_path)
+    yield zapfs
+    zapfs.close()
+
+
+@pytest.mark.parametrize(
+    ("element", "scheme"), [("<SSE-S3/>", "AES256"), ("<SSE-KMS><KeyId>alias/aws/s3</KeyId></SSE-KMS>", "aws:kms")]
+)
+def test_files_are_encrypted_as_configured(zapfs: InProcessServer, element: str, scheme: str) -> None:
+    counting = Counting(zapfs)
+    zapfs.put(b"a", b"text")
+    counting.ask(destination=f"<Encryption>{element}</Encryption>")
+    counting.inventories.run()
+    lists = zapfs.store.bucket_get("lists").bucket_id
+    found = [each.attributes.encryption for each in zapfs.store.versions_scan(lists, b"", None, None, 9)]
+    assert [each and each.scheme for each in found] == [scheme] * 3
+
+
+def test_every_current_object_is_in_the_list_and_no_other(zapfs: InProcessServer) -> None:
+    counting = Counting(zapfs)
+    for key in (b'a,"b"', b"gone", b"a/1"):
+        zapfs.put(key, b"xyz")
+    zapfs.delete(b"gone")
+    counting.ask()
+    assert counting.inventories.run() == 1
+    assert counting.manifest()["fileSchema"] == "Bucket, Key, Size"
+    assert counting.rows() == [["bucket", "a%2C%22b%22", "3"], ["bucket", "a%2F1", "3"]]
+    assert counting.failed == []
+
+
+def test_all_versions_and_markers_are_in_the_list_when_asked(zapfs: InProcessServer) -> None:
+    counting = Counting(zapfs)
+    zapfs.put(b"k", b"1")
+    zapfs.put(b"k", b"22")
+    zapfs.delete(b"k")
+    counting.ask("All")
+    counting.inventories.run()
+    assert [row[3:] for row in counting.rows()] == [
+        ["true", "true", ""],
+        ["false", "false", "2"],
+        ["false", "false", "1"],
+    ]
+    assert all(len(row[2]) == 32 for row in counting.rows())
+
+
+def test_a_filter_by_prefix_lists_what_begins_so(zapfs: InProcessServer) -> None:
+    counting = Counting(zapfs)
+    for key in (b"a", b"b", b"b/1", b"c"):
+        zapfs.put(key, b"")
+    counting.ask(prefix="b")
+    counting.inventories.run()
+    assert [row[1] for row in counting.rows()] == ["b", "b%2F1"]
+
+
+def test_a_long_list_is_written_in_steps_and_goes_on_after_a_restart(
+    zapfs: InProcessServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "INVENTORY_FILE_ROWS", 2)
+    monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", 2)
+    counting = Counting(zapfs)
+    for number in range(5):
+        zapfs.put(b"k%d" % number, b"")
+        zapfs.put(b"k%d" % number, b"")
+    counting.ask("All")
+    for _ in range(9):
+        again = InventoryWriter(
+            zapfs.store, zapfs.objects, zapfs.sources, "one", LifecycleClock(DAY), counting.failed.append
+        )
+        again.run()
+    latest = [(row[1], row[3]) for row in counting.rows()]
+    assert latest == [(f"k{number}", told) for number in range(5) for told in ("true", "false")]
+    assert len(counting.manifest()["files"]) == 5
+
+
+def test_the_next_list_is_due_a_day_later(zapfs: InProcessServer) -> None:
+    counting = Counting(zapfs)
+    counting.ask()
+    assert counting.inventories.run() == 1
+    assert counting.inventories.run() == 0
+    zapfs.now_ms += DAY
+    assert counting.inventories.run() == 1
+
+
+def test_what_is_switched_off_or_may_not_be_written_writes_nothing(zapfs: InProcessServer) -> None:
+    counting = Counting(zapfs, lists_owner=OTHER.canonical_id)
+    counting.ask(enabled="false")
+    assert counting.inventories.run() == 0
+    counting.ask()
+    assert counting.inventories.run() == 0
+    assert len(counting.failed) == 1
+    assert counting.keys() == []
+
+
+def test_an_inventory_that_raises_backs_off_and_delays_no_other(
+    zapfs: InProcessServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    counting = Counting(zapfs)
+    counting.ask()
+    zapfs.store.config_put(zapfs.store.bucket_get("bucket").bucket_id, "inventory", "a", b"bad", 9)
+    parse = inventory.parse_inventory_config
+    monkeypatch.setattr(inventory, "parse_inventory_config", lambda text: {}[text] if text == b"bad" else parse(text))
+    assert [counting.inventories.run() for _ in range(3)] == [1, 0, 0]
+    assert counting.failed == ["inventory a of bucket: KeyError: b'bad'"]

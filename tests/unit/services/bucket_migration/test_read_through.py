@@ -1,0 +1,42 @@
+"""`ReadThroughStore` forwards unknown methods, so a new method of the port must be classified here."""
+
+import inspect
+
+from app.ports.metadata import MetadataStore
+from app.services.bucket_migration.read_through import ReadThroughStore
+
+PASSED_THROUGH = {
+    "bucket rows and configurations are local": """bucket_create bucket_delete buckets_count buckets_scan configs_scan
+        config_get config_put config_delete""",
+    "never decides what is read from the source": "bucket_get_cached",
+    "usage counts local data": "bucket_usage owner_usage bucket_recount",
+    "multipart uploads are local": "upload_create upload_get part_commit upload_abort",
+    "changes or inspects a version that is already local": """replication_amend tier_change content_return
+        content_is_held""",
+    "adds a replicated delete marker, whatever the source has": "place_marker",
+    "chunks and blobs are local": """chunks_live intent_open intent_abort pin publish chunk_replace chunk_move
+        outbox_step intents_expire_step blobs_due blobs_withdraw_step blobs_classify blobs_removed blobs_queue_orphans
+        quarantine_put quarantine_remove quarantine_extend quarantine_expired quarantine_totals""",
+    "only background jobs call it, on the store itself": """delete_many references_scrub_step gc_counts count_step
+        shrink_step versions_walk chunks_walk""",
+    "does not concern objects": """tasks_put tasks_add tasks_due tasks_get tasks_scan tasks_done tasks_finish
+        tasks_count note_get note_put notes_scan lease_take close""",
+}
+"""Why the source is not consulted -> the methods."""
+
+
+def methods(kind):
+    return {name: method for name, method in vars(kind).items() if callable(method) and not name.startswith("_")}
+
+
+def test_every_method_of_the_port_is_intercepted_or_explicitly_passed_through():
+    passed = [name for names in PASSED_THROUGH.values() for name in names.split()]
+    assert sorted([*methods(ReadThroughStore), *passed]) == sorted(methods(MetadataStore))
+
+
+def test_intercepted_methods_take_the_parameters_of_the_port():
+    def parameters(method):
+        return [(each.name, each.kind, each.default) for each in inspect.signature(method).parameters.values()]
+
+    own = {name: parameters(method) for name, method in methods(ReadThroughStore).items()}
+    assert own == {name: parameters(getattr(MetadataStore, name)) for name in own}

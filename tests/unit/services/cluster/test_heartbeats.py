@@ -1,0 +1,197 @@
+"""The leader's memory of heartbeats, and what becomes of the devices of a node that is silent."""
+
+from dataclasses import replace
+
+import pytest
+
+from app.core.cluster import ClusterState, Outcome, apply
+from app.core.cluster.commands import FoundCluster, RegisterNode, SetDeviceState
+from app.core.errors import Conflict, Corrupt, Full, Unavailable
+from app.core.limits import CONTROL_NODES_MAX, HEARTBEAT_SECONDS_MAX
+from app.core.placement.cluster_map import (
+    DRAINING,
+    IN,
+    OUT,
+    WAITING,
+    DeviceReport,
+    HealingProgress,
+    NodeReport,
+    RedundancyCounts,
+)
+from app.services.cluster.control_plane import HeartbeatRegistry, SilentNodeMonitor
+
+
+class Leader:
+    """A founded cluster of two file hosts, a leader's memory and a clock set by hand."""
+
+    def __init__(self, out_after_s: int = 60) -> None:
+        self.now = 1_000.0
+        self.reachable = True
+        self.state = ClusterState()
+        self._number = 0
+        self.heartbeats = HeartbeatRegistry(lambda: int(self.now * 1000), lambda: self.now)
+        self.silence = SilentNodeMonitor(
+            self.heartbeats, lambda: self.state.placement, self.submit, self._new_id, out_after_s
+        )
+        self.submit(FoundCluster("found", "ab" * 16, 16))
+        for number in (1, 2):
+            devices = {f"{number:032x}": 2**40, f"{number + 16:032x}": 2**40}
+            self.submit(RegisterNode(f"r{number}", f"file-{number}", f"127.0.0.1:{number}", "default", devices, 1))
+        self.submit(SetDeviceState("in", tuple(self.state.placement.devices), IN))
+
+    def submit(self, command) -> Outcome:
+        if not self.reachable:
+            raise Unavailable("no majority")
+        self.state, outcome = apply(self.state, command)
+        assert not outcome.error, outcome
+        return outcome
+
+    def _new_id(self) -> bytes:
+        self._number += 1
+        return self._number.to_bytes(16, "big")
+
+    def beat(self, *node_ids: str) -> None:
+        for node_id in node_ids:
+            self.heartbeats.record(NodeReport(node_id, "file", 0))
+
+    def states(self, node_id: str) -> set[str]:
+        return {one.state for one in self.state.placement.devices.values() if one.node_id == node_id}
+
+    def later(self, seconds: float, *beating: str) -> list[str]:
+        lines = []
+        for _ in range(int(seconds)):
+            self.now += 1
+            self.beat(*beating)
+            lines += self.silence.step(leads=True)
+        return lines
+
+
+@pytest.fixture
+def env() -> Leader:
+    made = Leader()
+    made.silence.step(leads=True)
+    return made
+
+
+def test_a_node_is_up_while_its_heartbeats_come_and_down_after(env):
+    env.beat("file-1")
+    assert [(one.node_id, one.up, one.seen_ms) for one in env.heartbeats.health()] == [("file-1", True, 1_000_000)]
+    env.now += HEARTBEAT_SECONDS_MAX + 0.1
+    assert [(one.node_id, one.up) for one in env.heartbeats.health()] == [("file-1", False)]
+
+
+def test_a_clock_that_steps_makes_nobody_silent():
+    wall = [5_000]
+    heartbeats = HeartbeatRegistry(lambda: wall[0], lambda: 1.0)
+    heartbeats.record(NodeReport("file-1", "file", 0))
+    wall[0] += 10**9
+    assert heartbeats.health()[0].up
+    assert heartbeats.silent_s("file-1") == 0
+
+
+def test_devices_of_a_silent_node_go_out_and_come_in_again_with_it(env):
+    assert env.later(59, "file-1") == []
+    (line,) = env.later(2, "file-1")
+    assert line.startswith("file-2 has sent no heartbeat for 60 s")
+    assert (env.states("file-1"), env.states("file-2")) == ({IN}, {OUT})
+    assert env.later(1, "file-1", "file-2") == ["file-2 is reachable again: its devices are marked in"]
+    assert env.states("file-2") == {IN}
+
+
+def test_what_an_operator_took_out_stays_out_when_its_node_speaks(env):
+    numbers = tuple(n for n, one in env.state.placement.devices.items() if one.node_id == "file-2")
+    env.submit(SetDeviceState("out", numbers, OUT))
+    assert env.later(100, "file-1", "file-2") == []
+    assert env.states("file-2") == {OUT}
+
+
+def test_devices_that_were_draining_when_their_node_fell_silent_do_not_come_back(env):
+    numbers = tuple(n for n, one in env.state.placement.devices.items() if one.node_id == "file-2")
+    env.submit(SetDeviceState("drain", numbers[:1], DRAINING))
+    env.later(61, "file-1")
+    assert env.states("file-2") == {OUT}
+    env.later(5, "file-1", "file-2")
+    states = {number: env.state.placement.devices[number].state for number in numbers}
+    assert states == {numbers[0]: OUT, numbers[1]: IN}
+
+
+def test_a_new_leader_counts_silence_from_its_beginning_and_takes_in_what_another_took_out(env):
+    env.later(61, "file-1")
+    assert env.states("file-2") == {OUT}
+    successor = SilentNodeMonitor(env.heartbeats, lambda: env.state.placement, env.submit, lambda: b"new" * 6, 60)
+    env.silence = successor
+    env.now += 3_600
+    assert successor.step(leads=True) == []
+    assert env.states("file-1") == {IN}
+    assert env.later(1, "file-1", "file-2") == ["file-2 is reachable again: its devices are marked in"]
+
+
+def test_who_does_not_lead_or_is_told_never_to_takes_nobody_out():
+    env = Leader(out_after_s=0)
+    assert env.later(10_000) == []
+    env = Leader()
+    env.now += 10_000
+    assert env.silence.step(leads=False) == []
+    assert env.states("file-1") == {IN}
+
+
+def test_a_proposal_that_found_no_majority_is_made_again(env):
+    env.reachable = False
+    assert env.later(70, "file-1") == []
+    env.reachable = True
+    assert len(env.later(1, "file-1")) == 1
+
+
+def test_nobody_goes_out_while_nobody_is_heard(env):
+    assert env.later(600) == []
+    assert env.states("file-1") == env.states("file-2") == {IN}
+
+
+def test_waiting_devices_wait_whoever_is_silent(env):
+    placement = env.state.placement
+    devices = {number: replace(one, state=WAITING) for number, one in placement.devices.items()}
+    env.state = replace(env.state, placement=replace(placement, devices=devices))
+    assert env.later(100) == []
+
+
+def test_no_more_nodes_are_remembered_than_a_cluster_may_have(env):
+    for number in range(CONTROL_NODES_MAX):
+        env.beat(f"n{number}")
+    with pytest.raises(Full):
+        env.beat("one-more")
+    env.beat("n0")
+
+
+def test_names_that_went_away_make_room_for_others(env):
+    for number in range(CONTROL_NODES_MAX):
+        env.beat(f"n{number}")
+    env.now += HEARTBEAT_SECONDS_MAX + 1
+    env.beat("one-more")
+    assert env.heartbeats.has_heartbeat_within("one-more", 1)
+
+
+def test_two_nodes_of_one_name_are_not_taken_for_one(env):
+    told = NodeReport("file-1", "file", 0, address="10.0.0.1:8081")
+    env.heartbeats.record(told)
+    for other in (replace(told, address="10.0.0.9:8081"), replace(told, role="metadata")):
+        with pytest.raises(Conflict, match=r"file-1 is up at 10\.0\.0\.1:8081"):
+            env.heartbeats.record(other)
+    env.heartbeats.record(told)
+    env.now += HEARTBEAT_SECONDS_MAX + 1
+    env.heartbeats.record(replace(told, address="10.0.0.9:8081"))  # one that moved was down meanwhile
+
+
+@pytest.mark.parametrize(
+    "absurd",
+    [
+        {"devices": (DeviceReport(1, "up", 1, 1, 1),) * 100_000},
+        {"ledger": {str(number): RedundancyCounts() for number in range(1_000)}},
+        {"work": (HealingProgress("repair", 1, 1),) * 1_000},
+        {"address": "a" * 1_000_000},
+        {"devices": (DeviceReport(1, "u" * 1_000_000, 1, 1, 1),)},
+    ],
+)
+def test_a_report_no_node_could_make_is_not_handed_to_the_others(env, absurd):
+    with pytest.raises(Corrupt, match="the report of file-1 exceeds the limits for one node"):
+        env.heartbeats.record(NodeReport("file-1", "file", 0, **absurd))
+    assert env.heartbeats.health() == []
