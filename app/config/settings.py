@@ -408,6 +408,14 @@ class Settings(MemberSettings):
         "New buckets encrypt objects (SSE-S3), as on AWS. Encrypted objects are not deduplicated, and reading them "
         "takes more CPU time.",
     )
+    minio_compatibility: bool = _setting(
+        (BUCKETS, _S3),
+        form.flag,
+        False,
+        _BOOLEAN,
+        "Behave as MinIO does where it differs from AWS, and serve its health checks and admin API under /minio/ on the "
+        "S3 port. New buckets then accept public policies.",
+    )
     block_public_access: bool = _setting(
         (BUCKETS, _S3), form.flag, True, _BOOLEAN, "New buckets block public ACLs and public policies."
     )
