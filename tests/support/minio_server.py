@@ -18,6 +18,11 @@ ALIAS = "minio"
 """The server's name in `mc` commands."""
 
 
+def mc_program() -> Path:
+    """MinIO's command-line client."""
+    return fetch_from_conda_forge("minio-client ==2025.08.13.08.35.41") / "bin" / "mc"
+
+
 class MinioServer:
     """One drive in `directory`. Use it as a context manager; `stop` and `start` keep the data and the port."""
 
@@ -73,11 +78,10 @@ class MinioServer:
 
     def mc(self, *words: str) -> str:
         """The output of `mc ...`, run in `directory` as root. Fails the test if the command fails."""
-        program = fetch_from_conda_forge("minio-client ==2025.08.13.08.35.41") / "bin" / "mc"
         host = f"http://{ROOT_KEYS.access_key}:{ROOT_KEYS.secret_key}@127.0.0.1:{self.port}"
         environment = clean_environment(HOME=str(self.directory), MC_UPDATE="off", **{f"MC_HOST_{ALIAS}": host})
         done = subprocess.run(
-            [program, *words], cwd=self.directory, env=environment, capture_output=True, text=True, check=False
+            [mc_program(), *words], cwd=self.directory, env=environment, capture_output=True, text=True, check=False
         )
         assert done.returncode == 0, f"mc {' '.join(words)}: {done.stdout}{done.stderr}"
         return done.stdout
