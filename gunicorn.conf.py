@@ -12,6 +12,8 @@ from pathlib import Path
 sys.path.append(sys.path.pop(0))  # gunicorn puts the working directory first, and that may hold another `app`
 sys.path.insert(0, str(Path(__file__).parent))
 
+import gevent.events
+
 from app.core import limits
 from app.runtime import process
 from app.runtime.telemetry import log, metrics
@@ -71,6 +73,9 @@ def on_starting(server):
     import_module(inherited_config.BUILDERS[_config.role])
     if _settings.metadata_url:
         import_module("app.adapters.metadata.mysql")
+    metrics.use_shared_files()
+    # gevent would search all installed packages for plugins 25 times while it patches a worker. ZapFS uses none.
+    gevent.events.notify_and_call_entry_points = gevent.events.notify
     gc.collect()
     gc.freeze()  # keeps the collector from touching, and so copying, these pages in the workers
     gc.enable()

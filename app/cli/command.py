@@ -14,13 +14,10 @@ import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
-from importlib.metadata import version
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
 
-from app.cli.admin import overview
-from app.cli.admin.commands import add_commands
 from app.cli.backup import arguments as backup_arguments
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
 from app.config import reference
@@ -54,6 +51,7 @@ _ROLE_TEXTS: Final[Mapping[str, str]] = {
 _HELP_WIDTHS: Final = (80, 110)
 _SUGGESTIONS_MAX: Final = 3
 _MEMBER_VERBS: Final = ("serve", "members", "continue-without")
+_QUICK_COMMANDS: Final = (*ROLES, "health")
 _SHELLS: Final = ("bash", "zsh", "fish")
 
 
@@ -61,7 +59,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command; returns its exit code."""
     if os.getpid() == 1:  # of a container: the kernel drops signals that have no handler, so a stop would do nothing
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-    given = build_parser().parse_args(arguments)
+    words = sys.argv[1:] if arguments is None else list(arguments)
+    given = build_parser(words[0] if words and words[0] in _QUICK_COMMANDS else "").parse_args(words)
     try:
         return _run_command(given)
     except KeyboardInterrupt:
@@ -128,6 +127,8 @@ def _serve(role: str, settings: Settings) -> int:
     from app.runtime import process
 
     run: Callable[[Settings], int]
+    # Read when gRPC is imported. Without it, the failed handshakes of any client would fill the log.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     gc.disable()  # what is imported stays: looking for garbage in it takes a sixth of the time
     if role == SERVER:
         from app.cli.serve import server
@@ -157,6 +158,8 @@ _DOCUMENTS: Final = ("version", "completion", "man")
 
 
 def _print_document(given: argparse.Namespace) -> int:
+    from importlib.metadata import version
+
     if given.command == "version":
         print_lines([f"zapfs {version('zapfs')}"])
     elif given.command == "completion":
@@ -239,11 +242,23 @@ def _help_width() -> int:
 
 
 @cache
-def build_parser() -> argparse.ArgumentParser:
-    """The parser of the whole command."""
+def build_parser(only: str = "") -> argparse.ArgumentParser:
+    """The parser of the whole command, or `only` of one of _QUICK_COMMANDS, which takes a tenth of the time."""
     top = _Parser(prog="zapfs", description="An S3-compatible object store.")
-    top.add_argument("--version", action="version", version=f"zapfs {version('zapfs')}")
     commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    if only in ROLES:
+        _add_role(commands, only)
+    elif only:
+        _add_health(commands)
+    else:
+        from importlib.metadata import version
+
+        top.add_argument("--version", action="version", version=f"zapfs {version('zapfs')}")
+        _add_all_commands(commands)
+    return top
+
+
+def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     commands.add_parser("version", help="print the version")
     for role in ROLES:
         _add_role(commands, role)
@@ -258,9 +273,7 @@ def build_parser() -> argparse.ArgumentParser:
     fsck = commands.add_parser("fsck", help="read all objects and report missing, damaged and orphaned data")
     _add_settings(fsck, ["data_dir"])
     _add_database(commands)
-    health = commands.add_parser("health", help="check whether the server of a data directory is ready")
-    health.add_argument("--live", action="store_true", help="check only whether the server's processes respond")
-    _add_settings(health, ["data_dir"])
+    _add_health(commands)
     _add_admin(commands)
     backup_arguments.add_commands(commands, _connection_flags(), _add_settings)
     completion = commands.add_parser(
@@ -270,7 +283,12 @@ def build_parser() -> argparse.ArgumentParser:
     )
     completion.add_argument("shell", choices=_SHELLS, help="the shell to generate the script for")
     commands.add_parser("man", help="show the manual page, or print its source if the output is redirected")
-    return top
+
+
+def _add_health(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    health = commands.add_parser("health", help="check whether the server of a data directory is ready")
+    health.add_argument("--live", action="store_true", help="check only whether the server's processes respond")
+    _add_settings(health, ["data_dir"])
 
 
 def _add_database(commands: "argparse._SubParsersAction[_Parser]") -> None:
@@ -393,6 +411,9 @@ def _connection_flags() -> argparse.ArgumentParser:
 
 
 def _add_admin(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    from app.cli.admin import overview
+    from app.cli.admin.commands import add_commands
+
     admin = commands.add_parser(
         "admin",
         help="administer a running server or cluster",

@@ -413,8 +413,8 @@ class Settings(MemberSettings):
         form.flag,
         False,
         _BOOLEAN,
-        "Behave as MinIO does where it differs from AWS, and serve its health checks and admin API under /minio/ on the "
-        "S3 port. New buckets then accept public policies.",
+        "Behave as MinIO does where it differs from AWS, and serve its health checks and admin API under /minio/ on "
+        "the S3 port. New buckets then accept public policies.",
     )
     block_public_access: bool = _setting(
         (BUCKETS, _S3), form.flag, True, _BOOLEAN, "New buckets block public ACLs and public policies."

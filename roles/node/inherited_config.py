@@ -36,6 +36,8 @@ BUILDERS: Final[Mapping[str, str]] = {
     MANAGER_ADMIN: "roles.manager_admin",
 }
 """Role -> the module whose `build` makes the application of its workers."""
+PROGRAMS: Final[Mapping[str, str]] = {MANAGER_CORE: "roles.manager_core", COPY_KEEPER: "roles.copy_keeper"}
+"""Role -> its main module, for the roles that gunicorn does not run."""
 MULTI_WORKER_ROLES: Final = frozenset({SERVER_S3, GATEWAY, FILE_HOST})
 """Roles with `workers` processes; the others have one."""
 _BYTES_MAX = 1 << 20
@@ -62,6 +64,13 @@ class InheritedConfig:
     s3_port: int
     admin_port: int
     lock: int = -1
+
+
+def modules_of(role: str) -> tuple[str, ...]:
+    """The modules that the process of a role can import before it has its configuration."""
+    if role in PROGRAMS:
+        return (PROGRAMS[role],)
+    return BUILDERS[role], "app.runtime.http1.worker", "gunicorn.app.wsgiapp"
 
 
 def write(config: InheritedConfig) -> int:

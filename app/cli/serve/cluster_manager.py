@@ -8,7 +8,6 @@ import socket
 import time
 from dataclasses import dataclass
 from importlib.metadata import version
-from typing import Final
 
 from app.adapters.kms.local import Sealer
 from app.cli.health import write_health_url
@@ -28,8 +27,6 @@ from roles.node.data_dir import DataDir, InvalidSetting
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS
 
-CORE: Final = ("-m", "roles.manager_core")
-
 
 @dataclass(frozen=True, slots=True)
 class ManagerStart:
@@ -45,7 +42,8 @@ class ManagerStart:
 
 def run(settings: Settings) -> int:
     """Serve until stopped; returns the exit code, see Supervisor.run."""
-    return cli_supervisor.run_front_process(lambda: _serve(settings))
+    roles = inherited_config.MANAGER_CORE, inherited_config.MANAGER_ADMIN
+    return cli_supervisor.run_front_process(lambda: _serve(settings), roles)
 
 
 def _serve(settings: Settings) -> int:
@@ -103,7 +101,6 @@ def _children(prepared: ManagerStart) -> list[cli_supervisor.ChildProcess]:
     core = cli_supervisor.prepare_child(
         child_config(inherited_config.MANAGER_CORE, -1), None, prepared.lock, prepared.directory.metrics
     )
-    core.arguments = CORE
     admin = cli_supervisor.prepare_child(
         child_config(inherited_config.MANAGER_ADMIN, prepared.admin.fileno()),
         prepared.admin,

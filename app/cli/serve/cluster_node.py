@@ -117,7 +117,7 @@ class PreparedNode:
 
 def run(settings: Settings, kind: NodeKind) -> int:
     """Serve until stopped; returns the exit code, see Supervisor.run."""
-    return cli_supervisor.run_front_process(lambda: _serve(settings, kind))
+    return cli_supervisor.run_front_process(lambda: _serve(settings, kind), (kind.agent, kind.workers))
 
 
 def _serve(settings: Settings, kind: NodeKind) -> int:

@@ -67,7 +67,10 @@ class PreparedServer:
 
 def run(settings: Settings) -> int:
     """Serve until stopped; returns the exit code, see Supervisor.run."""
-    return cli_supervisor.run_front_process(lambda: _serve(settings))
+    roles = [inherited_config.SERVER_S3, inherited_config.MANAGER]
+    if settings.devices:
+        roles.append(inherited_config.COPY_KEEPER)
+    return cli_supervisor.run_front_process(lambda: _serve(settings), roles)
 
 
 def _serve(settings: Settings) -> int:
@@ -228,7 +231,6 @@ def _children(prepared: PreparedServer) -> list[cli_supervisor.ChildProcess]:
     if not prepared.settings.metadata_url and read_link(prepared.directory.database).has_disks:
         config = InheritedConfig(inherited_config.COPY_KEEPER, prepared.settings, (), -1, os.getpid(), *prepared.ports)
         children.append(cli_supervisor.prepare_child(config, None, prepared.lock, prepared.directory.metrics))
-        children[-1].arguments = ("-m", "roles.copy_keeper")
     return children
 
 

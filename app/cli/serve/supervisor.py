@@ -12,12 +12,14 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 import app
 from app.cli.output import print_error, print_line
+from app.cli.serve import prefork
+from app.cli.serve.prefork import ForkedProcess
 from app.cli.serve.probes import Probe, first_failure
 from app.cli.serve.watchdog import Watchdog
 from app.core.errors import Full, StoreError, Unavailable
@@ -42,12 +44,14 @@ EXIT_NO_RESTART: Final = 2
 """Exit codes of the front process. After the second one, a restart with the same settings would not help."""
 _NO_RESTART_CODES: Final = frozenset({EXIT_NO_RESTART, 4})  # 4: gunicorn's, after a worker that can never start
 GUNICORN: Final = ("-m", "gunicorn", "-c", str(_ROOT / "gunicorn.conf.py"), "wsgi:application")
+Process = subprocess.Popen[bytes] | ForkedProcess
 
 
 @dataclass(slots=True)
 class ChildProcess:
     """One child process. `descriptors`: what it inherits besides `listeners`. `arguments`: of the Python interpreter; a
-    gunicorn master by default. `needs`: a file that must exist before it is started."""
+    gunicorn master by default. `needs`: a file that must exist before it is started. `forked`: a process that waits to
+    become this child; without one, a new interpreter is started."""
 
     role: str
     environment: dict[str, str]
@@ -55,19 +59,21 @@ class ChildProcess:
     listeners: tuple[socket.socket, ...]
     arguments: tuple[str, ...] = GUNICORN
     needs: Path | None = None
-    process: "subprocess.Popen[bytes] | None" = field(default=None)
+    forked: ForkedProcess | None = None
+    process: Process | None = None
 
     def start(self) -> bool:
         """Start it in this process group, if the file it needs exists; returns whether it was started. Its ports stay
         open exactly as long as its processes live."""
         if self.needs is not None and not self.needs.exists():
             return False
-        self.process = subprocess.Popen(  # noqa: S603 -- our own interpreter and files
-            [sys.executable, *self.arguments],
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            pass_fds=(*self.descriptors, *(listener.fileno() for listener in self.listeners)),
-        )
+        descriptors = (*self.descriptors, *(listener.fileno() for listener in self.listeners))
+        if self.forked is not None and self.forked.start(self.arguments, self.environment, descriptors):
+            self.process = self.forked
+        else:
+            self.process = subprocess.Popen(  # noqa: S603 -- our own interpreter and files
+                [sys.executable, *self.arguments], env=self.environment, stdin=subprocess.DEVNULL, pass_fds=descriptors
+            )
         for listener in self.listeners:
             listener.close()
         return True
@@ -110,6 +116,7 @@ class Supervisor:
     def run(self, probes: Sequence[Probe], announce: Callable[[], None]) -> int:
         """`announce` is called once every probe succeeds. Returns 0 after a signal and a drained stop,
         EXIT_NO_RESTART if a restart would not help, else EXIT_FAILED."""
+        prefork.discard_unused()
         signal.set_wakeup_fd(self._wake_w, warn_on_full_buffer=False)
         for number in _STOPS:
             if signal.getsignal(number) is not signal.SIG_IGN:  # stays ignored under nohup
@@ -224,7 +231,7 @@ class Supervisor:
         while self._living() and time.monotonic() < deadline:
             self._pause(0.05)
 
-    def _living(self) -> list["subprocess.Popen[bytes]"]:
+    def _living(self) -> list[Process]:
         return [c.process for c in self._children if c.process is not None and c.process.poll() is None]
 
     def _signal(self, number: signal.Signals) -> None:
@@ -254,18 +261,13 @@ def _reap_all(patience: float) -> None:
 # --- preparation: the environment of the children
 
 
-_GRPC_QUIET = (
-    "GRPC_VERBOSITY",
-    "NONE",
-)  # read when gRPC is imported; without it, failed handshakes of any client would fill the log
-
-
-def run_front_process(serve: Callable[[], int]) -> int:
-    """Run `serve` as the front process, which leads its process group. Returns the exit code: of `serve`, 2 for a
-    wrong or missing setting, 1 for another reason not to start."""
+def run_front_process(serve: Callable[[], int], roles: Sequence[str]) -> int:
+    """Run `serve` as the front process, which leads its process group. `roles`: of the children that it may start.
+    Returns the exit code: of `serve`, 2 for a wrong or missing setting, 1 for another reason not to start."""
     terminal = lead_group()
     adopt_orphans()
     os.umask(0o077)  # other users of the machine must not read what is stored
+    prefork.fork(roles)
     try:
         return serve()
     except CannotStart as refusal:
@@ -273,6 +275,7 @@ def run_front_process(serve: Callable[[], int]) -> int:
         service_manager.show_status(str(refusal))
         return refusal.code
     finally:
+        prefork.discard_unused()
         if terminal is not None:
             give_terminal(terminal)
 
@@ -285,7 +288,7 @@ def refusal_for(error: StoreError | MigrationError) -> CannotStart:
 
 
 def prepare_child(config: InheritedConfig, listener: socket.socket | None, lock: int, metrics: Path) -> ChildProcess:
-    """A gunicorn master for the role of `config`. It gets its settings only from there, not from the environment."""
+    """The process for the role of `config`. It gets its settings only from there, not from the environment."""
     environment = {
         name: value
         for name, value in os.environ.items()
@@ -293,10 +296,15 @@ def prepare_child(config: InheritedConfig, listener: socket.socket | None, lock:
     }
     fd = inherited_config.write(replace(config, lock=lock))
     environment[inherited_config.DESCRIPTOR_VARIABLE] = str(fd)
-    environment.setdefault(*_GRPC_QUIET)
     environment["PROMETHEUS_MULTIPROC_DIR"] = str(metrics)
+    program = inherited_config.PROGRAMS.get(config.role)
     return ChildProcess(
-        config.role, environment, descriptors=(fd, lock), listeners=() if listener is None else (listener,)
+        config.role,
+        environment,
+        descriptors=(fd, lock),
+        listeners=() if listener is None else (listener,),
+        arguments=GUNICORN if program is None else ("-m", program),
+        forked=prefork.take(config.role),
     )
 
 

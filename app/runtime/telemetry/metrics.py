@@ -1,7 +1,7 @@
 """Prometheus metrics, summed over all processes of the server by each scrape.
 
 Label values come from closed sets (operations, status classes, stages, tasks), so the number of series is bounded. Each
-process adds to memory-mapped files of its own in PROMETHEUS_MULTIPROC_DIR, which the supervisor sets before any import;
+process adds to memory-mapped files of its own in PROMETHEUS_MULTIPROC_DIR, which the supervisor sets;
 a scrape reads them all. The metrics are listed in docs/monitoring.md.
 """
 
@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
+from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest, values
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
@@ -178,6 +178,12 @@ def reserve_files(directory: Path) -> None:
     for kind in ("counter", "histogram"):
         with suppress(OSError), (directory / f"{kind}_{os.getpid()}.db").open("ab") as file:
             os.posix_fallocate(file.fileno(), 0, METRICS_FILE_BYTES)
+
+
+def use_shared_files() -> None:
+    """Store this process's values in PROMETHEUS_MULTIPROC_DIR. The library chooses when it is imported, and a process
+    that was forked receives the variable later."""
+    values.ValueClass = values.get_value_class()  # type: ignore[no-untyped-call]
 
 
 def forget_process(pid: int) -> None:
