@@ -13,6 +13,7 @@ import re
 import shlex
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -40,6 +41,8 @@ VARIES = re.compile(
 )
 BLOCK = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ASSIGNMENT = re.compile(r"^([A-Z]+)=")
+WRITES = re.compile(r" (-X|-d|-T|--data\S*|--json) ")
+AGREE_SECONDS_MAX = 90
 SCRIPT_SECONDS_MAX = 300
 pytestmark = pytest.mark.timeout(SCRIPT_SECONDS_MAX)
 
@@ -198,6 +201,11 @@ def test_every_line_on_administration_does_the_same_by_the_command_and_by_curl(s
             by_curl.shell(line)
             continue
         answers = by_command.command(line), by_curl.curl(twin)
+        # Periodic tasks change what reports say, and the servers run them at different moments.
+        deadline = time.monotonic() + AGREE_SECONDS_MAX
+        while not WRITES.search(twin) and alike(answers[0]) != alike(answers[1]) and time.monotonic() < deadline:
+            time.sleep(0.2)
+            answers = by_command.command(line), by_curl.curl(twin)
         for side, answer in zip(sides, answers, strict=True):
             side.remember(answer)
         assert alike(answers[0]) == alike(answers[1]), f"{line}\n{twin}"
