@@ -3,6 +3,7 @@
 It imports little, because it is run every few seconds.
 """
 
+import os
 from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
@@ -16,18 +17,27 @@ from app.runtime.local_http import connect_locally
 
 _FILE: Final = "run/health"
 """Below the data directory: the URL that has /health and /ready. Every start empties `run`."""
+_FILE_VARIABLE: Final = "HEALTH_URL_FILE"
+"""Names a second file with that URL. The image sets it, because its health check does not know the data directory
+that the container's command names."""
 
 
 def write_health_url(data_dir: Path, scheme: str, address: tuple[str, int]) -> None:
     """`address`: of this machine. On a full disk it is not written; the server starts all the same."""
-    with suppress(OSError):
-        (data_dir / _FILE).write_text(f"{scheme}://{Bind(*address)}")
+    for file in _files(data_dir):
+        with suppress(OSError):
+            file.write_text(f"{scheme}://{Bind(*address)}")
+
+
+def _files(data_dir: Path) -> list[Path]:
+    second = os.environ.get(_FILE_VARIABLE)
+    return [data_dir / _FILE, *([Path(second)] if second else [])]
 
 
 def run(data_dir: Path, *, live: bool) -> int:
     """Print the answer; returns 0 if the server is ready, else 1. `live`: ask only whether its processes answer."""
     try:
-        url = (data_dir / _FILE).read_text()
+        url = next(filter(os.path.exists, _files(data_dir)), data_dir / _FILE).read_text()
     except OSError as error:
         print_error(f"{data_dir} has no running server: {error.strerror}")
         return 1

@@ -5,14 +5,15 @@
 ARG BASE=docker.io/library/debian:12-slim
 
 # Debian's Python is fully optimized, as is the Python of the official images. /data is also writable by group 0,
-# because OpenShift runs containers as an arbitrary user in that group.
+# because OpenShift runs containers as an arbitrary user in that group. A new volume inherits the owner of its mount
+# point, so the usual ones of MinIO's Compose files exist too. Their health checks need curl.
 FROM ${BASE} AS python
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates $(command -v python3 >/dev/null || echo python3) \
+    && apt-get install --yes --no-install-recommends ca-certificates curl $(command -v python3 >/dev/null || echo python3) \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/apt /var/log/dpkg.log \
     && groupadd --gid 10001 zapfs \
     && useradd --uid 10001 --gid zapfs --home-dir /tmp --no-create-home --shell /usr/sbin/nologin zapfs \
-    && install --directory --owner=zapfs --group=root --mode=0770 /data /backups
+    && install --directory --owner=zapfs --group=root --mode=0770 /data /backups /export /data1 /data2 /data3 /data4
 
 # gunicorn's HTTP parser is distributed as C source.
 FROM python AS build
@@ -32,6 +33,8 @@ RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir '
 
 FROM python AS zapfs
 COPY --from=build /opt/zapfs /opt/zapfs
+COPY deploy/docker/mc /usr/bin/mc
+RUN chmod 0755 /usr/bin/mc && ln --symbolic /opt/zapfs/.venv/bin/zapfs /usr/bin/minio
 LABEL org.opencontainers.image.title="ZapFS" \
       org.opencontainers.image.description="An S3-compatible object store" \
       org.opencontainers.image.licenses="Apache-2.0"
@@ -41,6 +44,7 @@ LABEL org.opencontainers.image.title="ZapFS" \
 ENV PATH=/opt/zapfs/.venv/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     CREDENTIALS_DIRECTORY=/run/secrets \
+    HEALTH_URL_FILE=/tmp/zapfs-health \
     ZAPFS_DATA_DIR=/data \
     ZAPFS_RAFT_DIR=/data/raft \
     ZAPFS_S3_BIND=0.0.0.0:8082 \

@@ -1,6 +1,7 @@
 """The image and the compose files with podman, in a network of their own. The base, MariaDB and HAProxy come from the
 Debian root of the hosts, because not every machine reaches a registry of images."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -13,6 +14,7 @@ import pytest
 from tests.rollout import debian
 from tests.rollout.hosts import Run
 from tests.support import waiting
+from tests.support.minio_server import mc_program
 from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(3600)  # building takes minutes
@@ -180,6 +182,75 @@ def test_the_compose_file_of_one_machine_serves(engine: Engine) -> None:
     until(lambda: "ready" in engine.call(*ready, check=False).splitlines(), "ready again")
     assert engine.aws("cp", "s3://first/README.md", "-") == (ROOT / "README.md").read_text()
     engine.call(*compose, "down")
+
+
+MINIO_COMPOSE = """\
+services:
+  minio:
+    image: localhost/zapfs
+    command: server /data --console-address ":9001"
+    environment:
+      MINIO_ROOT_USER: minioadmin
+      MINIO_ROOT_PASSWORD: minioadmin
+      MINIO_BROWSER: "on"
+    ports: ["9000:9000", "9001:9001"]
+    volumes: ["minio-data:/data"]
+    healthcheck:
+      test: ["CMD", "mc", "ready", "local"]
+      interval: 5s
+  init:
+    image: localhost/mc
+    depends_on:
+      minio:
+        condition: service_healthy
+    volumes: ["./policy.json:/policy.json:ro"]
+    entrypoint: >
+      /bin/sh -ec "
+      until mc alias set store http://minio:9000 minioadmin minioadmin; do sleep 1; done;
+      mc ready store;
+      mc mb --ignore-existing store/uploads;
+      mc anonymous set download store/uploads/public;
+      mc admin user add store app app-secret-1;
+      mc admin policy create store uploads /policy.json;
+      mc admin policy attach store uploads --user app;
+      echo initialized"
+volumes:
+  minio-data:
+"""
+
+
+def test_a_compose_file_written_for_minio_works_with_only_the_image_changed(engine: Engine) -> None:
+    folder = engine.folder / "minio"
+    folder.mkdir()
+    shutil.copy(mc_program(), folder)
+    (folder / "Dockerfile").write_text("FROM localhost/debian\nCOPY mc /usr/bin/mc\n")
+    engine.call("podman", "build", "--pull=never", "-t", "localhost/mc", folder, inside=False)
+    (folder / "compose.yaml").write_text(MINIO_COMPOSE)
+    allowed = {"Effect": "Allow", "Action": ["s3:*"], "Resource": ["arn:aws:s3:::uploads/*"]}
+    (folder / "policy.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": [allowed]}))
+    compose = ("podman-compose", "--project-name=minio", "-f", folder / "compose.yaml")
+    engine.call(*compose, "up", "--detach")
+    until(lambda: "exited" in engine.podman("inspect", "minio_init_1", "--format={{.State.Status}}"), "the init script")
+    assert "initialized" in engine.podman("logs", "minio_init_1"), engine.podman("logs", "minio_init_1")
+    assert "MINIO_BROWSER" in engine.podman("logs", "minio_minio_1")
+    engine.podman("healthcheck", "run", "minio_minio_1")
+    engine.podman("exec", "minio_minio_1", "curl", "--fail", "http://localhost:9000/minio/health/live")
+
+    endpoint = "http://127.0.0.1:9000"
+    engine.sign_as("app", "app-secret-1")
+    for key in ("public/license", "private/license"):
+        engine.aws("--endpoint-url", endpoint, "cp", "--no-progress", ROOT / "LICENSE", f"s3://uploads/{key}")
+    assert engine.call("curl", "-s", f"{endpoint}/uploads/public/license") == (ROOT / "LICENSE").read_text()
+    assert "AccessDenied" in engine.call("curl", "-s", f"{endpoint}/uploads/private/license")
+    assert "AccessDenied" in engine.call(BIN / "aws", "--endpoint-url", endpoint, "s3", "mb", "s3://more", check=False)
+    engine.call(*compose, "down")
+
+
+def test_the_health_check_finds_a_server_with_minios_four_disks(engine: Engine) -> None:
+    volumes = (f"--volume=/data{number}" for number in range(1, 5))
+    engine.podman("run", "--detach", "--name=four", *volumes, "localhost/zapfs", "minio", "server", "/data{1...4}")
+    until(lambda: engine.podman("exec", "four", "mc", "ready", "local", check=False).startswith("ready"), "ready")
+    engine.podman("rm", "--force", "--volumes", "four")
 
 
 class Project:
