@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from app.cli.backup import arguments as backup_arguments
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
+from app.cli.serve import minio_form
 from app.config import reference
 from app.config.declaration import DATABASE_MEMBER
 from app.config.secret_files import CREDENTIALS_VARIABLE
@@ -60,6 +61,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if os.getpid() == 1:  # of a container: the kernel drops signals that have no handler, so a stop would do nothing
         signal.signal(signal.SIGTERM, signal.default_int_handler)
     words = sys.argv[1:] if arguments is None else list(arguments)
+    if words[:2] == ["minio", SERVER]:  # MinIO's image accepts its program's name as the first argument
+        del words[0]
     given = build_parser(words[0] if words and words[0] in _QUICK_COMMANDS else "").parse_args(words)
     try:
         return _run_command(given)
@@ -80,11 +83,15 @@ def _run_command(given: argparse.Namespace) -> int:
 
         return local_cluster.run(given)
     try:
-        settings = resolve_settings(_flags(given), _environment(given.command, given.config), given.config)
+        minio = minio_form.translate(given, os.environ) if given.command == SERVER else minio_form.MinioForm()
+        environment = _environment(given.command, given.config)
+        settings = resolve_settings(_flags(given), environment, given.config, minio.settings)
     except SettingsError as error:
         for mistake in error.mistakes:
             print_error(mistake)
         return 2
+    for notice in minio.notices:
+        print_error(notice)
     if given.command in ROLES:
         return _serve(given.command, settings)
     if given.command in ("fsck", "migrate"):
@@ -370,6 +377,8 @@ def _add_role(commands: "argparse._SubParsersAction[_Parser]", role: str) -> Non
             *flags, action=_RoleHelp, nargs=0, const=(role, everything), default=argparse.SUPPRESS, help=shown
         )
     _add_settings(command, list(SETTINGS), shown=False)
+    if role == SERVER:
+        minio_form.add_arguments(command)
 
 
 def _add_settings(command: argparse.ArgumentParser, names: list[str], *, shown: bool = True) -> None:

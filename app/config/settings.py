@@ -317,13 +317,13 @@ class Settings(MemberSettings):
     # --- root account and master keys
     root_access_key: str = _setting(
         (KEYS, _ADMIN),
-        form.access_key,
+        form.root_user,
         "",
         "text",
         "Access key of the root account. If unset, the first start generates a key pair and prints it or its location.",
     )
     root_secret_key: str = _setting(
-        (KEYS, _ADMIN), form.secret, "", "text", "Secret key for root_access_key.", secret=True
+        (KEYS, _ADMIN), form.root_password, "", "text", "Secret key for root_access_key.", secret=True
     )
     iam_master_key: bytes = _setting(
         (KEYS, _KEYS),
@@ -791,9 +791,14 @@ def plain_value(value: object) -> object:
     return [plain_value(item) for item in value] if isinstance(value, tuple) else value
 
 
-def resolve_settings(flags: Mapping[str, str], environ: Mapping[str, str], config: Path | None = None) -> Settings:
+def resolve_settings(
+    flags: Mapping[str, str],
+    environ: Mapping[str, str],
+    config: Path | None = None,
+    parsed: Mapping[str, Any] | None = None,
+) -> Settings:
     """The settings from all sources. `flags`: given flags by setting name. `config`: the TOML file, else ZAPFS_CONFIG
-    names it. Raises SettingsError with every mistake of every source."""
+    names it. `parsed`: values that only flags override. Raises SettingsError with every mistake of every source."""
     mistakes: list[str] = []
     secrets = [name for name in ACCEPTED_NAMES if OLD_NAMES.get(name, name) in _SECRETS]
     credentials = read_systemd_credentials(environ, [*secrets, "root_access_key"], mistakes)  # beside its secret
@@ -813,6 +818,7 @@ def resolve_settings(flags: Mapping[str, str], environ: Mapping[str, str], confi
                 values[name] = SETTINGS[name].metadata["parse"](raw)
             except ValueError as error:
                 mistakes.append(f"{source}: {error}")
+    values |= {name: value for name, value in (parsed or {}).items() if name not in layers[-1]}
     settings = Settings(**values)
     # A setting that was rejected has its default here, so a contradiction that names it would be a false report.
     named = {name.removesuffix(FILE_SUFFIX) for layer in (file, environment, *layers) for name in layer}
@@ -895,7 +901,7 @@ def _contradictions(settings: Settings) -> list[str]:
             mistakes.append(f"{name}: a URL requires backup_access_key and backup_secret_key")
     if bool(settings.root_access_key) != bool(settings.root_secret_key):
         mistakes.append("root_access_key and root_secret_key: set both or neither")
-    if not settings.dev and settings.root_access_key == DEV_ACCESS_KEY:
+    if not (settings.dev or settings.minio_compatibility) and settings.root_access_key == DEV_ACCESS_KEY:
         mistakes.append("root_access_key: the development credentials are public and require --dev")
     if settings.tls_keys and len(settings.tls_keys) != len(settings.tls_certificates):
         mistakes.append(

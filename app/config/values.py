@@ -249,6 +249,21 @@ def access_key(value: object) -> str:
     return text(value)
 
 
+def root_user(value: object) -> str:
+    """As wide as MinIO's rule, so that its credentials can be kept."""
+    if not re.fullmatch(r"[\x21-\x7e]{3,128}", text(value)) or re.search("[=,]", text(value)):
+        raise ValueError("must be 3 to 128 ASCII characters, without spaces, '=' or ','")
+    return text(value)
+
+
+def root_password(value: object) -> str:
+    """As wide as MinIO's rule, so that its credentials can be kept."""
+    password = text(value)
+    if not password.isprintable() or password != password.strip() or not 8 <= len(password.encode()) <= 1024:
+        raise ValueError("must be 8 to 1024 printable characters, and must not begin or end with a space")
+    return password
+
+
 def secret(value: object) -> str:
     if not re.fullmatch(r"[\x21-\x7e]{8,128}", text(value)):
         raise ValueError("must be 8 to 128 printable ASCII characters without spaces")

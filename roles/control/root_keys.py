@@ -62,7 +62,7 @@ class RootKeys:
                     say(_LEFT_ALONE.format(root.access_key))
                     history.record_removed(root)
                     root = None
-        if not self._settings.dev:
+        if not (self._settings.dev or self._settings.root_access_key == DEV_ACCESS_KEY):
             root = self._without_development_key(cluster, history) or root
         if root is not None:
             history.record_installed(root)

@@ -302,7 +302,7 @@ def _check_marker(root: Path) -> bool:
         if others:
             raise InvalidSetting(
                 f"data directory {root} is not empty and not a ZapFS data directory: it contains {others[0]} but no "
-                f"{MARKER}. Choose an empty directory"
+                f"{MARKER}. Choose an empty directory. To create buckets at the start, set ZAPFS_BUCKETS"
             ) from None
         return True
     except OSError as error:
