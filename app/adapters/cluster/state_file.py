@@ -27,7 +27,7 @@ from blake3 import blake3
 
 from app.core.cluster import Account, ClusterState, Command, Entity, KmsKey, Limits, Outcome, build_state
 from app.core.cluster.remotes import Remote, Tier
-from app.core.cluster.state import ENTITY_FIELDS, FORMATS, Staged, without_indices
+from app.core.cluster.state import ENTITY_FIELDS, FORMATS, OMITTED_IF_DEFAULT, Staged, without_indices
 from app.core.errors import Corrupt, Full, LaterRelease, Unavailable
 from app.core.placement.cluster_map import (
     EMPTY_PLACEMENT,
@@ -63,7 +63,11 @@ def to_json(value: Any) -> Any:
         return [to_json(item) for item in value]
     if isinstance(value, Mapping):
         return {name: to_json(item) for name, item in value.items()}
-    return {field.name: to_json(getattr(value, field.name)) for field in fields(value)}
+    return {
+        field.name: to_json(getattr(value, field.name))
+        for field in fields(value)
+        if field.metadata != OMITTED_IF_DEFAULT or getattr(value, field.name) != field.default
+    }
 
 
 @lru_cache(maxsize=256)  # more than there are types of fields

@@ -9,7 +9,20 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from app.core.cluster.remotes import Remote, Tier
-from app.core.cluster.state import NO_LIMITS, AccessKey, Account, Entity, Holder, KmsKey, Limits, PolicyVersion, Scope
+from app.core.cluster.state import (
+    NO_LIMITS,
+    AccessKey,
+    Account,
+    Entity,
+    Holder,
+    KmsKey,
+    Limits,
+    ManagedPolicy,
+    PolicyVersion,
+    Scope,
+    ServiceTerms,
+    User,
+)
 from app.core.placement.cluster_map import Device, GroupMap, HealSettings, Node, Profile
 
 # Cluster and placement. layout_transitions.py applies these.
@@ -568,6 +581,84 @@ class ResealMaterial:
     versions: tuple[Resealed, ...]
 
 
+# What MinIO's admin API does in one step. identity_transitions.py applies these. They need MINIO_IDENTITIES.
+
+
+@dataclass(frozen=True, slots=True)
+class CreateUserWithKey:
+    """Creates a user or a service account together with its access key."""
+
+    command_id: str
+    account: str
+    user: User
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceKey:
+    """Replaces the holder's key that has the same access key, which ends the sessions started with it."""
+
+    command_id: str
+    holder: Holder
+    key: AccessKey
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateServiceAccount:
+    """Replaces the terms `old` (else ConcurrentModification) and the status. `keys`: replace those with the same
+    access keys."""
+
+    command_id: str
+    who: Who
+    old: ServiceTerms
+    terms: ServiceTerms
+    disabled: bool
+    keys: tuple[AccessKey, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveUser:
+    """Deletes a user with its keys, policies, memberships and service accounts."""
+
+    command_id: str
+    who: Who
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeAttached:
+    """Attaches and detaches managed policies together: some of them may allow more than all."""
+
+    command_id: str
+    who: Who
+    attach: tuple[str, ...]
+    detach: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SetGroupDisabled:
+    command_id: str
+    who: Who
+    disabled: bool
+
+
+@dataclass(frozen=True, slots=True)
+class PutTranslatedPolicy:
+    """Creates a managed policy with one version. If it exists, that version is added as its default, in place of the
+    oldest one if there is no room."""
+
+    command_id: str
+    account: str
+    policy: ManagedPolicy
+
+
+IdentityCommand = (
+    CreateUserWithKey
+    | ReplaceKey
+    | UpdateServiceAccount
+    | RemoveUser
+    | ChangeAttached
+    | SetGroupDisabled
+    | PutTranslatedPolicy
+)
 AccountCommand = CreateAccount | DeleteAccount | PutRoot | AddKey | RemoveKey | SetKeyActive | SetDisabled | Rename
 EntityCommand = (
     Create
@@ -591,6 +682,7 @@ SystemCommand = SetLimits | Reseal | ResealMaterial
 Command = (
     AccountCommand
     | EntityCommand
+    | IdentityCommand
     | KmsCommand
     | SystemCommand
     | RemoteCommand

@@ -17,6 +17,7 @@ from app.core.cluster.state import (
     Role,
     User,
     entity_arn,
+    is_user_enabled,
     policy_text,
     principal_of_role,
     principal_of_user,
@@ -151,7 +152,9 @@ def resolve_session(state: ClusterState, session: Session) -> Standing | None:
     )
     return Standing(
         account,
-        replace(principal, session=session_policies, tags=tags, keys=_session_condition_keys(session)),
+        replace(
+            principal, session=principal.session + session_policies, tags=tags, keys=_session_condition_keys(session)
+        ),
     )
 
 
@@ -162,7 +165,7 @@ def _resolve_party(state: ClusterState, party: Party) -> _Found | None:
     entity: User | Role | None = None
     if party.kind == USER:
         entity = _find_user(account, party)
-        if entity is None or entity.disabled:
+        if entity is None or not is_user_enabled(account, entity):
             return None
     elif party.kind == ROLE:
         entity = account.roles.get(party.name)
@@ -211,6 +214,7 @@ def _session_principal(account: Account, entity: User | Role | None, session: Se
         unique_id=f"{account_id}:{session.name}",
         identity=identity,
         boundary=own.boundary,
+        session=own.session,
     )
 
 

@@ -11,8 +11,9 @@ from typing import Final, NamedTuple, TypeVar
 
 from app.core.cluster.remotes import Remote, Tier
 from app.core.limits import ROLE_SESSION_SECONDS
+from app.core.model import iso_time
 from app.core.placement.cluster_map import EMPTY_PLACEMENT, Placement
-from app.core.policy.document import AttachedPolicy, Principal, account_root
+from app.core.policy.document import SERVICE_ACCOUNT_POLICY, AttachedPolicy, Principal, account_root
 
 # Mappings by name. As in IAM, names that differ only in case are equal.
 
@@ -130,6 +131,8 @@ def no_such(kind: str, name: str) -> Refused:
 
 ACTIVE: Final = "Active"
 INACTIVE: Final = "Inactive"
+OMITTED_IF_DEFAULT: Final = {"omitted_if_default": True}
+"""Metadata of a field that is stored only where it is used, so that earlier releases can read everything else."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +152,25 @@ class AccessKey:
 
 
 @dataclass(frozen=True, slots=True)
+class ServiceTerms:
+    """Makes a user a service account, which acts as its parent and has no permissions of its own.
+
+    `parent`: the unique id of a user, or the account id for the account itself; "" for an ordinary user. `policy`:
+    restricts the parent's permissions, "" for none; `source`: as in PolicyVersion. `expires_ms`: 0 for never.
+    """
+
+    parent: str = ""
+    policy: str = ""
+    source: str = ""
+    expires_ms: int = 0
+    name: str = ""
+    description: str = ""
+
+
+NO_SERVICE_TERMS: Final = ServiceTerms()
+
+
+@dataclass(frozen=True, slots=True)
 class User:
     """`path`: begins and ends with "/". `unique_id`: AIDA and 17 characters, never reused. `inline`: policy name ->
     text. `attached`: ARNs of managed policies. `boundary`: ARN of one, "" for none. `groups`: names. `disabled`: the
@@ -165,11 +187,13 @@ class User:
     groups: tuple[str, ...] = ()
     keys: tuple[AccessKey, ...] = ()
     disabled: bool = False
+    service: ServiceTerms = field(default=NO_SERVICE_TERMS, metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """As User, with an AGPA id. Its members are the users whose `groups` contain it."""
+    """As User, with an AGPA id. Its members are the users whose `groups` contain it. `disabled`: its members are
+    denied everything."""
 
     name: str
     unique_id: str
@@ -177,6 +201,7 @@ class Group:
     path: str = "/"
     inline: Mapping[str, str] = field(default_factory=dict)
     attached: tuple[str, ...] = ()
+    disabled: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,11 +223,13 @@ class Role:
 
 @dataclass(frozen=True, slots=True)
 class PolicyVersion:
-    """`version_id`: v1, v2, … A number is never reused within its policy."""
+    """`version_id`: v1, v2, … A number is never reused within its policy. `source`: the MinIO policy that `text`
+    was translated from, "" for none."""
 
     version_id: str
     text: str
     created_ms: int
+    source: str = field(default="", metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -372,7 +399,9 @@ DATABASE_POSITIONS: Final = 2
 """Level of formats: the control state records the position of the gateways' database."""
 KEY_DESTRUCTION: Final = 3
 """Level of formats: the material of KMS keys is destroyed after their waiting period."""
-FORMATS: Final = KEY_DESTRUCTION
+MINIO_IDENTITIES: Final = 4
+"""Level of formats: service accounts, disabled groups, translated policies, and the commands that change them."""
+FORMATS: Final = MINIO_IDENTITIES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
 
@@ -529,6 +558,8 @@ def principal_of_user(account: Account, user: User | None) -> Principal:
     """The principal of a user, or of the account itself when `user` is None."""
     if user is None:
         return account_root(account.account_id)
+    if user.service.parent:
+        return _principal_of_service_account(account, user)
     return Principal(
         "user",
         entity_arn(account.account_id, user),
@@ -539,6 +570,41 @@ def principal_of_user(account: Account, user: User | None) -> Principal:
         identity=(*_own_policies(account, user), *_group_policies(account, user)),
         boundary=_boundary_policy(account, user),
     )
+
+
+def parent_user(account: Account, user: User) -> User | None:
+    """The user that a service account belongs to; None for one of the account itself, and for an ordinary user."""
+    parent = user.service.parent
+    return next((each for each in account.users.values() if each.unique_id == parent), None) if parent else None
+
+
+def is_user_enabled(account: Account, user: User) -> bool:
+    """Whether the user's credentials are accepted. Those of a service account need an enabled parent."""
+    if user.disabled or user.service.parent in ("", account.account_id):
+        return not user.disabled
+    parent = parent_user(account, user)
+    return parent is not None and not parent.disabled
+
+
+def _principal_of_service_account(account: Account, user: User) -> Principal:
+    """The parent, so that policies which name it apply too. A service account of the account itself is an
+    administrator, but never the root user, whom no policy could restrict."""
+    terms, parent = user.service, parent_user(account, user)
+    if parent is None:
+        attached = (BUILT_IN_POLICY_PREFIX + "AdministratorAccess",) if terms.parent == account.account_id else ()
+        parent = replace(user, service=NO_SERVICE_TERMS, attached=attached)
+    principal = principal_of_user(account, parent)
+    own = (AttachedPolicy(SERVICE_ACCOUNT_POLICY, user.name, terms.policy),) if terms.policy else ()
+    if not terms.expires_ms:
+        return replace(principal, session=own)
+    expired = {"DateGreaterThanEquals": {"aws:CurrentTime": iso_time(terms.expires_ms)}}
+    expiry = AttachedPolicy("inline", f"{user.name}/expiration", _denying_all(Condition=expired))
+    return replace(principal, identity=(expiry, *principal.identity), session=own)
+
+
+def _denying_all(**elements: object) -> str:
+    statement = {"Effect": "Deny", "Action": "*", "Resource": "*", **elements}
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
 
 def principal_of_role(account: Account, role: Role) -> Principal:
@@ -562,6 +628,8 @@ def _own_policies(account: Account, entity: User | Role) -> Iterator[AttachedPol
 
 def _group_policies(account: Account, user: User) -> Iterator[AttachedPolicy]:
     for group in (account.groups[name] for name in user.groups if name in account.groups):
+        if group.disabled:
+            yield AttachedPolicy("group-inline", f"{group.name}/disabled", _denying_all())
         for name, text in group.inline.items():
             yield AttachedPolicy("group-inline", f"{group.name}/{name}", text)
         yield from _attached_policies(account, group, "group-managed")

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from app.core import limits
-from app.core.cluster import commands, layout_transitions, remote_transitions
+from app.core.cluster import commands, identity_transitions, layout_transitions, remote_transitions
 from app.core.cluster.commands import (
     BeginRestore,
     Command,
@@ -612,6 +612,7 @@ def _account(state: ClusterState, name: str) -> Account:
 
 def _add_key(state: ClusterState, command: commands.AddKey) -> ClusterState:
     keys = _keys(state, command.holder)
+    identity_transitions.refuse_service_account(state.accounts[command.holder.account], command.holder.user)
     check_limit(len(keys) + 1, ACCESS_KEYS_MAX, "AccessKeysPerUser")
     _check_new_key(state, command.key)
     changed = _with_keys(state, command.holder, (*keys, command.key))
@@ -695,6 +696,10 @@ def _apply_entity_command(state: ClusterState, command: Any) -> ClusterState:
     who = getattr(command, "who", None)
     account = _account(state, command.account if who is None else who.account)
     changed = change_entity(account, command)
+    user = who.name if who is not None and who.kind == "user" else getattr(command, "user", "")
+    if user and isinstance(command, commands.Delete):
+        return identity_transitions.without_user(state, account, account.users[user])
+    identity_transitions.refuse_service_account(account, user)
     return replace(state, accounts=with_entry(state.accounts, changed.name, changed))
 
 
@@ -796,6 +801,7 @@ _TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] 
     commands.RotateKmsKey: _rotate_kms_key,
     commands.SetKmsKeyState: _set_kms_key_state,
     **dict.fromkeys(ENTITY_TRANSITIONS, _apply_entity_command),
+    **identity_transitions.IDENTITY_TRANSITIONS,
     **layout_transitions.LAYOUT_TRANSITIONS,
     **KEY_DELETION_TRANSITIONS,
     **MANAGER_TRANSITIONS,

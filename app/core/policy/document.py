@@ -198,6 +198,9 @@ class Principal:
     keys: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
+SERVICE_ACCOUNT_POLICY: Final = "service-account"
+"""The kind of a policy in `Principal.session` that must allow every request, whatever else allows it."""
+
 ANONYMOUS_USER_ID = "anonymous"
 """aws:userid of unsigned requests."""
 

@@ -15,6 +15,7 @@ from app.core.policy.conditions import FOR_ALL_VALUES, ArnPattern, Condition, pa
 from app.core.policy.document import (
     ANONYMOUS_USER_ID,
     IDENTITY_POLICY,
+    SERVICE_ACCOUNT_POLICY,
     AttachedPolicy,
     Policy,
     PolicyRequest,
@@ -36,6 +37,7 @@ class Effect(Enum):
 _WORDS: Final = {
     "boundary": "permissions boundary",
     "session": "session policy",
+    SERVICE_ACCOUNT_POLICY: "service account policy",
     "resource": "resource-based policy",
     "acl": "access control list",
 }
@@ -125,6 +127,10 @@ def decide(request: PolicyRequest, resource: Policy | None = None, acl_allows: b
     denial, allowed_by = _evaluate_own_policies(request, action, (*principal.identity, *boundary, *principal.session))
     if denial is not None:
         return denial
+    if principal.session and any(
+        policy.kind == SERVICE_ACCOUNT_POLICY and policy not in allowed_by for policy in principal.session
+    ):
+        return _missing_allow(SERVICE_ACCOUNT_POLICY)
     of_identity = _identity_allow(request, allowed_by)
     missing = _missing(principal, allowed_by)
     if acl_allows:
@@ -167,7 +173,8 @@ def _missing(principal: Principal, allowed_by: Mapping[AttachedPolicy, Statement
     is sufficient."""
     if principal.boundary is not None and principal.boundary not in allowed_by:
         return "boundary"
-    return "session" if principal.session and not any(policy in allowed_by for policy in principal.session) else ""
+    session = principal.session and [policy for policy in principal.session if policy.kind != SERVICE_ACCOUNT_POLICY]
+    return "session" if session and not any(policy in allowed_by for policy in session) else ""
 
 
 def _narrowed(found: Decision | None, missing: str) -> Decision:

@@ -43,13 +43,14 @@ def policy_text(statements: Sequence[Json]) -> str:
     return json.dumps({"Version": LATEST, "Statement": statements}, ensure_ascii=False, separators=(",", ":"))
 
 
-def translate_identity_policy(document: object) -> Translation:
-    """The policy of a user, a group or a service account. Raises MalformedPolicy."""
+def translate_identity_policy(document: object, *, admin_losses: bool = True) -> Translation:
+    """The policy of a user, a group or a service account. `admin_losses`: whether administrative actions without an
+    equivalent count as losses. Raises MalformedPolicy."""
     result = Translation([], [])
     sources = _read_statements(document)
     for source in sources:
         result.statements.extend(_s3_statements(source, result.losses, anonymous=False))
-        result.statements.extend(_admin_statements(source, result.losses))
+        result.statements.extend(_admin_statements(source, result.losses, admin_losses=admin_losses))
     return result
 
 
@@ -222,9 +223,22 @@ _SAME_ADMIN_ACTIONS: Final = (
     "admin:ListUsers",
 )
 
+ADMIN_CALL_KEY: Final = "zapfs:minioaction"
+"""The condition key that only calls of MinIO's admin API have: the actions that allow the call at MinIO."""
+_ADMIN_CALLS: Final = (
+    "AddUserToGroup AttachUserOrGroupPolicy CreatePolicy CreateServiceAccount CreateUser DataUsageInfo DeletePolicy "
+    "DeleteUser DisableGroup DisableUser EnableGroup EnableUser GetBucketQuota GetGroup GetPolicy GetUser ListGroups "
+    "ListServiceAccounts ListUserPolicies ListUsers RemoveServiceAccount RemoveUserFromGroup ServerInfo SetBucketQuota "
+    "UpdatePolicyAssociation UpdateServiceAccount"
+)
+ADMIN_CALL_ACTIONS: Final = frozenset(_ADMIN_CALLS.split())
+"""The values of ADMIN_CALL_KEY."""
 
-def _admin_statements(source: _Source, losses: list[str]) -> Iterator[Json]:
-    """Administrative actions have other names and scopes here, so a Deny of one denies all."""
+
+def _admin_statements(source: _Source, losses: list[str], *, admin_losses: bool) -> Iterator[Json]:
+    """Administrative actions have other names and scopes here. So an Allow applies only to the calls of MinIO's admin
+    API that it allows there, and a Deny of one action denies all."""
+    calls: list[str] = []
     named = [] if source.not_action else [action for action in source.actions if action.startswith(_ADMIN_SERVICES)]
     # Other statements reach these actions by a wildcard, if their resources match a request without a bucket.
     everywhere = any(parse_pattern(each).matches("/") for each in source.resources) is not source.not_resource
@@ -232,15 +246,24 @@ def _admin_statements(source: _Source, losses: list[str]) -> Iterator[Json]:
     if source.allows:
         whole = "admin:*" in named or (by_wildcard and not source.not_action)
         actions = ["admin:*"] if whole else [action for action in _SAME_ADMIN_ACTIONS if action.lower() in named]
-        lost = set() if whole else set(named) - {action.lower() for action in actions} - {"kms:*"}
-        if lost:
+        patterns = [] if whole else [parse_pattern(action) for action in named]
+        calls = [
+            call for call in sorted(ADMIN_CALL_ACTIONS) if any(p.matches(f"admin:{call.lower()}") for p in patterns)
+        ]
+        calls = [call for call in calls if f"admin:{call}" not in actions]
+        kept = {"kms:*", *(action.lower() for action in actions), *(f"admin:{call.lower()}" for call in calls)}
+        if admin_losses and not whole and (lost := set(named) - kept):
             losses.append(f"statement {source.number}: no equivalent of {', '.join(sorted(lost))}")
     else:
         actions = ["admin:*"] if named or by_wildcard else []
         if (everywhere or not source.resources) and source.covers("sts:AssumeRole"):
             actions.append("sts:*")
-    if actions and (conditions := _conditions(source, losses, "", anonymous=False)) is not None:
-        yield from _for_each_user_name(_statement(source, actions, {"Resource": ["*"]}, conditions))
+    if (actions or calls) and (conditions := _conditions(source, losses, "", anonymous=False)) is not None:
+        if actions:
+            yield from _for_each_user_name(_statement(source, actions, {"Resource": ["*"]}, conditions))
+        if calls:
+            only_calls = [*conditions, {"ForAnyValue:StringEquals": {ADMIN_CALL_KEY: calls}}]
+            yield from _for_each_user_name(_statement(source, ["admin:*"], {"Resource": ["*"]}, only_calls))
 
 
 # Resources.

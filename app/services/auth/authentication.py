@@ -20,6 +20,7 @@ from app.core.auth.sigv4 import ALGORITHM
 from app.core.checksums import Hasher
 from app.core.cluster import Account, ClusterState, User, find_access_key_holder, principal_of_user
 from app.core.cluster.sessions import Session, resolve_session
+from app.core.cluster.state import is_user_enabled
 from app.core.errors import CommandRefused, Corrupt, S3Error
 from app.core.limits import (
     ADMIN_ADDRESSES_MAX,
@@ -159,7 +160,7 @@ def _caller_of_key(state: ClusterState, access_key: str) -> _CachedCaller | None
     if found is None:
         return None
     account, user = found
-    enabled = not account.disabled and not (user is not None and user.disabled)
+    enabled = not account.disabled and (user is None or is_user_enabled(account, user))
     keys = account.keys if user is None else user.keys
     sealed = next((key.sealed_secret for key in keys if key.access_key == access_key and key.active), None)
     return _CachedCaller(caller_of(account, user, access_key), sealed if enabled else None)

@@ -295,14 +295,15 @@ class SecurityTokenService:
     def _party(self, call: RequestContext) -> Party:
         """The caller, who signed with a long-term access key, as the origin of a session."""
         account, access_key, principal = self._account(call), call.caller.access_key_id, call.caller.identity
-        users = (user for user in account.users.values() if user.unique_id == principal.unique_id)
-        keys = account.keys if principal.kind == "root" else next((user.keys for user in users), ())
+        # By the key: the principal of a service account is its parent, whose permissions the session must not get.
+        holder = self._cluster.state().by_access_key.get(access_key)
+        user = account.users.get(holder.user) if holder is not None and holder.account == account.name else None
+        keys = account.keys if user is None else user.keys
         key_ms = next((key.created_ms for key in keys if key.access_key == access_key), 0)
         if principal.kind == "root":
             return Party(ROOT, account.account_id, account.created_ms, access_key=access_key, key_ms=key_ms)
-        return Party(
-            USER, account.account_id, account.created_ms, principal.name, principal.unique_id, access_key, key_ms
-        )
+        named = user or principal
+        return Party(USER, account.account_id, account.created_ms, named.name, named.unique_id, access_key, key_ms)
 
     def _session_chain(self, call: RequestContext) -> tuple[Party, ...]:
         session = call.caller.session
