@@ -12,7 +12,7 @@ from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import SqlStore
 from app.adapters.shared_counters import FileReadTracker
 from app.api.admin import buckets
-from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
 from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.core import limits
@@ -34,14 +34,14 @@ from roles.control import cluster_client, control_plane, credentials, rate_limit
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.database import gateway_database
-from roles.jobs import background
+from roles.jobs import background, declared_endpoints
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.data_dir import DataDir
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
-from roles.storage import cluster_stores
+from roles.storage import cluster_stores, declared_buckets
 
 _THREADS: Final = 4  # garbage collection, writing the control state, and two that rewrite data
 
@@ -67,16 +67,12 @@ def build(config: InheritedConfig) -> Application:
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     rate_limits.count_gateways(running, cluster)
     sealer = credentials.build_sealer(running)
-    encryption = background_encryption(sealer, cluster.state, build_key_services(running, cluster.state))
-    profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
-    others = remotes_and_own_store(running, cluster, sealer)
-    deps = BackgroundDeps(store, opened.chunks, cluster, encryption, *others, profiles)
+    deps = _background_deps(running, store, opened.chunks, cluster, sealer)
     work = background.start(running, deps)
     _start_database_backups(running, deps, sealer, heartbeat)
 
-    unready = Readiness(
-        config, store, lambda: _not_ready_reason(cluster.state(), sealer) or database.unbound_reason()
-    ).reason
+    unready = _readiness(running, deps, sealer, database.unbound_reason).reason
+    authenticator = admin_api.build_authenticator(running, cluster, sealer)
     heartbeat.watch(unready)
     parts = *_gauges(gc, cluster), work.gauges
     view = lambda: ClusterView(cluster.state().placement, frozenset(), cluster.health())  # noqa: E731 -- asked each time
@@ -90,11 +86,32 @@ def build(config: InheritedConfig) -> Application:
             *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),
             *buckets.redundancy_endpoints(BucketRedundancyChecker(store, opened.hosts.device, view)),
             *admin_api.bucket_summary_endpoints(store, cluster, work.sweep),
+            *declared_endpoints.build(
+                settings, deps, sealer, authenticator, cluster.read_barrier, database.require_bound
+            ),
             *admin_api.settings_endpoints(settings),
             *live.s3_node_endpoints(running, cluster, store, opened.chunks, *parts),
         ],
     )
-    return _application(running, cluster, sealer, api)
+    return _application(running, authenticator, sealer, api)
+
+
+def _background_deps(
+    running: WorkerProcess, store: SqlStore, chunks: ChunkStore, cluster: RemoteCluster, sealer: Sealer
+) -> BackgroundDeps:
+    encryption = background_encryption(sealer, cluster.state, build_key_services(running, cluster.state))
+    profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
+    others = remotes_and_own_store(running, cluster, sealer)
+    return BackgroundDeps(store, chunks, cluster, encryption, *others, profiles)
+
+
+def _readiness(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, unbound: Callable[[], str]) -> Readiness:
+    uncreated = declared_buckets.start(running, deps.store, deps.cluster)
+
+    def reason() -> str:
+        return _not_ready_reason(deps.cluster.state(), sealer) or unbound() or uncreated()
+
+    return Readiness(running.config, deps.store, reason)
 
 
 def _start_database_backups(
@@ -121,8 +138,9 @@ def _start_database_backups(
     running.run_job("database backup", look_s, step)
 
 
-def _application(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, api: AdminApi) -> Application:
-    authenticator = admin_api.build_authenticator(running, cluster, sealer)
+def _application(
+    running: WorkerProcess, authenticator: AdminAuthenticator, sealer: Sealer, api: AdminApi
+) -> Application:
     report = partial(running.log.failure, "operations request failed")
     flask = admin_application(authenticator, api, report)
     return Application(flask.wsgi_app, running, credentials.viewer_seal(sealer))

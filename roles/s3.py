@@ -47,7 +47,7 @@ from app.services.kms import Keyring
 from app.services.limits import Quotas
 from app.services.replication.config import ReplicationSettings
 from app.services.replication.receiver import Replicas
-from app.services.s3.buckets import BucketConfigs, BucketDefaults, Buckets, BucketTags, Listing
+from app.services.s3.buckets import BucketConfigs, Buckets, BucketTags, Listing
 from app.services.s3.copy import ObjectAppender, ObjectCopier, ObjectRenamer
 from app.services.s3.multipart import MultipartUploads
 from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
@@ -66,7 +66,7 @@ from roles.jobs.read_through import CopierDeps, reading_through
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
-from roles.storage import server_disks, stores
+from roles.storage import declared_buckets, server_disks, stores
 
 RemotesOf = Callable[[], Remotes]
 
@@ -94,6 +94,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     """The S3 application of this process."""
     settings = running.config.settings
     cluster, store, _ = deps
+    declared_buckets.start(running, store, cluster)
     sealer = credentials.build_sealer(running, cluster.refresh)
     tokens = SessionTokens(sealer)
     authenticator = Authenticator(
@@ -146,7 +147,7 @@ def _handler_table(
     cluster, store, chunks = deps
     directory = AccountDirectory(cluster)
     guard, ownership = Authorizer(store, directory), AclResolver(directory)
-    defaults = BucketDefaults(settings.object_ownership, settings.block_public_access, settings.encrypt_by_default)
+    defaults = declared_buckets.bucket_defaults(settings)
     profiles = _profiles(cluster)
     quotas = Quotas(store, cluster.state, metrics.count_limited)
     builder = NewObjectBuilder(guard, ownership, sealing, settings.storage_classes, profiles, quotas)

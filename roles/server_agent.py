@@ -34,14 +34,14 @@ from roles.backup.source import MetadataSource
 from roles.control import control_plane, credentials
 from roles.control.key_services import background_encryption, build_key_services
 from roles.database import gateway_database
-from roles.jobs import background
+from roles.jobs import background, declared_endpoints
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
 from roles.node.server_places import copied_files
-from roles.storage import manager_disks, server_disks, stores
+from roles.storage import declared_buckets, manager_disks, server_disks, stores
 from roles.storage.server_notices import ServerNotices
 
 _THREADS = 2  # one collects garbage while the other writes the control state
@@ -70,7 +70,7 @@ def build(config: InheritedConfig) -> Application:
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
     owns = partial(_owns_buckets, store)
     backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
-    readiness = Readiness(config, store, str if binding is None else binding.unbound_reason)
+    readiness = _readiness(running, store, cluster, binding)
     notices = _notices(readiness, cluster, gc.warning, copies.warning)
     disks = manager_disks.start(running, submitter, store, storage, notices)
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
@@ -88,6 +88,7 @@ def build(config: InheritedConfig) -> Application:
             *copies.endpoints,
             *admin_api.command_endpoints(submitter, sealer, remotes),
             *admin_api.bucket_summary_endpoints(store, cluster, work.sweep),
+            *declared_endpoints.build(settings, deps, sealer, authenticator, binding.require_bound if binding else str),
             *admin_api.settings_endpoints(settings),
             *admin_api.bearer_token_endpoints(cluster, sealer),
             *live.s3_node_endpoints(running, cluster, store, chunks, *parts),
@@ -96,6 +97,14 @@ def build(config: InheritedConfig) -> Application:
     flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
     console.add(flask, running, ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_server(config)))
     return Application(flask.wsgi_app, running)
+
+
+def _readiness(
+    running: WorkerProcess, store: MetadataStore, cluster: StateFileWriter, binding: DatabaseBinding | None
+) -> Readiness:
+    unbound = str if binding is None else binding.unbound_reason
+    uncreated = declared_buckets.start(running, store, cluster)
+    return Readiness(running.config, store, lambda: unbound() or uncreated())
 
 
 def _notices(readiness: Readiness, cluster: StateFileWriter, *warnings: Callable[[], str]) -> ServerNotices:

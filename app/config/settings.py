@@ -400,6 +400,14 @@ class Settings(MemberSettings):
         "only from these networks. This applies to S3, the admin API and the console. Each listed peer can claim any "
         "client address.",
     )
+    buckets: tuple[str, ...] = _setting(
+        (BUCKETS, _S3),
+        form.bucket_names,
+        (),
+        "NAME,...",
+        "Buckets that are created for the root account at each start, before the server is ready. Existing buckets are "
+        "not changed. See docs/declared-state.md.",
+    )
     encrypt_by_default: bool = _setting(
         (BUCKETS, _S3),
         form.flag,

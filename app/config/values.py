@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 from app.core import limits
 from app.core.backup.destination import parse_destination
+from app.core.errors import S3Error
 from app.core.key_services import parse_service_url
 from app.core.s3.event_targets import AMQP, KAFKA, parse_broker_url
 from app.core.sizes import parse_size
@@ -150,6 +151,25 @@ def host_names(value: object) -> tuple[str, ...]:
     names = tuple(item.strip().lower() for item in items if item.strip())
     if not all(re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?", name) for name in names):
         raise ValueError("contains an entry that is not a host or region name")
+    return names
+
+
+def bucket_names(value: object) -> tuple[str, ...]:
+    """A list of names for new buckets, or text with commas or white space between them."""
+    items = re.split(r"[,\s]+", value) if isinstance(value, str) else value
+    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+        raise ValueError("must be a list of bucket names")
+    names = tuple(dict.fromkeys(item.strip() for item in items if item.strip()))
+    for name in names:
+        from app.core.s3.buckets import check_bucket_name  # loads the XML grammars, which most commands do not need
+
+        try:
+            check_bucket_name(name)
+        except S3Error:
+            raise ValueError(
+                f"contains {name[:64]!r}, which is not a bucket name: use 3 to 63 lower-case letters, digits, dots and "
+                "hyphens, and separate names with commas"
+            ) from None
     return names
 
 

@@ -114,9 +114,7 @@ class AdminAuthenticator:
             resource = endpoint.arn(account_id, path_parameters, body)
             if getattr(body, "dry_run", False):
                 action = f"DryRun{action}"
-            target = AuthorizationRequest("", resource, account_id)
-            for permission in _authorization_requests(endpoint, target, path_parameters, body):
-                require_allowed(context, permission)
+            require_permissions(context, endpoint, account_id, path_parameters, body)
             result = endpoint.handler(AdminRequest(context, account, path_parameters, request.args, body, content))
             response = _to_response(endpoint, result)
             status, error = response.status_code, ""
@@ -124,7 +122,7 @@ class AdminAuthenticator:
             status, error = getattr(raised, "status", 500), getattr(raised, "code", type(raised).__name__)
             raise
         finally:
-            self._record(context, action, resource, status, error)
+            self.record(context, action, resource, status, error)
         response.headers["x-amz-request-id"] = context.request_id
         return response
 
@@ -132,7 +130,8 @@ class AdminAuthenticator:
         request_id = self._sources.new_id()[-8:].hex().upper()
         return RequestContext(UNAUTHENTICATED, request_id, self._sources.now_ms(), RequestTrace())
 
-    def _record(self, context: RequestContext, action: str, resource: str, status: int, error: str) -> None:
+    def record(self, context: RequestContext, action: str, resource: str, status: int, error: str) -> None:
+        """Record a finished call, or one of its steps, for the audit log."""
         identity = context.caller.identity
         self._record_call(
             AdminCallRecord(
@@ -201,9 +200,9 @@ class AdminAuthenticator:
         try:
             caller = self._throttle_guesses(access_key, lambda: self._verify_secret(access_key, secret))
         except S3Error as error:
-            self._record(context, "SignIn", "", error.status, error.code)
+            self.record(context, "SignIn", "", error.status, error.code)
             raise
-        self._record(context._replace(caller=caller), "SignIn", "", 200, "")
+        self.record(context._replace(caller=caller), "SignIn", "", 200, "")
         return caller
 
     def _verify_secret(self, access_key: str, secret: str) -> Caller:
@@ -271,6 +270,15 @@ class AdminAuthenticator:
         if not caller.root or caller.session is not None:
             raise S3Error("AccessDenied", "This operation requires the root account.")
         return content
+
+
+def require_permissions(
+    context: RequestContext, endpoint: Endpoint, account_id: str, path_parameters: Mapping[str, str], body: Any
+) -> None:
+    """Raises AccessDenied unless the caller's policies allow this call. `account_id`: "" for the whole system."""
+    target = AuthorizationRequest("", endpoint.arn(account_id, path_parameters, body), account_id)
+    for permission in _authorization_requests(endpoint, target, path_parameters, body):
+        require_allowed(context, permission)
 
 
 def _authorization_requests(

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from app.cli.admin.cluster_commands import CLUSTER_COMMANDS, DISK_COMMANDS, MANAGER_COMMANDS, STATUS
+from app.cli.admin.declared_commands import APPLY, CREATE_BUCKET, EXPORT
 from app.cli.admin.live_commands import AUDIT_COMMANDS, BUCKET_USAGE, HISTORY, REQUESTS_COMMANDS, USAGE, WORK
 from app.cli.admin.migration_commands import MIGRATION_COMMANDS
 from app.cli.admin.previews import format_access, format_effects, lifecycle_rules
@@ -64,6 +65,8 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     ),
     "account": "act on this account instead of your own (root account only)",
     "file": "JSON policy file; for backup and restore, the backup file; for import, the other system's export",
+    "declaration": "TOML file with buckets, users, groups and policies; in a cluster, send it to a gateway",
+    "object_lock": "enable object lock and versioning; neither can be disabled later",
     "rules": "file with lifecycle rules, as aws-cli JSON or as XML (default: the bucket's current rules)",
     "new_policy": "JSON file with a bucket policy (default: the bucket's current policy)",
     "policy": "name of an inline policy",
@@ -547,6 +550,7 @@ POLICY_COMMANDS: Final[Mapping[str, AdminCommand]] = {
 _PROFILE: Final = "/v1/buckets/{bucket}/profile"
 
 BUCKET_COMMANDS: Final[Mapping[str, AdminCommand]] = {
+    "create": CREATE_BUCKET,
     "list": AdminCommand(
         "list buckets with the number and size of their objects",
         "GET",
@@ -800,6 +804,8 @@ SINGLE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "backups": BACKUPS,
     "restore": RESTORE,
     "import": IMPORT,
+    "apply": APPLY,
+    "export": EXPORT,
     "config": CONFIG,
     "api": API,
     "token": TOKEN,

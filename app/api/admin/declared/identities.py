@@ -1,0 +1,242 @@
+"""The sections [[policy]], [[group]] and [[user]]. Their keys are named as in the seed file (iam_seed)."""
+
+import hmac
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from app.api.admin.declared.sections import Section, Setting, single
+from app.api.admin.declared.session import Change, Session
+from app.api.admin.declared.values import (
+    InvalidDeclaration,
+    Table,
+    policy_document,
+    string_table,
+    strings,
+    suggestion,
+    table,
+    typed,
+)
+from app.core.cluster import entity_arn
+from app.core.errors import CommandRefused
+from app.core.limits import POLICY_VERSIONS_MAX
+
+Unseal = Callable[[str, bytes], str]
+"""(access key, stored secret) -> the secret."""
+_BUILT_IN: Final = "arn:aws:iam::aws:policy/"
+_PLURALS: Final = {"Policy": "policies", "Group": "groups", "User": "users"}
+
+
+def _names(word: str, session: Session) -> list[str]:
+    plural = _PLURALS[word]
+    session.require(f"List{plural.capitalize()}")
+    return sorted(getattr(session.account, plural))
+
+
+def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
+    try:
+        session.admin(f"Get{word}", name=name)
+    except CommandRefused as error:
+        if error.code != "NoSuchEntity":
+            raise
+    else:
+        return False
+    body = {"username" if word == "User" else "name": name, "path": entry.get("path") or "/"}
+    if word == "Policy":
+        if "document" not in entry:
+            raise InvalidDeclaration("a new policy needs document or file")
+        body |= {"document": policy_document(entry["document"]), "description": entry.get("description", "")}
+    if word == "User" and entry.get("boundary"):  # a caller may be allowed to create users only with a boundary
+        body["boundary"] = _policy_arn(session, typed(entry["boundary"], str))
+    session.admin(f"Create{word}", body)
+    return True
+
+
+def _field(word: str, field: str) -> Callable[[Session, str], Any]:
+    return lambda session, name: session.admin(f"Get{word}", name=name)[field]
+
+
+def _path(word: str) -> Setting:
+    def read(session: Session, name: str) -> str:
+        path: str = _field(word, "path")(session, name)
+        return "" if path == "/" else path
+
+    def write(session: Session, name: str, present: str, path: Any) -> None:
+        if (typed(path, str) or "/") == (present or "/"):
+            return
+        if word == "Policy":
+            _refuse_change(session, name, present, path)
+        session.admin(f"Update{word}", {"new_path": path or "/"}, name=name)
+
+    return single("path", read, write)
+
+
+def _refuse_change(session: Session, name: str, present: Any, declared: Any) -> None:
+    raise InvalidDeclaration(f"cannot be changed in an existing policy, where it is {present!r}")
+
+
+def _tags(word: str) -> Setting:
+    def write(session: Session, name: str, _: Any, tags: Any) -> None:
+        session.admin(f"Tag{word}", {"tags": string_table(tags)}, name=name)
+
+    return single("tags", _field(word, "tags"), write)
+
+
+# --- managed policies
+
+
+def _read_document(session: Session, name: str) -> Any:
+    versions = session.admin("ListPolicyVersions", name=name)["versions"]
+    return next(version["document"] for version in versions if version["default"])
+
+
+def _write_document(session: Session, name: str, present: Any, declared: Any) -> None:
+    document = policy_document(declared)
+    if document == present:
+        return
+    versions = session.admin("ListPolicyVersions", name=name)["versions"]
+    if len(versions) >= POLICY_VERSIONS_MAX:
+        oldest = next(version["version"] for version in versions if not version["default"])
+        session.admin("DeletePolicyVersion", name=name, version=oldest)
+    session.admin("CreatePolicyVersion", {"document": document, "default": True}, name=name)
+
+
+def _policy_arn(session: Session, reference: str) -> str:
+    """A name is that of a policy of the account. Built-in policies are given by ARN."""
+    if reference.startswith("arn:"):
+        return reference
+    account = session.account
+    if reference in account.policies:
+        return entity_arn(account.account_id, account.policies[reference])
+    hint = suggestion(reference, account.policies) or f"; declare it, or name a built-in policy as {_BUILT_IN}NAME"
+    raise InvalidDeclaration(f"there is no policy {reference[:128]!r}{hint}")
+
+
+def _policy_reference(session: Session, arn: str) -> str:
+    """The account's own policies are exported by name, because their ARNs differ between servers."""
+    return arn.rpartition("/")[2] if arn.startswith(f"arn:aws:iam::{session.account.account_id}:") else arn
+
+
+# --- the policies of users and groups
+
+
+def _attached(word: str) -> Setting:
+    def read(session: Session, name: str) -> list[str]:
+        return sorted(_policy_reference(session, arn) for arn in _field(word, "attached_policies")(session, name))
+
+    def write(session: Session, name: str, present: list[str], declared: Any) -> None:
+        old, new = ({_policy_arn(session, each) for each in names} for names in (present, strings(declared)))
+        for verb, arns in (("Detach", old - new), ("Attach", new - old)):
+            for arn in sorted(arns):
+                session.admin(f"{verb}{word}Policy", name=name, policy_arn=arn)
+
+    return single("attached", read, write)
+
+
+def _inline(word: str) -> Setting:
+    def read(session: Session, name: str) -> Table:
+        policies = session.admin(f"List{word}Policies", name=name)["inline_policies"]
+        return {policy["name"]: policy["document"] for policy in policies}
+
+    def write(session: Session, name: str, present: Table, declared: Any) -> None:
+        documents = {policy: policy_document(value) for policy, value in typed(declared, dict).items()}
+        for policy in sorted(present.keys() - documents.keys()):
+            session.admin(f"Delete{word}Policy", name=name, policy=policy)
+        for policy, document in documents.items():
+            if document != present.get(policy):
+                session.admin(f"Put{word}Policy", {"document": document}, name=name, policy=policy)
+
+    return single("inline", read, write)
+
+
+# --- users
+
+
+def _read_boundary(session: Session, name: str) -> str:
+    return _policy_reference(session, _field("User", "boundary")(session, name))
+
+
+def _write_boundary(session: Session, name: str, present: str, declared: Any) -> None:
+    if typed(declared, str, bool) is True:
+        raise InvalidDeclaration("must be the name of a policy, or false")
+    if declared and _policy_reference(session, declared) != present:
+        session.admin("PutUserPermissionsBoundary", {"arn": _policy_arn(session, declared)}, name=name)
+    elif present and not declared:
+        session.admin("DeleteUserPermissionsBoundary", name=name)
+
+
+def _write_groups(session: Session, name: str, present: list[str], declared: Any) -> None:
+    old, new = set(present), set(strings(declared))
+    for group in sorted(new - session.account.groups.keys()):
+        hint = suggestion(group, session.account.groups) or "; declare it with [[group]]"
+        raise InvalidDeclaration(f"there is no group {group[:128]!r}{hint}")
+    for operation, groups in (("RemoveUserFromGroup", old - new), ("AddUserToGroup", new - old)):
+        for group in sorted(groups):
+            session.admin(operation, name=group, username=name)
+
+
+def _write_disabled(session: Session, name: str, _: bool, declared: Any) -> None:
+    session.admin("UpdateUser", {"disabled": typed(declared, bool)}, name=name)
+
+
+def _read_keys(session: Session, name: str) -> list[Table]:
+    keys = sorted(session.admin("ListAccessKeys", name=name)["access_keys"], key=lambda key: str(key["access_key"]))
+    return [
+        {"access_key": key["access_key"], **({} if key["status"] == "Active" else {"active": False})} for key in keys
+    ]
+
+
+def _write_keys(unseal: Unseal, session: Session, name: str, present: list[Table], declared: Any) -> Change | None:
+    keys = [table(key, access_key=str, secret_key=str, active=bool) for key in typed(declared, list)]
+    wanted = {key.get("access_key", ""): key for key in keys}
+    if "" in wanted or len(wanted) < len(keys):
+        raise InvalidDeclaration("every key needs an access_key of its own")
+    active = {key["access_key"]: key.get("active", True) for key in present}
+    replaced = [each for each in wanted if each in active and _has_other_secret(unseal, session, name, wanted[each])]
+    for access_key in [*sorted(active.keys() - wanted.keys()), *replaced]:
+        session.admin("DeleteAccessKey", name=name, access_key=access_key)
+        del active[access_key]
+    for access_key, key in wanted.items():
+        if access_key not in active:
+            if not key.get("secret_key"):
+                raise InvalidDeclaration(f"the new key {access_key[:128]} needs secret_key_file or secret_key_env")
+            session.admin("CreateAccessKey", {"access_key": access_key, "secret_key": key["secret_key"]}, name=name)
+        if key.get("active", True) != active.get(access_key, True):
+            session.admin("UpdateAccessKey", {"active": key.get("active", True)}, name=name, access_key=access_key)
+    return Change(f"user {name}", f"secret of {', '.join(replaced)}", "old", "new") if replaced else None
+
+
+def _has_other_secret(unseal: Unseal, session: Session, name: str, key: Table) -> bool:
+    if "secret_key" not in key:
+        return False
+    session.require("CreateAccessKey", name=name)  # or a dry run would let any reader test guesses of a secret
+    stored = next(each for each in session.account.users[name].keys if each.access_key == key["access_key"])
+    secret = unseal(stored.access_key, stored.sealed_secret)
+    return not hmac.compare_digest(secret.encode(), key["secret_key"].encode("utf-8", "replace"))
+
+
+def identity_sections(unseal: Unseal) -> list[Section]:
+    """In the order in which they can refer to each other. Keys come last, so that they never work with permissions
+    that the declaration takes away."""
+    settings = {
+        "Policy": [
+            _path("Policy"),
+            single("description", _field("Policy", "description"), _refuse_change),
+            _tags("Policy"),
+            single("document", _read_document, _write_document),
+        ],
+        "Group": [_path("Group"), _attached("Group"), _inline("Group")],
+        "User": [
+            _path("User"),
+            single("disabled", _field("User", "disabled"), _write_disabled),
+            single("boundary", _read_boundary, _write_boundary),
+            _tags("User"),
+            single("groups", lambda session, name: sorted(_field("User", "groups")(session, name)), _write_groups),
+            _attached("User"),
+            _inline("User"),
+            single("keys", _read_keys, partial(_write_keys, unseal)),
+        ],
+    }
+    return [
+        Section(word.lower(), partial(_names, word), partial(_ensure, word), each) for word, each in settings.items()
+    ]

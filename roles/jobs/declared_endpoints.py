@@ -1,0 +1,30 @@
+"""The endpoints of `zapfs admin apply`. Their code is loaded on first use, so it does not delay the start."""
+
+from collections.abc import Callable
+from functools import cache
+
+from app.adapters.kms.local import Sealer
+from app.api.admin.app import AdminAuthenticator
+from app.api.admin.declared.endpoints import DeclaredState, declared_state_endpoints
+from app.api.admin.endpoints import Endpoint
+from app.config.settings import Settings
+from roles.jobs.transfers import BackgroundDeps
+
+
+def build(
+    settings: Settings,
+    deps: BackgroundDeps,
+    sealer: Sealer,
+    authenticator: AdminAuthenticator,
+    *preparations: Callable[[], object],
+) -> list[Endpoint]:
+    """`preparations`: run before each request. They bring the control state up to date, and raise Unavailable while
+    the database must not be used."""
+
+    @cache
+    def applier() -> DeclaredState:
+        from roles.jobs.declared_state import build_applier
+
+        return build_applier(settings, deps.store, deps.cluster, sealer, authenticator, preparations)
+
+    return declared_state_endpoints(applier)

@@ -1,0 +1,111 @@
+"""Builds what `zapfs admin apply`, `export` and `bucket create` need. Agents import it on first use."""
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import cast
+
+from app.adapters.kms.local import Sealer
+from app.api.admin.app import AdminAuthenticator
+from app.api.admin.buckets import bucket_endpoints, limit_endpoints
+from app.api.admin.declared.applier import Applier
+from app.api.admin.declared.session import Target
+from app.api.admin.iam import identity_endpoints
+from app.api.admin.permissions import permission_endpoints
+from app.api.s3.buckets import (
+    BucketHandlers,
+    PolicyHandlers,
+    PublicAccessHandlers,
+    config_handlers,
+    rule_config_handlers,
+)
+from app.api.s3.local_calls import call_locally, handlers_of
+from app.api.s3.objects import LockHandlers
+from app.api.s3.request import Handler
+from app.config.settings import Settings
+from app.core.errors import Missing
+from app.core.limits import BUCKETS_PAGE
+from app.ports.cluster import Cluster
+from app.ports.metadata import MetadataStore
+from app.services.auth.acls import AclResolver, BucketAccess, BucketConfigEditor, BucketPolicies
+from app.services.auth.authentication import AccountDirectory
+from app.services.auth.authorization import Authorizer
+from app.services.auth.principals import PrincipalTranslator
+from app.services.iam.iam import Accounts, DryRunCluster, Iam
+from app.services.limits import BucketSummaries, LimitSettings
+from app.services.s3.buckets import BucketConfigs, Buckets
+from app.services.s3.rehearsed_buckets import RehearsedBuckets
+from app.services.s3.tags_and_locks import ObjectLocks
+from app.services.storage.storage_classes import ProfileSelector
+from roles.control import credentials
+from roles.jobs import background
+from roles.node.process import CLOCK_AND_IDS
+from roles.storage.declared_buckets import bucket_defaults
+
+
+def build_applier(
+    settings: Settings,
+    store: MetadataStore,
+    cluster: Cluster,
+    sealer: Sealer,
+    authenticator: AdminAuthenticator,
+    preparations: Sequence[Callable[[], object]],
+) -> Applier:
+    """`preparations`: see declared_endpoints.py."""
+
+    def real() -> Target:
+        for prepare in preparations:
+            prepare()
+        return _target(settings, store, cluster, sealer)
+
+    def rehearsal() -> Target:
+        return _target(settings, cast(MetadataStore, RehearsedBuckets(store)), DryRunCluster(cluster.state()), sealer)
+
+    return Applier(real, rehearsal, sealer.unseal, authenticator.record)
+
+
+def _target(settings: Settings, store: MetadataStore, cluster: Cluster, sealer: Sealer) -> Target:
+    submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
+    iam = Iam(submitter)
+    endpoints = [
+        *identity_endpoints(iam, Accounts(submitter, sealer.seal)),
+        *permission_endpoints(iam),
+        *limit_endpoints(LimitSettings(submitter)),
+        *bucket_endpoints(BucketSummaries(store, cluster)),
+    ]
+    return Target(
+        {endpoint.operation or endpoint.action: endpoint for endpoint in endpoints},
+        partial(call_locally, _bucket_handlers(settings, store, cluster)),
+        cluster.state,
+        partial(_owner_of, store),
+        partial(_bucket_names, store),
+    )
+
+
+def _bucket_handlers(settings: Settings, store: MetadataStore, cluster: Cluster) -> dict[str, Handler]:
+    directory = AccountDirectory(cluster)
+    guard, ownership = Authorizer(store, directory), AclResolver(directory)
+    editor = BucketConfigEditor(store, guard)
+    profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
+    buckets = Buckets(store, guard, ownership, CLOCK_AND_IDS, bucket_defaults(settings))
+    return {
+        **handlers_of(BucketHandlers(buckets, settings.region, settings.regions)),
+        **handlers_of(PolicyHandlers(BucketPolicies(editor, guard, PrincipalTranslator(cluster)))),
+        **handlers_of(PublicAccessHandlers(BucketAccess(editor, ownership))),
+        **handlers_of(LockHandlers(ObjectLocks(store, guard))),
+        **config_handlers(BucketConfigs(store, guard)),
+        **rule_config_handlers(background.rule_config_deps(settings, store, guard, profiles)),
+    }
+
+
+def _owner_of(store: MetadataStore, name: str) -> str | None:
+    try:
+        return store.bucket_get(name).owner
+    except Missing:
+        return None
+
+
+def _bucket_names(store: MetadataStore, owner: str) -> Iterator[str]:
+    after = ""
+    while page := store.buckets_scan(owner, "", after, BUCKETS_PAGE):
+        yield from (bucket.name for bucket in page)
+        after = page[-1].name
