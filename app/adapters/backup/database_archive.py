@@ -9,11 +9,12 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import zstandard
 
 from app.adapters.backup.files import BackupFiles
+from app.adapters.backup.repository import Listing, manifest_names, read_manifests
 from app.adapters.kms.local import Sealer, sealing_key_id
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.retention import Retention, retained
@@ -21,32 +22,12 @@ from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import DATABASE_BACKUP_PART_BYTES
 
 _PURPOSE: Final = "database backup"
-_MANIFEST: Final = re.compile(r"database/([\w-]+)\.json")
 _PART: Final = re.compile(r"parts/([\w-]+)\.\d+")
 
 
-class DatabaseListing(NamedTuple):
-    """`backups`: newest first. `unreadable`: a line for each manifest that cannot be used."""
-
-    backups: list[DatabaseManifest]
-    unreadable: list[str]
-
-
-def list_database_backups(files: BackupFiles) -> DatabaseListing:
+def list_database_backups(files: BackupFiles) -> Listing[DatabaseManifest]:
     """Read every manifest. Needs no key. Raises StoreError."""
-    found = DatabaseListing([], [])
-    for name in _names(files):
-        try:
-            manifest = DatabaseManifest.decode(files.read(_manifest_path(name)))
-            if manifest.name != name:
-                raise Corrupt(f"it is the manifest of {manifest.name}")
-            found.backups.append(manifest)
-        except Missing:
-            continue  # deleted since the listing
-        except Corrupt as error:
-            found.unreadable.append(f"{files.name}/{_manifest_path(name)} cannot be used: {error}")
-    found.backups.sort(key=lambda manifest: (manifest.sequence, manifest.created_ms), reverse=True)
-    return found
+    return read_manifests(files, "database", DatabaseManifest.decode)
 
 
 class DatabaseArchive:
@@ -111,7 +92,7 @@ class DatabaseArchive:
 
     def remove_unused_parts(self, confirm: Callable[[], object]) -> None:
         """Delete the parts of interrupted and deleted backups. Those of an unreadable manifest stay."""
-        names = set(_names(self._files))
+        names = set(manifest_names(self._files, "database"))
         for path, _ in self._files.scan("parts"):
             if (match := _PART.fullmatch(path)) and match[1] not in names and not self.exists(match[1]):
                 confirm()
@@ -160,10 +141,6 @@ def _counting(lines: Iterable[bytes], rows: Counter[str]) -> Iterator[bytes]:
         else:
             rows[table] += 1
         yield line
-
-
-def _names(files: BackupFiles) -> list[str]:
-    return [match[1] for path, _ in files.scan("database") if (match := _MANIFEST.fullmatch(path))]
 
 
 def _manifest_path(name: str) -> str:

@@ -3,9 +3,10 @@
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, NamedTuple
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from app.adapters.backup.files import BackupFiles
+from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.manifests import BackupManifest, decode_document, encode_document, encode_manifest
 from app.core.errors import Conflict, Corrupt, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
@@ -14,14 +15,38 @@ from app.core.model import iso_time
 MARKER: Final = "zapfs-backups.json"
 _LOCK: Final = "lock.json"
 _DAMAGE: Final = "damage.json"
-_MANIFEST: Final = re.compile(r"backups/([\w-]+)\.json")
+
+Manifest = TypeVar("Manifest", BackupManifest, DatabaseManifest)
 
 
-class Listing(NamedTuple):
+class Listing(NamedTuple, Generic[Manifest]):
     """`backups`: newest first. `unreadable`: a line for each manifest that cannot be used."""
 
-    backups: list[BackupManifest]
+    backups: list[Manifest]
     unreadable: list[str]
+
+
+def manifest_names(files: BackupFiles, folder: str) -> list[str]:
+    """The names of the backups whose manifests are in a folder. Raises StoreError."""
+    return [match[1] for path, _ in files.scan(folder) if (match := re.fullmatch(rf"{folder}/([\w-]+)\.json", path))]
+
+
+def read_manifests(files: BackupFiles, folder: str, decode: Callable[[bytes], Manifest]) -> Listing[Manifest]:
+    """Read every manifest in a folder. Needs no key. Raises StoreError."""
+    found = Listing[Manifest]([], [])
+    for name in manifest_names(files, folder):
+        path = f"{folder}/{name}.json"
+        try:
+            manifest = decode(files.read(path))
+            if manifest.name != name:
+                raise Corrupt(f"it is the manifest of {manifest.name}")
+            found.backups.append(manifest)
+        except Missing:
+            continue  # pruned since the listing
+        except Corrupt as error:
+            found.unreadable.append(f"{files.name}/{path} cannot be used: {error}")
+    found.backups.sort(key=lambda manifest: (manifest.sequence, manifest.created_ms), reverse=True)
+    return found
 
 
 class Repository:
@@ -46,22 +71,9 @@ class Repository:
             raise Conflict(f"{self.name} is not empty and has no {MARKER} (it has {path}): use an empty destination")
         self.files.write(MARKER, encode_document({"owner": owner}))
 
-    def list_backups(self) -> Listing:
+    def list_backups(self) -> Listing[BackupManifest]:
         """Read every manifest."""
-        found = Listing([], [])
-        for path, _ in self.files.scan("backups"):
-            if match := _MANIFEST.fullmatch(path):
-                try:
-                    manifest = BackupManifest.decode(self.files.read(path))
-                    if manifest.name != match[1]:
-                        raise Corrupt(f"it is the manifest of {manifest.name}")
-                    found.backups.append(manifest)
-                except Missing:
-                    continue  # pruned since the listing
-                except Corrupt as error:
-                    found.unreadable.append(f"{self.name}/{path} cannot be used: {error}")
-        found.backups.sort(key=lambda manifest: (manifest.sequence, manifest.created_ms), reverse=True)
-        return found
+        return read_manifests(self.files, "backups", BackupManifest.decode)
 
     def commit(self, manifest: BackupManifest) -> None:
         """Make a backup visible. All of its blocks must be durable."""

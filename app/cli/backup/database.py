@@ -12,8 +12,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from app.adapters.backup.database_archive import DatabaseArchive, DatabaseListing, list_database_backups
-from app.adapters.backup.repository import MARKER, Repository
+from app.adapters.backup.database_archive import DatabaseArchive, list_database_backups
+from app.adapters.backup.repository import MARKER, Listing, Repository
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.mysql_restore import DatabaseInUse
 from app.adapters.remotes import RemoteClients
@@ -152,7 +152,7 @@ def _suggesting_older_backups() -> Iterator[None]:
 
 def _open(
     given: argparse.Namespace, settings: Settings, destination: Destination, offload: ThreadPool
-) -> tuple[Repository, DatabaseListing]:
+) -> tuple[Repository, Listing[DatabaseManifest]]:
     def remotes() -> RemoteClients:
         state = gateway_database.saved_state(settings)
         if not state.remotes:
@@ -172,7 +172,7 @@ def _open(
     return repository, listing
 
 
-def _chosen(repository: Repository, listing: DatabaseListing, name: str | None) -> Sequence[DatabaseManifest]:
+def _chosen(repository: Repository, listing: Listing[DatabaseManifest], name: str | None) -> Sequence[DatabaseManifest]:
     chosen = [backup for backup in listing.backups if name in (None, backup.name)]
     if not chosen and name is not None:
         raise Missing(f"{repository.name} has no backup {name}; `zapfs database backups` shows the names")

@@ -73,14 +73,14 @@ def _remotes(settings: Settings) -> Remotes:
     return remote_clients(StateFileFollower(directory.cluster), Sealer(keys[0], os.urandom, keys[1:]))
 
 
-def _named(listing: Listing, name: str) -> BackupManifest:
+def _named(listing: Listing[BackupManifest], name: str) -> BackupManifest:
     for backup in listing.backups:
         if backup.name == name:
             return backup
     raise Missing(f"there is no backup {name}; `zapfs backup list` shows the names")
 
 
-def _list(listing: Listing, *, as_json: bool) -> int:
+def _list(listing: Listing[BackupManifest], *, as_json: bool) -> int:
     rows = [
         {
             "name": backup.name,
@@ -127,7 +127,11 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadabl
 
 
 def _restore(
-    given: argparse.Namespace, settings: Settings, repository: Repository, listing: Listing, offload: ThreadPool
+    given: argparse.Namespace,
+    settings: Settings,
+    repository: Repository,
+    listing: Listing[BackupManifest],
+    offload: ThreadPool,
 ) -> int:
     name = given.name or restore.unfinished_backup(settings)
     if not name and listing.unreadable:
