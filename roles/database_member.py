@@ -13,9 +13,22 @@ from typing import Any, Final
 
 from app.adapters.galera import programs
 from app.adapters.galera.directory import MemberDirectory
+from app.adapters.galera.disk_probe import DiskProbe
 from app.adapters.galera.peers import Peers
 from app.adapters.galera.server import NO_HISTORY, MemberServer, Position
-from app.core.database_members import Action, Data, Decision, Lineage, Phase, Report, Reports, decide, stop_reason
+from app.core.database_members import (
+    DISK_HANG_SECONDS,
+    Action,
+    Data,
+    Decision,
+    Lineage,
+    Phase,
+    Report,
+    Reports,
+    decide,
+    must_leave,
+    stop_reason,
+)
 from app.core.errors import Corrupt, StoreError
 
 ORDER_SECONDS: Final = 15.0
@@ -72,7 +85,9 @@ class MemberSupervisor:
                 self._check_data()
                 if decision := self._wait_for_decision():
                     self._failed_starts += 1
-                    self._supervise(self._start(decision))
+                    lineage = self._start(decision)
+                    with DiskProbe(self._directory.data, time.monotonic) as disk:
+                        self._supervise(lineage, disk)
             except (StoreError, OSError) as error:
                 self._failed_starts += 1
                 if not self.stopping.is_set():
@@ -154,8 +169,8 @@ class MemberSupervisor:
             self._set_aside(decision.reason)
         elif before.data is Data.INCOMPLETE:
             self._directory.discard_transfer()
-            if self._directory.has_tables():  # probably part of a copy, but an operator may have put a database there
-                self._set_aside("the directory has tables from an interrupted copy")
+            if self._directory.has_files():  # probably part of a copy, but an operator may have put them there
+                self._set_aside("the directory has files from an interrupted copy")
         if (
             before.data is not Data.INTACT
             or decision.action is Action.SET_ASIDE
@@ -169,15 +184,21 @@ class MemberSupervisor:
         target = self._directory.set_aside(time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
         self._log("warning", "database set aside", f"{reason}; the files are in {target}, delete them when not needed")
 
-    def _supervise(self, lineage: Lineage) -> None:
+    def _supervise(self, lineage: Lineage, disk: DiskProbe) -> None:
         """Follow the server until it exits or must stop."""
         is_admitted, situation, since = False, None, time.monotonic()
         latest: Reports = {}
         collect_at = since
         while (code := self._server.exit_code()) is None:
-            is_admitted = self._observe(lineage, is_admitted=is_admitted)
+            if is_admitted and disk.blocked_seconds() >= DISK_HANG_SECONDS:
+                self._publish(Phase.DETACHED, f"the disk of {self._directory.data} does not complete writes", "error")
+            else:
+                is_admitted = self._observe(lineage, is_admitted=is_admitted)
             if self._report.phase is not Phase.SYNCED or lineage.is_alone or time.monotonic() >= collect_at:
                 latest, collect_at = self._collect(), time.monotonic() + _SYNCED_COLLECT_SECONDS
+            if is_admitted and must_leave(self._report, disk.blocked_seconds(), latest):
+                self._publish(Phase.CHECKING, "stopping: its disk hangs. It rejoins when the disk responds", "error")
+                return
             others = [report for report in latest.values() if report.name != self._report.name]
             if lineage.is_alone and any(report.lineage == lineage._replace(is_alone=False) for report in others):
                 lineage = lineage._replace(is_alone=False)

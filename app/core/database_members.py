@@ -15,6 +15,8 @@ from typing import Final, NamedTuple
 
 CONTINUE_COMMAND: Final = "zapfs database continue-without"
 STALLED_SECONDS: Final = 10.0  # without a majority, before a member stops for a bootstrap
+DISK_HANG_SECONDS: Final = 15.0  # for one write, before a member reports that it is not synced
+DISK_HANG_STOP_SECONDS: Final = 30.0  # meanwhile the others report their disks, in case all hang at once
 DETACHED_SECONDS: Final = 60.0  # outside a running cluster, before a member restarts to join it
 
 
@@ -134,6 +136,13 @@ def stop_reason(own: Report, seconds: float, latest: Reports, without: Collectio
     if seconds >= STALLED_SECONDS and all(name in latest or name in without for name in own.members):
         return "no member has a majority, so all restart from the most advanced one"
     return ""
+
+
+def must_leave(own: Report, disk_blocked_seconds: float, latest: Reports) -> bool:
+    """Whether a member whose disk hangs kills its server, which blocks all writes. It does so only if the others keep
+    a majority with working disks."""
+    synced = sum(report.phase is Phase.SYNCED for report in latest.values() if report.name != own.name)
+    return disk_blocked_seconds >= DISK_HANG_STOP_SECONDS and 2 * synced > len(own.members)
 
 
 def _decide_join(own: Report, donor: Report) -> Decision:

@@ -19,6 +19,7 @@ from app.core.database_members import Data, Lineage
 from app.runtime.durable_files import sync_directory
 
 _TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
+_TRANSFER_FILES: Final = ("gvwstate.dat", "*sst_in_progress", "wsrep_sst.pid", "mariabackup.*.log")
 _IGNORED: Final = ("lost+found",)
 
 
@@ -77,9 +78,9 @@ class MemberDirectory:
             shutil.rmtree(self.data / ".sst")
         self.forget_history()
 
-    def has_tables(self) -> bool:
-        """Whether there is anything that could be a database. The next transfer would delete it."""
-        return any(entry.is_dir() or entry.name == "ibdata1" for entry in self._entries())
+    def has_files(self) -> bool:
+        """Whether the next transfer would delete anything but the logs and markers of the last one."""
+        return not all(any(map(entry.match, _TRANSFER_FILES)) for entry in self._entries())
 
     def set_aside(self, name: str) -> Path:
         """Move the data into a new directory, which nothing deletes. Returns that directory."""

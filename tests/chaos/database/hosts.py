@@ -53,6 +53,13 @@ class Disk:
         finally:
             os.close(fd)
 
+    def hang(self) -> None:
+        """Every write blocks until `resume`."""
+        call("fsfreeze", "--freeze", self.mount)
+
+    def resume(self) -> None:
+        call("fsfreeze", "--unfreeze", self.mount)
+
     def remount(self, *, wiped: bool = False) -> None:
         wait_until(lambda: subprocess.run(["umount", self.mount], capture_output=True).returncode == 0)
         if wiped:

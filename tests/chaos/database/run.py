@@ -33,10 +33,11 @@ FAULTS = {
     "isolate": 4,
     "power-cut": 4,
     "wipe": 1,
+    "hang-disk": 0,
     "power-cut-of-all": 1,
     "follower-and-gateway": 1,
 }
-"""By weight. The first six strike the writer."""
+"""By weight; one of 0 needs --only. The first seven strike the writer."""
 SECONDS_MAX = 400.0
 
 
@@ -137,15 +138,13 @@ class Run:
         writer = self.database.writer()
         undo, ledgers = self._strike(fault, writer, dice)
         since = time.monotonic()
-        for ledger in ledgers:
-            wait_until(
-                partial(ledger.resumed_at, since),
-                SECONDS_MAX,
-                describe=lambda: f"no write after {fault}",
-                interval_s=0.2,
-            )
+        try:
+            for ledger in ledgers:
+                resumed = partial(ledger.resumed_at, since)
+                wait_until(resumed, SECONDS_MAX, describe=lambda: f"no write after {fault}", interval_s=0.2)
+        finally:
+            undo()  # no signal ends a process that waits for a frozen file system
         pause = max(ledger.resumed_at(since) or 0 for ledger in ledgers) - since
-        undo()
         self.database.wait_synced()
         self.rounds.append(Round(fault, pause, fault != "power-cut-of-all" and self.database.writer() is not writer))
         self.say(f"{self.rounds[-1]}, synced after {time.monotonic() - since:.0f} s")
@@ -167,6 +166,7 @@ class Run:
             "unplug": (writer.unplug, writer.plug_in),
             "isolate": (partial(writer.isolate, "add"), partial(writer.isolate, "delete")),
             "power-cut": (writer.cut_power, writer.boot),
+            "hang-disk": (writer.disk.hang, writer.disk.resume),
             "wipe": (writer.cut_power, partial(writer.boot, wiped=True)),
         }[fault]
         do()

@@ -43,7 +43,16 @@ def test_a_copy_that_was_interrupted_while_deleting_is_incomplete(member, delete
     member.discard_transfer()
     assert member.examine()[0] is Data.INCOMPLETE
     assert not (member.data / ".sst").exists()
-    assert member.has_tables()
+    assert member.has_files()
+
+
+def test_any_file_of_an_operator_is_protected_from_a_transfer(tmp_path):
+    directory = MemberDirectory(tmp_path, tmp_path / "mysql")
+    directory.begin_copy()
+    (directory.data / "sst_in_progress").touch()
+    assert not directory.has_files()
+    (directory.data / "dump.sql").touch()
+    assert directory.has_files()
 
 
 def test_an_interrupted_copy_says_nothing_about_another_directory(member):

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from app.core.database_members import Action, Data, Lineage, Phase, Report, decide, stop_reason
+from app.core.database_members import Action, Data, Lineage, Phase, Report, decide, must_leave, stop_reason
 
 NAMES = ("a:1", "b:1", "c:1")
 FIRST = Lineage("db", "first")
@@ -51,6 +51,13 @@ def bootstrappers(*reports, without=()):
 )
 def test_only_the_most_advanced_member_bootstraps_and_only_if_every_position_is_known(reports, expected):
     assert bootstrappers(*reports) == expected
+
+
+def test_member_with_a_hanging_disk_leaves_only_a_working_majority():
+    synced = {name: report(name, phase=Phase.SYNCED) for name in NAMES}
+    assert must_leave(synced["a:1"], 30, synced)
+    assert not must_leave(synced["a:1"], 29, synced)
+    assert not must_leave(synced["a:1"], 600, synced | {"b:1": report("b:1", phase=Phase.DETACHED)})
 
 
 def test_a_blocked_bootstrap_names_the_member_and_the_command():
