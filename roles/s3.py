@@ -16,7 +16,7 @@ from app.api.iam.app import QueryApplication
 from app.api.iam.request import IamUseCases
 from app.api.iam.sts import StsActions
 from app.api.s3.app import Middleware, S3Application, S3UseCases, operation_handlers
-from app.api.s3.request import HandlerTable, RequestRecord
+from app.api.s3.request import Handler, HandlerTable, RequestRecord
 from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
 from app.core import checksums, limits
@@ -160,7 +160,8 @@ def _handler_table(
     reads = FileReadTracker(DataDir(settings.data_dir).reads)
     running.run_every("reads", limits.READ_TRACKER_SECONDS, lambda: reads.publish(reading.oldest_ms()))
     objects = Objects(store, blobs, reading, guard, builder, settings.inline_bytes)
-    copying, crossing = ObjectCopier(objects, blobs, reading, guard, builder), CorsHandler(store.bucket_get)
+    copying = ObjectCopier(objects, blobs, reading, guard, builder)
+    crossing = CorsHandler(store.bucket_get, allows_by_default=settings.minio_compatibility)
     use_cases = S3UseCases(
         guard=guard,
         buckets=Buckets(store, guard, ownership, CLOCK_AND_IDS, defaults),
@@ -188,7 +189,16 @@ def _handler_table(
         regions=settings.regions,
     )
     logs = background.start_access_logs(running, store, objects, directory)
-    return HandlerTable(operation_handlers(use_cases), crossing.answer_headers), logs
+    return HandlerTable(_handlers(settings, deps, use_cases), crossing.answer_headers), logs
+
+
+def _handlers(settings: Settings, deps: S3Deps, use_cases: S3UseCases) -> dict[str, Handler]:
+    handlers = operation_handlers(use_cases)
+    if not settings.minio_compatibility:
+        return handlers
+    from app.api.s3.minio_dialect import MinioDialect  # most servers do not need it
+
+    return MinioDialect(deps.store).around(handlers)
 
 
 def _profiles(cluster: CommandSocketClient, *, waits: bool = True) -> ProfileSelector:
@@ -251,6 +261,7 @@ def sts_actions(settings: Settings, cluster: Cluster, tokens: SessionTokens) -> 
         SecurityTokenService(cluster, issuing),
         WebIdentityLogin(cluster, issuing, cache(lambda: _issuers(settings))),
         DirectoryLogin(cluster, issuing, _directory(settings), _roles(settings), LoginThrottle(CLOCK_AND_IDS.now_ms)),
+        minio=settings.minio_compatibility,
     )
 
 

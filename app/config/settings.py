@@ -425,7 +425,11 @@ class Settings(MemberSettings):
         "the S3 port. New buckets then accept public policies.",
     )
     block_public_access: bool = _setting(
-        (BUCKETS, _S3), form.flag, True, _BOOLEAN, "New buckets block public ACLs and public policies."
+        (BUCKETS, _S3),
+        form.flag,
+        True,
+        _BOOLEAN,
+        "New buckets block public ACLs and public policies. With `minio_compatibility`, the default is false.",
     )
     object_ownership: str = _setting(
         (BUCKETS, _S3),
@@ -827,7 +831,7 @@ def resolve_settings(
             except ValueError as error:
                 mistakes.append(f"{source}: {error}")
     values |= {name: value for name, value in (parsed or {}).items() if name not in layers[-1]}
-    settings = Settings(**values)
+    settings = Settings(**{"block_public_access": not values.get("minio_compatibility"), **values})
     # A setting that was rejected has its default here, so a contradiction that names it would be a false report.
     named = {name.removesuffix(FILE_SUFFIX) for layer in (file, environment, *layers) for name in layer}
     rejected = {OLD_NAMES.get(name, name) for name in named} - values.keys()

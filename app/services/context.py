@@ -157,13 +157,15 @@ class _Stage:
 
 
 class RequestContext(NamedTuple):
-    """One request. `now_ms`: the time of the request, with which everything it writes is dated."""
+    """One request. `now_ms`: the time of the request, with which everything it writes is dated. `minio`: the
+    setting `minio_compatibility` applies to it."""
 
     caller: Caller
     request_id: str
     now_ms: int
     stages: RequestTrace
     facts: RequestFacts = NO_FACTS
+    minio: bool = False
 
 
 # Commands that change the control state.

@@ -12,6 +12,7 @@ from app.api.iam.request import QueryForm, ResultValues, has_unread_members
 from app.core import limits
 from app.core.errors import CommandRefused
 from app.core.model import iso_time
+from app.core.s3.compatibility import setting_hint
 from app.services.context import RequestContext
 from app.services.iam.sts import (
     DirectoryLogin,
@@ -32,7 +33,11 @@ _DIGITS: Final = re.compile(r"[0-9]{1,9}", re.ASCII)
 class StsActions:
     """The functions of STS's actions. They raise CommandRefused, S3Error and Unavailable."""
 
-    def __init__(self, sessions: SecurityTokenService, web: WebIdentityLogin, directory: DirectoryLogin) -> None:
+    def __init__(
+        self, sessions: SecurityTokenService, web: WebIdentityLogin, directory: DirectoryLogin, *, minio: bool = False
+    ) -> None:
+        """`minio`: AssumeRole needs no role."""
+        self._minio = minio
         self._sessions = sessions
         self._web = web
         self._directory = directory
@@ -64,6 +69,13 @@ class StsActions:
 
     def assume_role(self, call: RequestContext, form: QueryForm) -> ResultValues:
         """https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html"""
+        if not self._sessions.is_local_arn(form.get("RoleArn", "")):  # MinIO ignores the ARN, which SDKs require
+            if self._minio:
+                options = _session_options(form, "RoleSessionName", required=False)
+                return _assumed_role_values(self._sessions.own_session(call, options))
+            if not form.get("RoleArn"):
+                hint = setting_hint("AssumeRole needs no role")
+                raise CommandRefused("ValidationError", f"Value at 'RoleArn' must not be null. {hint}")
         options = _session_options(form, "RoleSessionName")
         issued = self._sessions.assume_role(call, _required(form, "RoleArn"), options)
         return _assumed_role_values(issued)

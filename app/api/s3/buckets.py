@@ -40,6 +40,7 @@ from app.core.s3.versions import parse_versioning, versioning_document
 from app.core.s3.xml import DECLARATION, Writer, escape
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
 from app.services.background.lifecycle import MINIMUM_SIZE_CONFIG_KIND, MINIMUM_SIZE_VARIES
+from app.services.context import RequestContext
 from app.services.s3.buckets import BucketConfigs, Buckets, ConfigRequest, NewBucket, RuleConfigs
 
 _ARN_HEADER: Final = "x-amz-bucket-arn"
@@ -113,6 +114,7 @@ class BucketHandlers:
             existing = self._buckets.own(request.call, name)
             if (
                 existing is None
+                or (request.call.minio and not request.http.of_console)  # scripts rely on MinIO's error
                 or (locked and not existing.object_lock)
                 or ownership not in ("", ownership_of(existing))
             ):
@@ -146,6 +148,8 @@ class BucketHandlers:
         try:
             return check_location(constraint, self._regions)
         except S3Error:
+            if request.call.minio:
+                return ""
             name = request.operation.bucket
             if self._buckets.own(request.call, name) is None:
                 raise
@@ -234,20 +238,25 @@ def _requested_acl(request: S3Request) -> AclRequest:
 # Bucket policies.
 
 
+def _policy_call(request: S3Request) -> RequestContext:
+    """The console shows, previews and edits the policy in effect, by AWS's rules."""
+    return request.call._replace(minio=False) if request.http.of_console else request.call
+
+
 class PolicyHandlers:
     def __init__(self, policies: BucketPolicies) -> None:
         self._policies = policies
 
     def get_bucket_policy(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_GetBucketPolicy.html"""
-        text = self._policies.get(request.call, request.bucket_ref())
+        text = self._policies.get(_policy_call(request), request.bucket_ref())
         return Response(200, [("Content-Type", "application/json")], (text,), len(text))
 
     def put_bucket_policy(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketPolicy.html"""
         may_lock_out = request.headers.get("x-amz-confirm-remove-self-bucket-access", "").lower() == "true"
         self._policies.put(
-            request.call,
+            _policy_call(request),
             request.bucket_ref(),
             lambda: request.document(limits.BUCKET_POLICY_BYTES_MAX),
             lock_out=may_lock_out,

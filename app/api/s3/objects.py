@@ -368,7 +368,7 @@ def _rename_source_key(request: S3Request) -> bytes:
     if not text:
         fields = {"ArgumentName": "x-amz-rename-source", "ArgumentValue": ""}
         raise S3Error("InvalidArgument", "x-amz-rename-source is missing or empty.", fields=fields)
-    return decode_key(text.replace("+", " "))
+    return request.stored_key(request.operation.bucket, decode_key(text.replace("+", " ")))
 
 
 # Object tags. Those of buckets are a configuration (buckets.py).
@@ -519,7 +519,8 @@ def _delete_request(request: S3Request, bucket: str, entry: DeleteEntry, bypass:
     except S3Error:
         raise S3Error("NoSuchVersion") from None  # as on AWS; DeleteObject answers InvalidArgument
     check = delete_entry_check(entry.etag, entry.modified, entry.size, by_version=version is not None)
-    return DeleteRequest(ObjectRef(bucket, entry.key, version, request.expected_owner), check, bypass)
+    key = request.stored_key(bucket, entry.key)
+    return DeleteRequest(ObjectRef(bucket, key, version, request.expected_owner), check, bypass)
 
 
 def _write_deleted(writer: Writer, result: DeleteResult, quiet: bool) -> None:

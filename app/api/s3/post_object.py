@@ -59,6 +59,9 @@ class PostHandlers:
         key = fields["key"].encode()
         if len(key) > limits.KEY_BYTES_MAX:
             raise S3Error("KeyTooLongError", fields={"MaxSizeAllowed": str(limits.KEY_BYTES_MAX)})
+        if call.minio and "x-minio-fanout-list" in fields:
+            raise S3Error("NotImplemented", "Fan-out uploads are not supported. Upload or copy each object.")
+        key = request.stored_key(request.operation.bucket, key)
         target = ObjectRef(request.operation.bucket, key, None, request.expected_owner)
         upload = UploadBody(form.file, checksums.parse_checksum_headers(headers))
         stored = self._objects.put(call, target, parse_write_options(headers, call.now_ms), upload)

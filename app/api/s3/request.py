@@ -31,6 +31,7 @@ class S3Request(NamedTuple):
     """An authenticated or anonymous request for a known operation.
 
     `http`: the request with its query's headers merged in. `operation`: name, bucket, key and query parameters.
+    `resolve_key`: see `stored_key`.
     """
 
     http: Request
@@ -38,6 +39,11 @@ class S3Request(NamedTuple):
     call: RequestContext
     identity: VerifiedCaller
     access: Authenticator
+    resolve_key: Callable[[str, bytes], bytes] | None = None
+
+    def stored_key(self, bucket: str, key: bytes) -> bytes:
+        """The key that one in a header or a body refers to. They differ only with `minio_compatibility`."""
+        return key if self.resolve_key is None else self.resolve_key(bucket, key)
 
     @property
     def headers(self) -> Mapping[str, str]:
@@ -330,7 +336,8 @@ def parse_copy_source(request: S3Request) -> ObjectRef:
     if len(key) > limits.KEY_BYTES_MAX:
         raise S3Error("KeyTooLongError", fields={"MaxSizeAllowed": str(limits.KEY_BYTES_MAX)})
     expected_owner = request.headers.get("x-amz-source-expected-bucket-owner", "")
-    return ObjectRef(name, key, parse_version_parameter(version if mark else None), expected_owner)
+    version_ref = parse_version_parameter(version if mark else None)
+    return ObjectRef(name, request.stored_key(name, key), version_ref, expected_owner)
 
 
 def copy_source_selection(request: S3Request) -> ReadSelection:

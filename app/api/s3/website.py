@@ -14,6 +14,7 @@ from app.api.wsgi import Headers, Request, Response
 from app.core.errors import Missing, S3Error, StoreError
 from app.core.model import Bucket
 from app.core.s3 import website
+from app.core.s3.compatibility import setting_hint
 from app.core.s3.operations import Operation, bucket_of_host, decode_key
 from app.core.s3.website import Redirect, SchemeAndHost, WebsiteConfig
 from app.services.auth.authentication import ANONYMOUS_CALLER, Authenticator
@@ -181,22 +182,30 @@ _CORS = "cors"
 
 
 class CorsHandler:
-    """`find`: gives a bucket by its name; raises Missing."""
+    """`find`: gives a bucket by its name; raises Missing. `allows_by_default`: any origin, without rules."""
 
-    def __init__(self, find: Callable[[str], Bucket]) -> None:
+    def __init__(self, find: Callable[[str], Bucket], *, allows_by_default: bool = False) -> None:
         self._find = find
+        self._allows_by_default = allows_by_default
+
+    def _rules(self, bucket: str, origin: str) -> Sequence[website.CorsRule]:
+        try:
+            stored = self._find(bucket).configs.get(_CORS) if bucket else None
+        except Missing:
+            stored = None
+        if stored is not None:
+            return website.parse_cors_rules(stored)
+        return (website.rule_allowing(origin),) if self._allows_by_default else ()
 
     def answer_headers(self, bucket: str, method: str, headers: Mapping[str, str]) -> Headers:
         """The CORS headers of the response to a request with an Origin. None if the bucket cannot be read: then the
         browser hides the response from the page, which is safe."""
         try:
-            stored = self._find(bucket).configs.get(_CORS) if bucket else None
-            if stored is None:
-                return []
-            requested_method = headers.get("access-control-request-method", method)
-            return website.cors_headers(website.parse_cors_rules(stored), headers["origin"], requested_method)
+            rules = self._rules(bucket, headers["origin"])
         except StoreError:
             return []
+        requested_method = headers.get("access-control-request-method", method)
+        return website.cors_headers(rules, headers["origin"], requested_method) if rules else []
 
     def preflight(self, request: S3Request) -> Response:
         """OPTIONS on a bucket or object. Callers are anonymous: a missing bucket is answered like one without rules.
@@ -206,11 +215,9 @@ class CorsHandler:
         preflight = website.parse_preflight(request.headers)
         operation = request.operation
         resource = "OBJECT" if operation.key else "BUCKET"
-        try:
-            stored = self._find(operation.bucket).configs.get(_CORS)
-        except Missing:
-            stored = None
-        if stored is None:
+        rules = self._rules(operation.bucket, preflight.origin)
+        if not rules:
             fields = {"Method": preflight.method, "ResourceType": resource}
-            raise S3Error("AccessForbidden", website.CORS_NOT_ENABLED, fields=fields)
-        return Response(200, website.preflight_headers(website.parse_cors_rules(stored), preflight, resource))
+            hint = setting_hint("buckets without CORS rules allow every origin")
+            raise S3Error("AccessForbidden", f"{website.CORS_NOT_ENABLED} {hint}", fields=fields)
+        return Response(200, website.preflight_headers(rules, preflight, resource))

@@ -401,6 +401,8 @@ KEY_DESTRUCTION: Final = 3
 """Level of formats: the material of KMS keys is destroyed after their waiting period."""
 MINIO_IDENTITIES: Final = 4
 """Level of formats: service accounts, disabled groups, translated policies, and the commands that change them."""
+MINIO_EXTENSIONS: Final = 4
+"""Level of formats: lifecycle and notification rules may have MinIO's extensions, and buckets may have watchers."""
 FORMATS: Final = MINIO_IDENTITIES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""

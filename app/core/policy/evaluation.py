@@ -142,6 +142,8 @@ def decide(request: PolicyRequest, resource: Policy | None = None, acl_allows: b
     if not principal.account_id or principal.kind in ("anonymous", "service"):
         return granted or _missing_allow("resource")
     if principal.account_id == request.resource_account:
+        if principal.kind == "user" and principal.session and not any(map(allowed_by.__contains__, principal.session)):
+            return _missing_allow("session")  # also if the bucket policy names the user: the session is not the user
         return _within_account(of_identity, granted, of_resource.named, missing)
     if granted is None:
         return _missing_allow("resource")

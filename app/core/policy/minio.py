@@ -153,7 +153,8 @@ _SAME_NAME: Final = (
     "GetBucketLocation GetBucketNotification GetBucketObjectLockConfiguration GetBucketPolicyStatus "
     "GetBucketVersioning GetEncryptionConfiguration GetLifecycleConfiguration GetObjectAttributes GetObjectLegalHold "
     "GetObjectRetention GetObjectVersionForReplication GetReplicationConfiguration ListAllMyBuckets "
-    "ListBucketMultipartUploads ListMultipartUploadParts PutBucketCORS PutBucketNotification "
+    "ListBucketMultipartUploads ListMultipartUploadParts ListenBucketNotification ListenNotification "
+    "PutBucketCORS PutBucketNotification "
     "PutBucketObjectLockConfiguration PutBucketVersioning PutEncryptionConfiguration PutLifecycleConfiguration "
     "PutObject PutObjectLegalHold PutObjectRetention PutReplicationConfiguration ReplicateDelete ReplicateObject "
     "ReplicateTags RestoreObject"
@@ -432,8 +433,8 @@ def _s3_statements(source: _Source, losses: list[str], *, anonymous: bool) -> It
     """One statement for each group of actions that have the same resources and conditions."""
     scopes = {action: scope for action in sorted(_DECIDED_BY) if (scope := _scope(source, action)) is not None}
     if anonymous:
-        scopes.pop("ListAllMyBuckets", None)
-        scopes.pop("ListObjectAnnotations", None)  # a bucket policy cannot name it
+        for action in ("ListAllMyBuckets", "ListObjectAnnotations", "ListenBucketNotification", "ListenNotification"):
+            scopes.pop(action, None)  # a bucket policy cannot name it
     resources = _resources(source, losses, anonymous=anonymous) if scopes else {}
     groups: dict[str, list[str]] = {}
     for action, scope in scopes.items():

@@ -301,6 +301,8 @@ def _write_account(writer: Writer, canonical_id: str, name_of: Callable[[str], s
 # A bucket's object ownership and public access block.
 
 POLICY_CONFIG: Final = "policy"
+ORIGINAL_POLICY_CONFIG: Final = "policy-original"
+"""The client's text of a policy that is stored translated, after the digest of the translation."""
 ACL_CONFIG: Final = "acl"
 OWNERSHIP_CONFIG: Final = "ownershipControls"
 PUBLIC_ACCESS_BLOCK_CONFIG: Final = "publicAccessBlock"
@@ -329,9 +331,10 @@ BLOCK_EVERYTHING: Final = PublicAccessBlock(True, True, True, True)
 _TAGS: Final = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
 
-def public_access_error(what: str, switch: str) -> S3Error:
+def public_access_error(what: str, switch: str, advice: str = "") -> S3Error:
     """The refusal of public `what` (ACLs or policies). It names the switch, so that the caller can find it."""
-    return S3Error("AccessDenied", f"Public {what} are prevented by the {switch} setting in S3 Block Public Access.")
+    message = f"Public {what} are prevented by the {switch} setting in S3 Block Public Access. {advice}"
+    return S3Error("AccessDenied", message.rstrip())
 
 
 def ownership_document(ownership: str) -> bytes:

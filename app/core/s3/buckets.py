@@ -13,6 +13,7 @@ from app.core.errors import S3Error
 from app.core.model import Bucket, Versioning
 from app.core.s3 import encryption, inventory, website
 from app.core.s3 import headers as tag_rules
+from app.core.s3.compatibility import setting_hint
 from app.core.s3.xml import (
     Choice,
     Field,
@@ -59,7 +60,9 @@ def check_location(constraint: str, regions: Collection[str]) -> str:
     """
     region = canonical_region(constraint)
     if region and region not in regions:
-        raise S3Error("InvalidLocationConstraint", fields={"LocationConstraint": constraint})
+        hint = setting_hint("every region is accepted")
+        message = f"The specified location constraint is not valid. Add it to the setting regions. {hint}"
+        raise S3Error("InvalidLocationConstraint", message, fields={"LocationConstraint": constraint})
     return "" if region == DEFAULT_REGION else constraint
 
 

@@ -104,7 +104,10 @@ def parse_versioning(document: bytes) -> Versioning:
     """The state in a VersioningConfiguration. Raises MalformedXML, IllegalVersioningConfigurationException (without a
     state), NotImplemented (MFA delete)."""
     tags = frozenset({"Status", "MfaDelete", "MFADelete"})
-    texts = xml.child_texts(xml.parse_xml(document, _ROOT), tags)
+    root = xml.parse_xml(document, _ROOT)
+    if any(xml.local_name(child) in ("ExcludedPrefixes", "ExcludeFolders") for child in root):
+        raise S3Error("NotImplemented", "Versioning applies to every key: prefixes and folders cannot be excluded.")
+    texts = xml.child_texts(root, tags)
     mfa = texts.get("MfaDelete") or texts.get("MFADelete") or "Disabled"
     if mfa not in ("Enabled", "Disabled"):
         raise S3Error("MalformedXML", reason="MfaDelete is neither Enabled nor Disabled")

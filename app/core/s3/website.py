@@ -308,6 +308,13 @@ def parse_cors_rules(stored: bytes) -> tuple[CorsRule, ...]:
     )
 
 
+def rule_allowing(origin: str) -> CorsRule:
+    """A rule that allows an origin everything. The exposed headers are also named, because browsers ignore the star in
+    requests with credentials."""
+    exposed = "Accept-Ranges Content-Disposition Content-Encoding Content-Range Date ETag Retry-After x-amz-request-id"
+    return CorsRule((origin,), tuple(sorted(_METHODS)), ("*",), (*exposed.split(), "x-amz-version-id", "*"), None)
+
+
 def parse_preflight(headers: Mapping[str, str]) -> Preflight:
     """The announced request. Raises BadRequest when its origin or method is missing."""
     origin = headers.get("origin")

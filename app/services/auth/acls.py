@@ -5,13 +5,13 @@ ownership: with BucketOwnerEnforced the bucket owner owns every object, and no A
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/about-object-ownership.html
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from app.core.errors import Missing, S3Error
 from app.core.model import Attributes, Bucket, Version
-from app.core.policy.document import BUCKET_POLICY, check_bucket_policy, parse_policy
+from app.core.policy.document import BUCKET_POLICY, Policy, check_bucket_policy, parse_policy
 from app.core.policy.evaluation import is_public_policy
 from app.core.s3 import acl
 from app.core.s3.acl import (
@@ -25,12 +25,14 @@ from app.core.s3.acl import (
     public_access_block_of,
     public_access_error,
 )
+from app.core.s3.compatibility import setting_hint
 from app.ports.metadata import MetadataStore
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import (
     Authorization,
     Authorizer,
     delete_marker_error,
+    ignores_acl,
     missing_version_error,
     new_object_owner,
     policy_is_public,
@@ -41,6 +43,7 @@ from app.services.events import event_tasks
 
 _BUCKET_OWNER_FULL_CONTROL: Final = "bucket-owner-full-control"
 _PRIVATE: Final = "private"
+ACL_HINT: Final = setting_hint("ACL headers are accepted and grant nothing")
 
 
 class AclResolver:
@@ -58,8 +61,8 @@ class AclResolver:
         owner = new_object_owner(call, bucket)
         ownership = ownership_of(bucket)
         if ownership == BUCKET_OWNER_ENFORCED:
-            if request is not None and not self._is_harmless(request, bucket, owner):
-                raise S3Error("AccessControlListNotSupported")
+            if request is not None and not call.minio and not self._is_harmless(request, bucket, owner):
+                raise S3Error("AccessControlListNotSupported", f"The bucket does not allow ACLs. {ACL_HINT}")
             return bucket.owner, ""
         if request is None:
             return owner, ""
@@ -173,11 +176,14 @@ class BucketConfigEditor:
     def put(self, bucket: Bucket, kind: str, document: Callable[[Bucket], bytes | None]) -> None:
         """Replace a configuration; durable on return. `document`: computes it from the bucket as the transaction
         finds it, None to remove it."""
+        self.put_several(bucket, lambda current: {kind: document(current)})
+
+    def put_several(self, bucket: Bucket, documents: Callable[[Bucket], Mapping[str, bytes | None]]) -> None:
+        """As `put`, for several kinds in one transaction."""
 
         def amend(current: Bucket) -> Bucket:
-            others = {name: stored for name, stored in current.configs.items() if name != kind}
-            new = document(current)
-            return replace(current, configs=others if new is None else others | {kind: new})
+            configs = {**current.configs, **documents(current)}
+            return replace(current, configs={kind: text for kind, text in configs.items() if text is not None})
 
         amend_bucket(self._store, bucket, amend)
 
@@ -205,7 +211,7 @@ class BucketAccess:
         request = read()
 
         def document(current: Bucket) -> bytes | None:
-            if request.canned == "private" and acl.ownership_of(current) == acl.BUCKET_OWNER_ENFORCED:
+            if request.canned == _PRIVATE and acl.ownership_of(current) == BUCKET_OWNER_ENFORCED and not call.minio:
                 raise S3Error("AccessControlListNotSupported")
             return self._ownership.bucket_acl(current, request).encode() or None
 
@@ -299,6 +305,8 @@ class ObjectAcls:
         # Refuse the request before its body is read.
         self._find(authorization, target, "PUT")
         request = read()
+        if request.canned == _PRIVATE and ignores_acl(call, bucket):
+            request = AclRequest(_BUCKET_OWNER_FULL_CONTROL)
 
         def amend(version: Version) -> Attributes:
             authorization.check_object(version)
@@ -360,6 +368,10 @@ class BucketPolicies:
         text = bucket.configs.get(acl.POLICY_CONFIG)
         if text is None:
             raise S3Error("NoSuchBucketPolicy", fields={"BucketName": bucket.name})
+        if call.minio:
+            from app.core.policy.minio_buckets import original_text  # most servers do not need it
+
+            text = original_text(bucket.configs.get(acl.ORIGINAL_POLICY_CONFIG, b""), text) or text
         return self._principals.ids_to_names(text.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
 
     def put(self, call: RequestContext, target: BucketRef, read: Callable[[], bytes], *, lock_out: bool) -> None:
@@ -373,25 +385,39 @@ class BucketPolicies:
             text = read().decode()
         except UnicodeDecodeError:
             raise S3Error("MalformedPolicy", reason="not UTF-8") from None
-        policy = parse_policy(text, BUCKET_POLICY)
-        check_bucket_policy(policy, bucket.name)
-        document = self._principals.names_to_ids(text).encode()
+        policy, document, original = self._stored_form(call, bucket, text)
         is_public = is_public_policy(policy)
         if not lock_out:
             self._check_not_locked_out(call, bucket, document)
 
-        def checked_document(current: Bucket) -> bytes:
+        def documents(current: Bucket) -> Mapping[str, bytes | None]:
             if is_public and acl.public_access_block_of(current).policy:
-                raise acl.public_access_error("policies", "BlockPublicPolicy")
-            return document
+                advice = "Remove the bucket's block with DeletePublicAccessBlock or in the console."
+                hint = "" if call.minio else setting_hint("new buckets have none")
+                raise acl.public_access_error("policies", "BlockPublicPolicy", f"{advice} {hint}")
+            return {acl.POLICY_CONFIG: document, acl.ORIGINAL_POLICY_CONFIG: original}
 
-        self._editor.put(bucket, acl.POLICY_CONFIG, checked_document)
+        self._editor.put_several(bucket, documents)
+
+    def _stored_form(self, call: RequestContext, bucket: Bucket, text: str) -> tuple[Policy, bytes, bytes | None]:
+        """The checked policy in effect, its document, and the document of the client's text if that differs."""
+        effective = text
+        if call.minio:
+            from app.core.policy import minio_buckets  # most servers do not need it
+
+            effective = minio_buckets.effective_policy(text)
+        policy = parse_policy(effective, BUCKET_POLICY)
+        check_bucket_policy(policy, bucket.name)
+        document = self._principals.names_to_ids(effective).encode()
+        if effective == text:
+            return policy, document, None
+        return policy, document, minio_buckets.original_document(self._principals.names_to_ids(text).encode(), document)
 
     def delete(self, call: RequestContext, target: BucketRef) -> None:
         """Remove the policy, if there is one; durable on return."""
         bucket = self._editor.authorize(call, target, "s3:DeleteBucketPolicy")
         if acl.POLICY_CONFIG in bucket.configs:
-            self._editor.put(bucket, acl.POLICY_CONFIG, lambda current: None)
+            self._editor.put_several(bucket, lambda _: {acl.POLICY_CONFIG: None, acl.ORIGINAL_POLICY_CONFIG: None})
 
     def is_public(self, call: RequestContext, target: BucketRef) -> bool:
         """Whether the policy or the ACL grants access to everyone and has effect."""

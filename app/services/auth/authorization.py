@@ -51,6 +51,11 @@ def new_object_owner(call: RequestContext, bucket: Bucket) -> str:
     return caller.canonical_id or acl.ANONYMOUS_OWNER
 
 
+def ignores_acl(call: RequestContext, bucket: Bucket) -> bool:
+    """Whether an ACL in the headers of a write is accepted without effect, as at MinIO."""
+    return call.minio and ownership_of(bucket) == BUCKET_OWNER_ENFORCED
+
+
 # Evaluation of policies, ACLs and the public access block for one action of one caller.
 
 
@@ -342,7 +347,11 @@ class Authorizer:
                 self._require_allowed(call, RequestedAction(bucket, action, key))
             return Authorization(bucket, partial(self._check_object, call, bucket, action, key))
         self._require_allowed(call, RequestedAction(bucket, action, key))
-        if action == "s3:PutObject" and not ACL_HEADERS.isdisjoint(call.facts.headers):
+        if (
+            action == "s3:PutObject"
+            and not ACL_HEADERS.isdisjoint(call.facts.headers)
+            and not ignores_acl(call, bucket)
+        ):
             self._require_allowed(
                 call, RequestedAction(bucket, "s3:PutObjectAcl", key, owner=new_object_owner(call, bucket))
             )
@@ -384,6 +393,14 @@ class Authorizer:
         finally:
             call.stages.decision = before
         return True
+
+    def may_list_key(self, call: RequestContext, bucket: Bucket, key: bytes, prefix: bytes) -> bool:
+        """Whether the caller may list the key, by its own name or by `prefix`, with which it begins. A denial of its
+        own name is final."""
+        decision = self._evaluator.evaluate(call, RequestedAction(bucket, "s3:ListBucket", key, listed=True))
+        if decision.effect is Effect.IMPLICIT_DENY:
+            decision = self._evaluator.evaluate(call, RequestedAction(bucket, "s3:ListBucket", prefix, listed=True))
+        return decision.allowed
 
     def bucket_get(self, name: str) -> Bucket:
         """The bucket, without a permission check. Raises NoSuchBucket."""
@@ -555,14 +572,14 @@ def temporary_credentials_denial(call: RequestContext, action: str) -> Decision 
 
     Sessions of roles and of the web console have what their policies allow. Sessions of GetSessionToken and
     GetFederationToken, which users create for themselves, can neither administer nor create further sessions, so that
-    none outlives or exceeds them. Those of GetSessionToken may assume roles.
+    none outlives or exceeds them. Those of GetSessionToken may assume roles, unless a session policy narrows them.
 
     https://docs.aws.amazon.com/IAM/latest/UserGuide/id_credentials_sts-comparison.html
     """
     kind = "" if call.caller.session is None else call.caller.session.kind
     if not kind or kind in _ADMINISTERING_SESSIONS or not action.startswith(("iam:", "sts:", "admin:")):
         return None
-    if kind == SESSION and action in _ASSUME_ROLE_ACTIONS:
+    if kind == SESSION and action in _ASSUME_ROLE_ACTIONS and not call.caller.identity.session:
         return None
     return _TEMPORARY_CREDENTIALS
 

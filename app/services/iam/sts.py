@@ -34,10 +34,16 @@ from app.core.policy.conditions import canonical_key
 from app.core.policy.document import TRUST_POLICY, PolicyRequest, Principal, parse_policy
 from app.core.policy.evaluation import Decision, Effect, decide, is_trusted
 from app.core.policy.s3_context import ResourceFacts, S3Context
+from app.core.typed_text import parse_json
 from app.ports.cluster import Cluster
 from app.ports.identity import DirectoryUser, IdentityRefused, OidcTokenVerifier, UserDirectory
 from app.services.auth.authentication import LoginThrottle
-from app.services.auth.authorization import AuthorizationRequest, require_allowed, temporary_credentials_denial
+from app.services.auth.authorization import (
+    AuthorizationRequest,
+    evaluate,
+    require_allowed,
+    temporary_credentials_denial,
+)
 from app.services.context import ClockAndIds, CredentialGenerator, RequestContext
 from app.services.iam.iam import normalize_policy
 from app.services.iam.names import NAME_RULES, check_tags
@@ -49,7 +55,8 @@ _NO_TAGS: Final[Mapping[str, str]] = {}
 
 
 class SessionGrant(NamedTuple):
-    """Who gets a session, and for how many `seconds`. The other fields are those of Session."""
+    """Who gets a session, and for how many `seconds`. `policy_chars_max`: of its inline policy. The other fields are
+    those of Session."""
 
     kind: str
     acts: Party
@@ -58,6 +65,7 @@ class SessionGrant(NamedTuple):
     seconds: int
     keys: Mapping[str, tuple[str, ...]] = {}
     source_identity: str = ""
+    policy_chars_max: int = limits.SESSION_POLICY_CHARS_MAX
 
 
 class IssuedCredentials(NamedTuple):
@@ -100,7 +108,7 @@ class SessionIssuer:
 
         Raises CommandRefused MalformedPolicyDocument, PackedPolicyTooLarge, ValidationError.
         """
-        _check_policies(account, policy, policy_arns)
+        _check_policies(account, policy, policy_arns, grant.policy_chars_max)
         _check_tags(tags, transitive)
         now_ms = self._sources.now_ms()
         session = Session(
@@ -140,9 +148,8 @@ def _arn_and_unique_id(account_id: str, session: Session) -> tuple[str, str]:
     return "", ""
 
 
-def _check_policies(account: Account, policy: str, policy_arns: tuple[str, ...]) -> None:
-    if len(policy) > limits.SESSION_POLICY_CHARS_MAX:
-        chars_max = limits.SESSION_POLICY_CHARS_MAX
+def _check_policies(account: Account, policy: str, policy_arns: tuple[str, ...], chars_max: int) -> None:
+    if len(policy) > chars_max:
         raise CommandRefused("ValidationError", f"A session policy may have at most {chars_max} characters.")
     if policy:
         normalize_policy(policy, document.IDENTITY_POLICY)
@@ -254,6 +261,29 @@ class SecurityTokenService:
             raise S3Error("AccessDenied", f"A chain of sessions may have at most {limits.SESSION_CHAIN_MAX} roles.")
         return self._session_issuer.issue(account, grant, options.policy, options.policy_arns, tags, transitive)
 
+    def is_local_arn(self, arn: str) -> bool:
+        """Whether an ARN names an account of this server."""
+        return any(account_id in self._cluster.state().by_account_id for account_id in arn.split(":")[4:5])
+
+    def own_session(self, call: RequestContext, options: SessionOptions) -> IssuedCredentials:
+        """MinIO's AssumeRole: credentials with the caller's own permissions, narrowed by the session policies. Only
+        an explicit deny of sts:AssumeRole prevents it. A longer duration than a session may have is shortened."""
+        principal, account = self._long_term(call, "sts:AssumeRole"), self._account(call)
+        request = AuthorizationRequest("sts:AssumeRole", "*", account.account_id)
+        if evaluate(call, request).effect is Effect.EXPLICIT_DENY:
+            require_allowed(call, request)
+        if options.tags or options.source_identity:
+            raise CommandRefused("ValidationError", "Session tags and a source identity require a role.")
+        requested = options.seconds and min(options.seconds, limits.SESSION_SECONDS_MAX)
+        seconds = seconds_of(requested, limits.ROLE_SESSION_SECONDS, limits.SESSION_SECONDS_MAX)
+        # No policy restricts a root user, so its narrowed session is that of a federated user.
+        is_federated = principal.kind == "root" and bool(options.policy or options.policy_arns)
+        kind, name = (FEDERATED_USER, ROOT) if is_federated else (SESSION, "")
+        chars_max = limits.SESSION_DOCUMENT_BYTES_MAX // 8  # leaves room for UTF-8 and JSON's escapes
+        grant = SessionGrant(kind, self._party(call), (), name, seconds, policy_chars_max=chars_max)
+        policy = options.policy and _translate_session_policy(options.policy)
+        return self._session_issuer.issue(account, grant, policy, options.policy_arns)
+
     def session_token(self, call: RequestContext, seconds: int | None) -> IssuedCredentials:
         """Credentials for the caller, with all permissions except those for IAM and STS, and without a session
         policy."""
@@ -308,6 +338,25 @@ class SecurityTokenService:
     def _session_chain(self, call: RequestContext) -> tuple[Party, ...]:
         session = call.caller.session
         return (self._party(call),) if session is None else (*session.chain, session.acts)
+
+
+def _translate_session_policy(text: str) -> str:
+    """A session policy written for MinIO, by AWS's rules. Raises ValidationError, MalformedPolicyDocument."""
+    from app.core.policy import minio  # most servers do not need it
+
+    if len(text) > limits.SESSION_POLICY_CHARS_MAX:
+        chars_max = limits.SESSION_POLICY_CHARS_MAX
+        raise CommandRefused("ValidationError", f"A session policy may have at most {chars_max} characters.")
+    try:
+        statements, losses = minio.translate_identity_policy(parse_json(text))
+    except ValueError as error:
+        raise CommandRefused("MalformedPolicyDocument", f"The session policy {error}") from None
+    except S3Error as error:
+        raise CommandRefused("MalformedPolicyDocument", error.message) from None
+    if losses or not statements:
+        reason = losses[0] if losses else "no statement applies to any request"
+        raise CommandRefused("MalformedPolicyDocument", f"The session policy cannot be used: {reason}.")
+    return minio.policy_text(statements)
 
 
 def require_caller(call: RequestContext) -> Principal:

@@ -4,10 +4,11 @@ Every operation is authorized before its request body is read. Bucket configurat
 changed in one transaction.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import islice
 from typing import Final, NamedTuple
 
 from app.core import limits
@@ -37,6 +38,7 @@ from app.core.s3.acl import (
     public_access_block_document,
 )
 from app.core.s3.buckets import ConfigKind, NamedConfigKind
+from app.core.s3.compatibility import setting_hint
 from app.core.s3.encryption import SSE_S3
 from app.core.s3.headers import STANDARD, Tags
 from app.core.s3.listing import ListingPage, ListingQuery, list_page
@@ -45,9 +47,11 @@ from app.core.s3.versions import parse_version_id
 from app.core.s3.xml import Node
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
-from app.services.auth.acls import AclResolver, BucketRef, amend_bucket
-from app.services.auth.authorization import Authorizer
+from app.services.auth.acls import ACL_HINT, AclResolver, BucketRef, amend_bucket
+from app.services.auth.authorization import Authorizer, ignores_acl
 from app.services.context import ClockAndIds, RequestContext
+
+_REVEAL_BUCKET: Final = ("s3:ListBucket", "s3:GetBucketLocation")
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,10 +104,31 @@ class Buckets:
         self, call: RequestContext, prefix: str = "", after: str = "", limit: int = limits.LIST_BUCKETS_MAX
     ) -> BucketPage:
         """The caller's buckets in order of name, beginning after the name `after`; at most `limit`."""
-        self._require(call, _nonexistent_bucket(call, ""), "s3:ListAllMyBuckets")
-        found = self._store.buckets_scan(call.caller.canonical_id, prefix, after, limit + 1)
+        try:
+            self._require(call, _nonexistent_bucket(call, ""), "s3:ListAllMyBuckets")
+        except S3Error as denied:
+            if not call.caller.canonical_id:
+                raise
+            if not call.minio:
+                hint = setting_hint("such callers get the buckets that they may list")
+                raise S3Error(denied.code, f"{denied.message}. {hint}", reason=denied.reason) from None
+            found = [*islice(self._usable(call, prefix, after), limit + 1)]
+            if not found and not prefix and not after:
+                raise
+        else:
+            found = self._store.buckets_scan(call.caller.canonical_id, prefix, after, limit + 1)
         page = found[:limit]
         return BucketPage(page, page[-1].name if len(found) > limit and page else "")
+
+    def _usable(self, call: RequestContext, prefix: str, after: str) -> Iterator[Bucket]:
+        """The account's buckets whose top level the caller may list, or whose location it may read."""
+        listing = call._replace(facts=call.facts._replace(parameters={"prefix": "", "delimiter": "/"}))
+        while page := self._store.buckets_scan(call.caller.canonical_id, prefix, after, limits.BUCKETS_PAGE):
+            take_turn(len(page))
+            for bucket in page:
+                if any(self._guard.is_allowed(listing, bucket, action) for action in _REVEAL_BUCKET):
+                    yield bucket
+            after = page[-1].name
 
     def authorize_create(self, call: RequestContext, name: str) -> None:
         """Check permission to create a bucket before the request body is read. Raises AccessDenied."""
@@ -146,7 +171,9 @@ class Buckets:
             self._require(call, bucket, "s3:PutBucketObjectLockConfiguration")
             self._require(call, bucket, "s3:PutBucketVersioning")
             bucket = replace(bucket, versioning=Versioning.ENABLED, object_lock=True)
-        return bucket if settings.acl is None else self._with_acl(call, bucket, settings.acl)
+        if settings.acl is None or ignores_acl(call, bucket):
+            return bucket
+        return self._with_acl(call, bucket, settings.acl)
 
     def _with_acl(self, call: RequestContext, bucket: Bucket, request: AclRequest) -> Bucket:
         self._require(call, bucket, "s3:PutBucketAcl")
@@ -155,7 +182,8 @@ class Buckets:
         except S3Error as error:
             if error.code != "AccessControlListNotSupported":
                 raise
-            raise S3Error("InvalidBucketAclWithObjectOwnership") from None
+            message = S3Error("InvalidBucketAclWithObjectOwnership").message.rstrip(".")
+            raise S3Error("InvalidBucketAclWithObjectOwnership", f"{message}. {ACL_HINT}") from None
         return replace(bucket, configs={**bucket.configs, ACL_CONFIG: acl.encode()}) if acl else bucket
 
     def _require(self, call: RequestContext, bucket: Bucket, action: str) -> None:
