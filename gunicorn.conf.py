@@ -100,6 +100,8 @@ def post_fork(server, worker):
 def post_worker_init(worker):
     """After the application is built, exclude its objects from garbage collection."""
     _leave_terminal_signals()
+    if hasattr(worker.wsgi, "follow_worker"):
+        worker.wsgi.follow_worker(lambda: not worker.alive)
     sys.setswitchinterval(limits.SWITCH_SECONDS)
     gc.collect()
     gc.freeze()

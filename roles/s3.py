@@ -21,6 +21,7 @@ from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
 from app.core import checksums, limits
 from app.core.s3.lifecycle import LifecycleClock
+from app.core.s3.operations import LISTEN
 from app.ports.cluster import Cluster
 from app.ports.identity import OidcTokenVerifier, UserDirectory
 from app.ports.metadata import MetadataStore
@@ -173,7 +174,7 @@ def _handler_table(
         multipart=MultipartUploads(store, blobs, guard, builder, copying, CLOCK_AND_IDS),
         listing=Listing(store, guard),
         configs=BucketConfigs(store, guard),
-        acting=background.rule_config_deps(settings, store, guard, profiles),
+        acting=background.rule_config_deps(settings, store, guard, profiles, cluster),
         tagging=ObjectTags(store, guard),
         resource_tags=BucketTags(store, guard),
         locks=ObjectLocks(store, guard),
@@ -189,16 +190,24 @@ def _handler_table(
         regions=settings.regions,
     )
     logs = background.start_access_logs(running, store, objects, directory)
-    return HandlerTable(_handlers(settings, deps, use_cases), crossing.answer_headers), logs
+    return HandlerTable(_handlers(running, deps, use_cases), crossing.answer_headers), logs
 
 
-def _handlers(settings: Settings, deps: S3Deps, use_cases: S3UseCases) -> dict[str, Handler]:
+def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> dict[str, Handler]:
     handlers = operation_handlers(use_cases)
-    if not settings.minio_compatibility:
+    if not running.config.settings.minio_compatibility:
         return handlers
-    from app.api.s3.minio_dialect import MinioDialect  # most servers do not need it
+    from app.api.s3.minio_dialect import MinioDialect  # most servers do not need them
+    from app.api.s3.watching import WatchDeps, WatchHandlers
 
-    return MinioDialect(deps.store).around(handlers)
+    def is_stopping() -> bool:
+        return running.is_stopping()  # replaced after the application is built
+
+    cluster, store, _ = deps
+    watching = WatchDeps(
+        store, use_cases.guard, CLOCK_AND_IDS, use_cases.acting.extensions, cluster.follow, is_stopping
+    )
+    return MinioDialect(store).around(handlers | {LISTEN: WatchHandlers(watching).listen})
 
 
 def _profiles(cluster: CommandSocketClient, *, waits: bool = True) -> ProfileSelector:

@@ -6,13 +6,15 @@ docs/internals/background.md.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 import gevent
 from gevent.pool import Pool
 
 from app.core import limits
-from app.core.errors import Corrupt, StoreError, describe_error
+from app.core.errors import Corrupt, Missing, StoreError, describe_error
 from app.core.model import Bucket, Task, Version
 from app.core.s3 import notifications, replication
 from app.core.s3.inheritance import RENAME, Write
@@ -41,14 +43,52 @@ SendMessage = Callable[[EventTarget, bytes], None]
 """Send a message. Returns once the target has accepted it. Raises StoreError."""
 
 
+def has_audience(bucket: Bucket) -> bool:
+    """Whether the bucket has notification rules or watchers."""
+    return notifications.NOTIFICATION_CONFIG in bucket.configs or notifications.WATCH_CONFIG in bucket.configs
+
+
+def event_origin(call: RequestContext) -> EventOrigin:
+    """The request, as its events describe it."""
+    principal = call.caller.identity.unique_id or call.caller.canonical_id
+    return EventOrigin(call.now_ms, call.request_id, principal, call.facts.remote, call.minio)
+
+
+def announce_read(store: MetadataStore, call: RequestContext, bucket: Bucket, event: str, version: Version) -> None:
+    """Queue an event that changes nothing, such as "ObjectAccessed:Get". It is dropped if the store cannot be written:
+    reads must continue on a full disk."""
+    announce = _event_tasks(bucket, event, event_origin(call)) if has_audience(bucket) else None
+    if announce is not None:
+        with suppress(StoreError):
+            for queue, tasks in announce(version).items():
+                if tasks:
+                    store.tasks_put(queue, tasks)
+
+
+def with_present_watchers(
+    store: MetadataStore, call: RequestContext, bucket: Bucket, now_ms: int
+) -> tuple[RequestContext, Bucket]:
+    """The call and bucket for the events of an upload that is committed now. A watcher that started while the body was
+    received must learn of the object, and after the events that preceded the commit."""
+    if now_ms - call.now_ms < limits.WATCH_REREAD_MS:
+        return call, bucket
+    try:
+        watchers = store.bucket_get(bucket.name).configs.get(notifications.WATCH_CONFIG)
+    except Missing:
+        return call, bucket  # the commit fails
+    configs = {kind: document for kind, document in bucket.configs.items() if kind != notifications.WATCH_CONFIG}
+    if watchers is None:
+        return call, replace(bucket, configs=configs)
+    return call._replace(now_ms=now_ms), replace(bucket, configs={**configs, notifications.WATCH_CONFIG: watchers})
+
+
 def event_tasks(call: RequestContext, bucket: Bucket, event: str) -> Announce | None:
     """The queue entries for `event`, such as "ObjectCreated:Put", as a function for the store's transaction: its
     records, and the tasks to replicate the version. None when no rule of the bucket matches."""
     configs = bucket.configs
     notify = copy = None
-    if notifications.NOTIFICATION_CONFIG in configs:
-        principal = call.caller.identity.unique_id or call.caller.canonical_id
-        notify = _event_tasks(bucket, event, EventOrigin(call.now_ms, call.request_id, principal, call.facts.remote))
+    if has_audience(bucket):
+        notify = _event_tasks(bucket, event, event_origin(call))
     if replication.ACTIVE_CONFIG in configs:
         copy = replication.change_tasks(bucket, event, call.now_ms, f"{call.request_id} {event}")
     if notify is None or copy is None:
@@ -77,20 +117,24 @@ def rename_tasks(call: RequestContext, bucket: Bucket, source_key: bytes) -> Ann
 def system_event_tasks(bucket: Bucket, event: str, now_ms: int) -> Announce | None:
     """As `event_tasks`, for a change made by the server itself, which is not replicated: lifecycle rules act in each
     bucket, as on S3."""
-    if notifications.NOTIFICATION_CONFIG not in bucket.configs:
+    if not has_audience(bucket):
         return None
     return _event_tasks(bucket, event, EventOrigin(now_ms, "", "s3.amazonaws.com", "s3.amazonaws.com"))
 
 
 def _event_tasks(bucket: Bucket, event: str, origin: EventOrigin) -> Announce | None:
-    if not notifications.has_matching_rule(bucket, event):
+    is_watched = notifications.WATCH_CONFIG in bucket.configs
+    if not is_watched and not notifications.has_matching_rule(bucket, event):
         return None
+    if is_watched:
+        from app.core.s3.minio_events import watch_tasks  # most servers do not need it
 
     def announce(version: Version) -> dict[str, list[Task]]:
         actual_event = event
         if event.endswith(_DELETE_MARKER_CREATED) and not version.delete_marker:
             actual_event = event.removesuffix(_DELETE_MARKER_CREATED) + ":Delete"
-        return {EVENT_QUEUE: list(notifications.notification_tasks(bucket, actual_event, origin, version))}
+        tasks = {EVENT_QUEUE: list(notifications.notification_tasks(bucket, actual_event, origin, version))}
+        return tasks | watch_tasks(bucket, actual_event, origin, version) if is_watched else tasks
 
     return announce
 
@@ -105,11 +149,20 @@ class DeliveryCounts(NamedTuple):
 
 class DeliverySettings(NamedTuple):
     """`targets`: by ARN. `region`: the server's. `keep_ms`: how long delivery of a record is attempted before it is
-    dropped."""
+    dropped. `minio`: messages have MinIO's form."""
 
     targets: Mapping[str, EventTarget]
     region: str
     keep_ms: int
+    minio: bool = False
+
+    def message(self, event: QueuedEvent) -> bytes:
+        """The message that targets receive."""
+        if not self.minio:
+            return event.message(self.region)
+        from app.core.s3.minio_events import minio_message  # most servers do not need it
+
+        return minio_message(event.record_in(self.region))
 
     def target(self, arn: str) -> EventTarget | None:
         """The target of an ARN. Records for EventBridge go to the target of that kind."""
@@ -237,7 +290,7 @@ class EventDelivery:
             task, delivery = entry
             if target is not None and not reasons[0]:
                 try:
-                    self._send(target, delivery.message(self._settings.region))
+                    self._send(target, self._settings.message(delivery))
                     self.counts = self.counts._replace(delivered=self.counts.delivered + 1)
                     self._failed.discard(arn)
                     return _Outcome(task, None)

@@ -18,6 +18,7 @@ from app.core.model import Bucket
 from app.core.s3.access_log import AccessLogEntry
 from app.core.s3.headers import STANDARD
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ReadTracker
 from app.runtime.telemetry import metrics
@@ -42,6 +43,7 @@ from app.services.events import DeliverySettings, EventDelivery
 from app.services.s3.buckets import RuleConfigs
 from app.services.s3.objects import Objects
 from app.services.storage.storage_classes import ProfileSelector, TransitionClasses
+from roles.jobs.extensions import minio_extensions
 from roles.jobs.notification_targets import event_targets
 from roles.jobs.transfers import BackgroundDeps, build_transfers
 from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
@@ -107,7 +109,12 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     deliveries = EventDelivery(
         store,
         CLOCK_AND_IDS,
-        DeliverySettings(event_targets(settings), settings.region, settings.notification_retention_days * 86_400_000),
+        DeliverySettings(
+            event_targets(settings),
+            settings.region,
+            settings.notification_retention_days * DAY_MS,
+            settings.minio_compatibility,
+        ),
         EventSender().send,
         lambda reason: running.log.write("warning", "event dropped", reason=reason),
         running.failure_reporter("notifications", "events wait for their target"),
@@ -204,11 +211,13 @@ def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, f
 
 
 def rule_config_deps(
-    settings: Settings, store: MetadataStore, guard: Authorizer, profiles: ProfileSelector
+    settings: Settings, store: MetadataStore, guard: Authorizer, profiles: ProfileSelector, cluster: Cluster
 ) -> RuleConfigDeps:
     """What the handlers of bucket configurations with background work need."""
     classes = TransitionClasses(settings.storage_classes, profiles)
-    return RuleConfigDeps(RuleConfigs(store, guard), classes, event_targets(settings).keys())
+    return RuleConfigDeps(
+        RuleConfigs(store, guard), classes, event_targets(settings).keys(), minio_extensions(settings, cluster)
+    )
 
 
 def start_access_logs(

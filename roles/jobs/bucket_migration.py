@@ -17,6 +17,7 @@ from app.services.bucket_migration.bucket_setup import AdoptionRules, BucketAdop
 from app.services.bucket_migration.verify import BucketComparer
 from app.services.bucket_migration.worker import MigrationJob
 from app.services.s3.buckets import BucketDefaults
+from roles.jobs.extensions import minio_extensions
 from roles.jobs.read_through import CopierDeps, build_copier
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.process import CLOCK_AND_IDS, WorkerProcess
@@ -48,7 +49,11 @@ def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Seque
     defaults = BucketDefaults(settings.object_ownership, settings.block_public_access, settings.encrypt_by_default)
     classes = {*settings.storage_classes, "STANDARD"}
     rules = AdoptionRules(
-        defaults, PrincipalTranslator(cluster), lambda name: name in classes or deps.profiles.knows(name), arns
+        defaults,
+        PrincipalTranslator(cluster),
+        lambda name: name in classes or deps.profiles.knows(name),
+        arns,
+        minio_extensions(settings, cluster),
     )
     comparer = BucketComparer(deps.store, copier, partial(gevent.sleep, 0))
     parts = MigrationParts(

@@ -51,6 +51,7 @@ class WorkerProcess:
         self.offload = ThreadPool(threads)
         self.tasks: dict[str, TaskRecord] = {}
         self.readings: list[Callable[[], metrics.Readings]] = []  # further metrics of this process
+        self.is_stopping: Callable[[], bool] = bool  # true from the signal to stop, while requests still run
         self._periodic: list[PeriodicTask] = []
         self._begun: dict[str, float] = {}  # task -> when it began the work that it has not finished
         self._at_end: list[Callable[[], object]] = []
@@ -174,6 +175,10 @@ class Application:
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[Any]:
         self._proxies.resolve(environ)
         return self._call(environ, start_response)
+
+    def follow_worker(self, is_stopping: Callable[[], bool]) -> None:
+        """Called by gunicorn's worker, so that endless responses end when it stops."""
+        self._running.is_stopping = is_stopping
 
     def close(self) -> None:
         """End the worker, after its last request."""

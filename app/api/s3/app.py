@@ -47,6 +47,7 @@ from app.core.auth.sigv4 import SignedRequest
 from app.core.errors import Conflict, Full, S3Error, StoreError, Unavailable, s3_error_of
 from app.core.model import BodyPiece, FileSpan
 from app.core.s3 import control, operations
+from app.core.s3.compatibility import Extensions
 from app.core.s3.operations import PREFLIGHTS, TAKES_CONTENT, Operation
 from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.xml import control_error_document, error_document
@@ -216,6 +217,8 @@ class S3Application:
             raise parse_error
         effective = _with_checked_headers(effective)
         call = self._request_context(state, effective, secure)
+        if operation.name == operations.LISTEN and operation.name not in self._handler_table.handlers:
+            Extensions.OFF.require("Watching for events", "NotImplemented")
         response = self._handler_table.handlers[operation.name](
             S3Request(effective, operation, call, state.identity, self._access)
         )

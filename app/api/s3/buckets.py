@@ -34,6 +34,7 @@ from app.core.s3.buckets import (
     check_location,
     parse_create_bucket,
 )
+from app.core.s3.compatibility import Extensions
 from app.core.s3.listing import decode_token, encode_token
 from app.core.s3.object_lock import parse_lock_enabled
 from app.core.s3.versions import parse_versioning, versioning_document
@@ -477,12 +478,16 @@ class RuleConfigDeps(NamedTuple):
     configs: RuleConfigs
     storage_classes: Container[str]
     arns: Collection[str]
+    extensions: Callable[[], Extensions] = lambda: Extensions.OFF
 
 
 class LifecycleHandlers:
     """`storage_classes`: those a rule may move objects to."""
 
-    def __init__(self, configs: RuleConfigs, storage_classes: Container[str]) -> None:
+    def __init__(
+        self, configs: RuleConfigs, storage_classes: Container[str], extensions: Callable[[], Extensions]
+    ) -> None:
+        self._extensions = extensions
         self._configs = configs
         self._storage_classes = storage_classes
 
@@ -502,7 +507,9 @@ class LifecycleHandlers:
 
         def documents(bucket: Bucket) -> Mapping[str, bytes | None]:
             body = request.document(limits.LIFECYCLE_BYTES_MAX)
-            document = lifecycle.normalize_lifecycle(body, self._storage_classes.__contains__)
+            document = lifecycle.normalize_lifecycle(body, self._storage_classes.__contains__, self._extensions())
+            if bucket.object_lock:
+                lifecycle.check_fits_object_lock(document)
             return {
                 "lifecycle": document,
                 MINIMUM_SIZE_CONFIG_KIND: None if minimum == _MINIMUM_DEFAULT else minimum.encode(),
@@ -521,7 +528,8 @@ class LifecycleHandlers:
 class NotificationHandlers:
     """`arns`: of the configured notification targets."""
 
-    def __init__(self, configs: RuleConfigs, arns: Collection[str]) -> None:
+    def __init__(self, configs: RuleConfigs, arns: Collection[str], extensions: Callable[[], Extensions]) -> None:
+        self._extensions = extensions
         self._configs = configs
         self._arns = frozenset(arns)
 
@@ -535,7 +543,7 @@ class NotificationHandlers:
 
         def documents(bucket: Bucket) -> Mapping[str, bytes | None]:
             body = request.document(limits.XML_BYTES_MAX)
-            return {"notification": notifications.normalize_notifications(body, self._arns)}
+            return {"notification": notifications.normalize_notifications(body, self._arns, self._extensions())}
 
         self._configs.put(request.call, bucket_for_action(request, "s3:PutBucketNotification"), documents)
         return Response(200)
@@ -600,8 +608,8 @@ def transition_minimum(bucket: Bucket) -> str:
 
 def rule_config_handlers(deps: RuleConfigDeps) -> dict[str, Handler]:
     """Handlers by operation name."""
-    rules = LifecycleHandlers(deps.configs, deps.storage_classes)
-    events = NotificationHandlers(deps.configs, deps.arns)
+    rules = LifecycleHandlers(deps.configs, deps.storage_classes, deps.extensions)
+    events = NotificationHandlers(deps.configs, deps.arns, deps.extensions)
     logs = LoggingHandlers(deps.configs)
     return {
         "DeleteBucketLifecycle": rules.delete_bucket_lifecycle,

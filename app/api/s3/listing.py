@@ -1,8 +1,11 @@
 """Handlers of the listings: ListObjects, ListObjectsV2, ListObjectVersions and ListMultipartUploads."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
+from typing import Final
+from urllib.parse import urlencode
 
 from app.api.s3.request import (
     DisplayNameOf,
@@ -21,7 +24,9 @@ from app.core.s3.multipart import upload_id_text
 from app.core.s3.versions import version_text
 from app.core.s3.xml import Writer, escape, is_valid_in_xml, key_text, key_texts
 from app.runtime.tasks import take_turn
-from app.services.s3.buckets import Listing
+from app.services.s3.buckets import ListedDetails, Listing
+
+_ELEMENT_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9._-]*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +118,8 @@ class ListingHandlers:
         objects = _object_elements([ListedObject.of(version) for version in page.items], shared.url)
         if _wants_restore_status(request):
             objects = _with_restore_status(objects, [version.attributes.tier for version in page.items])
+        if _wants_details(request):
+            objects = _with_details(objects, self._listing.details_of_versions(request.call, page.items))
         for version, latest, elements in zip(page.items, found.latest, objects, strict=True):
             writer.raw(_version_element(version, latest, elements, shared.url, self._name_of))
         _write_prefixes(writer, page.prefixes, shared.url)
@@ -156,6 +163,8 @@ class ListingHandlers:
         objects = _object_elements(page.items, url)
         if _wants_restore_status(request):
             objects = _with_restore_status(objects, self._listing.tier_states(request.call, page.items))
+        if _wants_details(request):
+            objects = _with_details(objects, self._listing.details_of_objects(request.call, page.items))
         for listed, elements in zip(page.items, objects, strict=True):
             owner = _owner(listed.owner, self._name_of) if with_owner else ""
             writer.raw(f"<Contents>{elements}{owner}</Contents>")
@@ -166,6 +175,25 @@ def _needs_encoding(prefix: bytes) -> bool:
     """Whether the Prefix of ListObjects must be encoded. Some clients decode it and request the next page with the
     result, while botocore does not decode it. A prefix that decoding does not change is right for both as it is."""
     return b"%" in prefix or b"+" in prefix or not is_valid_in_xml(prefix)
+
+
+def _wants_details(request: S3Request) -> bool:
+    return request.call.minio and request.parameters.get("metadata") == "true"
+
+
+def _with_details(objects: Sequence[str], details: Sequence[ListedDetails]) -> list[str]:
+    return [elements + _detail_elements(each) for elements, each in zip(objects, details, strict=True)]
+
+
+def _detail_elements(details: ListedDetails) -> str:
+    """Names of metadata become names of elements, so those that XML cannot hold are left out."""
+    metadata = "".join(
+        f"<{name}>{escape(value)}</{name}>"
+        for name, value in details.metadata.items()
+        if _ELEMENT_NAME.fullmatch(name) and is_valid_in_xml(value.encode())
+    )
+    tags = urlencode(sorted(details.tags.items()))
+    return (metadata and f"<UserMetadata>{metadata}</UserMetadata>") + (tags and f"<UserTags>{escape(tags)}</UserTags>")
 
 
 def _wants_restore_status(request: S3Request) -> bool:

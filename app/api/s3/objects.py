@@ -111,6 +111,8 @@ class ObjectHandlers:
         try:
             response = _read_response(request, read)
             response.headers += version_expiration_headers(self._guard, request, read.version)
+            if request.call.minio:
+                self._objects.announce_read(request.call, "Get", read.version)
         except BaseException:  # an unclosed read would block garbage collection
             read.pieces.close()
             raise
@@ -129,6 +131,8 @@ class ObjectHandlers:
         read = self._objects.head(request.call, request.target(), _read_selection(request))
         response = _read_response(request, read)
         response.headers += version_expiration_headers(self._guard, request, read.version)
+        if request.call.minio:
+            self._objects.announce_read(request.call, "Head", read.version)
         if is_size_hidden(read.version.attributes) and not request.http.of_console:
             response.length = 0
         return response

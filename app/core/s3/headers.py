@@ -112,6 +112,17 @@ def object_headers(version: Version, parameters: Mapping[str, str]) -> list[tupl
     return shown
 
 
+def visible_metadata(attributes: Attributes) -> dict[str, str]:
+    """Stored headers and user metadata under the names that MinIO uses in listings and events. Empty for an object
+    with a customer's key, without which HeadObject does not return them either."""
+    if attributes.encryption is not None and attributes.encryption.scheme == encryption.SSE_C:
+        return {}
+    shown = {name: value for name, value in attributes.headers.items() if name in _SHOWN}
+    for name, value in attributes.metadata.items():
+        shown["-".join(word.capitalize() for word in (_META + name).split("-"))] = value
+    return {name: value.encode("latin-1", "replace").decode("utf-8", "replace") for name, value in shown.items()}
+
+
 def lock_headers(lock: ObjectLock) -> list[tuple[str, str]]:
     """The headers of an object lock. The caller passes only what the reader may see."""
     shown: list[tuple[str, str]] = []

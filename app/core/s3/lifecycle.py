@@ -17,6 +17,7 @@ from urllib.parse import quote
 from app.core import limits
 from app.core.errors import Corrupt, S3Error
 from app.core.model import http_date, iso_time, parse_iso_time
+from app.core.s3.compatibility import Extensions
 from app.core.s3.xml import (
     Choice,
     ElementShape,
@@ -45,8 +46,11 @@ CLASSES_BY_COLDNESS: Final = (
 )
 """S3's storage classes. A transition only goes down this list. Classes that the operator defined are not in it."""
 
+_ALL_VERSIONS: Final = "ExpiredObjectAllVersions"
 _TAKE_SMALL: Final = ("GLACIER", "DEEP_ARCHIVE")
 EXPIRE: Final = "expire"
+EXPIRE_ALL: Final = "expire-all-versions"
+"""MinIO's extension: the current version and all older ones are deleted permanently."""
 EXPIRE_NONCURRENT: Final = "expire-noncurrent"
 REMOVE_MARKER: Final = "remove-marker"
 TRANSITION: Final = "transition"
@@ -84,7 +88,8 @@ class Transition(NamedTuple):
 
 
 class LifecycleRule(NamedTuple):
-    """An enabled rule. `above`, `below`: object size in bytes, exclusive. None: the rule has no such element."""
+    """An enabled rule. `above`, `below`: object size in bytes, exclusive. None: the rule has no such element.
+    `all_versions`: the expiration deletes every version of the key."""
 
     rule_id: str
     prefix: bytes
@@ -98,6 +103,7 @@ class LifecycleRule(NamedTuple):
     noncurrent_newer: int
     noncurrent_transitions: tuple[Transition, ...]
     abort_days: int | None
+    all_versions: bool = False
 
     def covers(self, key: bytes, size: int, tags: Mapping[str, str]) -> bool:
         """Whether the filter selects an object with this key, size and tags."""
@@ -162,7 +168,7 @@ def _rule(node: Node) -> LifecycleRule:
         _when(expiration) if expiration is not None and timed else None,
         expiration is not None and expiration.flag("ExpiredObjectDeleteMarker"),
         tuple(Transition(_when(move), move.text("StorageClass")) for move in node.nodes("Transition")),
-        None if noncurrent is None else noncurrent.number("NoncurrentDays"),
+        None if noncurrent is None else noncurrent.number("NoncurrentDays") or 0,
         0 if noncurrent is None else noncurrent.number("NewerNoncurrentVersions") or 0,
         tuple(
             Transition(
@@ -173,6 +179,7 @@ def _rule(node: Node) -> LifecycleRule:
             for move in node.nodes("NoncurrentVersionTransition")
         ),
         None if abort is None else abort.number("DaysAfterInitiation"),
+        expiration is not None and expiration.flag(_ALL_VERSIONS),
     )
 
 
@@ -193,7 +200,8 @@ class LifecycleEvaluator(NamedTuple):
     def due_actions(self, facts: VersionFacts, now_ms: int) -> tuple[DueAction, ...]:
         """The actions due now, in order. A permanent removal makes a transition unnecessary; expiration by a delete
         marker comes after one."""
-        removal = _first(action for action in self._removals(facts) if action.due_ms <= now_ms)
+        due = [action for action in self._removals(facts) if action.due_ms <= now_ms]
+        removal = _first(action for action in due if action.kind == EXPIRE_ALL) or _first(iter(due))
         if removal is not None and (removal.kind != EXPIRE or not facts.keeps_versions):
             return (removal,)
         move = self._due_transition(facts, now_ms)
@@ -206,7 +214,7 @@ class LifecycleEvaluator(NamedTuple):
 
     def next_expiration(self, facts: VersionFacts) -> DueAction | None:
         """The expiration of the current version, None when there is none. For `x-amz-expiration`."""
-        return _first(action for action in self._removals(facts) if action.kind == EXPIRE)
+        return _first(action for action in self._removals(facts) if action.kind in (EXPIRE, EXPIRE_ALL))
 
     def next_abort(self, key: bytes, initiated_ms: int) -> DueAction | None:
         """The abort of an upload in progress, None when no rule aborts it."""
@@ -231,7 +239,8 @@ class LifecycleEvaluator(NamedTuple):
                         due_ms = rule.expiration.due_ms(self.clock, facts.since_ms)
                     yield DueAction(REMOVE_MARKER, rule.rule_id, due_ms)
             elif rule.expiration is not None:
-                yield DueAction(EXPIRE, rule.rule_id, rule.expiration.due_ms(self.clock, facts.since_ms))
+                kind = EXPIRE_ALL if rule.all_versions and facts.keeps_versions else EXPIRE
+                yield DueAction(kind, rule.rule_id, rule.expiration.due_ms(self.clock, facts.since_ms))
 
     def _due_transition(self, facts: VersionFacts, now_ms: int) -> DueAction | None:
         """The latest of the due transitions, the coldest of several at once. None when the version has that class or
@@ -403,11 +412,25 @@ _FILTER: Final = Record(
     Field("And", Record(*_conditions(50), rule=_check_and)),
     choices=(Choice((*_CONDITIONS, "And"), least=0),),
 )
+
+
+def _check_all_versions(expiration: Node) -> None:
+    if expiration.flag(_ALL_VERSIONS) and "Days" not in expiration:
+        raise _invalid(f"'{_ALL_VERSIONS}' requires 'Days'")
+
+
+def _check_noncurrent_expiration(expiration: Node) -> None:
+    if not expiration.items:
+        raise malformed_xml("NoncurrentDays is missing")
+
+
 _EXPIRATION: Final = Record(
     Field("Days", _days(1, "'Days' for Expiration action must be a positive integer")),
     Field("Date", _midnight),
     Field("ExpiredObjectDeleteMarker", flag_leaf()),
+    Field(_ALL_VERSIONS, flag_leaf()),
     choices=(Choice(("Days", "Date", "ExpiredObjectDeleteMarker")),),
+    rule=_check_all_versions,
 )
 _TRANSITION: Final = Record(
     Field("Days", _days(0, "'Days' in Transition action must be nonnegative")),
@@ -416,8 +439,9 @@ _TRANSITION: Final = Record(
     choices=(Choice(("Days", "Date")),),
 )
 _NONCURRENT_EXPIRATION: Final = Record(
-    Field("NoncurrentDays", _days(1, "'NoncurrentDays' for NoncurrentVersionExpiration action must be positive"), 1),
+    Field("NoncurrentDays", _days(1, "'NoncurrentDays' for NoncurrentVersionExpiration action must be positive")),
     Field("NewerNoncurrentVersions", _newer),
+    rule=_check_noncurrent_expiration,
 )
 _NONCURRENT_TRANSITION: Final = Record(
     Field("NoncurrentDays", _days(0, "'NoncurrentDays' for NoncurrentVersionTransition action must be nonnegative"), 1),
@@ -521,6 +545,7 @@ RULE: Final = Record(
     Field("AbortIncompleteMultipartUpload", _ABORT),
     choices=(Choice(("Filter", "Prefix")),),
     rule=_check_rule,
+    unimplemented=("DelMarkerExpiration",),
 )
 
 
@@ -537,12 +562,16 @@ LIFECYCLE_GRAMMAR: Final = Grammar(
 )
 
 
-def normalize_lifecycle(document: bytes, is_class: Callable[[str], bool]) -> bytes:
+def normalize_lifecycle(
+    document: bytes, is_class: Callable[[str], bool], extensions: Extensions = Extensions.OFF
+) -> bytes:
     """The document to store for one from a client: checked, every rule with an ID. Raises S3Error.
 
     `is_class`: whether this server has a storage class. A rule with another one is MalformedXML, as on S3.
     """
     configuration = LIFECYCLE_GRAMMAR.parse(document)
+    for name in _extensions(configuration):
+        extensions.require(name, "MalformedXML")
     for name in _classes(configuration):
         if not is_class(name):
             raise S3Error("MalformedXML", f"This server has no storage class {name}")
@@ -577,6 +606,20 @@ def _element(name: str, value: object) -> str:
     tag = _SINGULARS.get(name, name)
     each = value if isinstance(value, list) else [value]
     return "".join(f"<{tag}>{_markup(item)}</{tag}>" for item in each)
+
+
+def _extensions(configuration: Node) -> Iterator[str]:
+    for rule in configuration.nodes("Rule"):
+        if any(_ALL_VERSIONS in expiration for expiration in rule.nodes("Expiration")):
+            yield _ALL_VERSIONS
+        if any("NoncurrentDays" not in expiration for expiration in rule.nodes("NoncurrentVersionExpiration")):
+            yield "NewerNoncurrentVersions without NoncurrentDays"
+
+
+def check_fits_object_lock(document: bytes) -> None:
+    """Raises InvalidRequest for a checked configuration that a bucket with object lock cannot have."""
+    if any(rule.all_versions for rule in enabled_rules(document)):
+        raise _refused(f"{_ALL_VERSIONS} cannot be used on a bucket with object lock.")
 
 
 def _classes(configuration: Node) -> Iterator[str]:

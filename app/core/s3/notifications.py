@@ -18,6 +18,8 @@ from app.core import limits
 from app.core.errors import Corrupt, S3Error
 from app.core.model import NULL_VERSION, Bucket, Task, Version, precise_iso_time
 from app.core.s3.buckets import canonical_region
+from app.core.s3.compatibility import Extensions
+from app.core.s3.headers import visible_metadata
 from app.core.s3.versions import version_text
 from app.core.s3.xml import Field, Grammar, Node, Record, text_leaf
 
@@ -42,6 +44,8 @@ EVENTS: Final = frozenset(
     + [f"s3:{family}:{event}" for family, events in _FAMILIES.items() for event in events]
     + [f"s3:{event}" for event in _SINGLE]
 )
+ACCESS_EVENTS: Final = frozenset(f"s3:ObjectAccessed:{event}" for event in ("*", "Get", "Head"))
+"""MinIO's extension, which `mc event add` selects by default."""
 TARGET_ELEMENTS: Final = {
     "TopicConfiguration": "Topic",
     "QueueConfiguration": "Queue",
@@ -72,7 +76,7 @@ class NotificationRule(NamedTuple):
 
 def _event(found: str) -> str:
     found = found.strip()
-    if found not in EVENTS:
+    if found not in EVENTS and found not in ACCESS_EVENTS:
         fields = {"ArgumentName": "Event", "ArgumentValue": found[:100]}
         raise S3Error("InvalidArgument", "The event is not supported for notifications", fields=fields)
     return found
@@ -110,7 +114,7 @@ def _rule(target: str) -> Record:
     return Record(
         Field("Id", text_leaf(0, 255)),
         Field(target, text_leaf(1, 1024), least=1),
-        Field("Event", _event, least=1, most=len(EVENTS)),
+        Field("Event", _event, least=1, most=len(EVENTS | ACCESS_EVENTS)),
         Field("Filter", _FILTER),
     )
 
@@ -138,7 +142,9 @@ def _overlap(rule: NotificationRule, other: NotificationRule) -> bool:
 def _expand_events(events: Collection[str]) -> set[str]:
     """The events with every star replaced by the events that it matches."""
     stars = {event[:-1] for event in events if event.endswith("*")}
-    return {event for event in EVENTS if event in events or any(event.startswith(star) for star in stars)}
+    return {
+        event for event in EVENTS | ACCESS_EVENTS if event in events or any(event.startswith(star) for star in stars)
+    }
 
 
 NOTIFICATION_GRAMMAR: Final = Grammar(
@@ -180,7 +186,9 @@ def is_event_bridge(arn: str) -> bool:
     return arn.split(":")[2:3] == [EVENT_BRIDGE_SERVICE]
 
 
-def normalize_notifications(document: bytes, arns: Collection[str]) -> bytes | None:
+def normalize_notifications(
+    document: bytes, arns: Collection[str], extensions: Extensions = Extensions.OFF
+) -> bytes | None:
     """The document to store, every rule with an id; None when it has no rule, which turns notifications off.
 
     `arns`: the configured targets. Raises S3Error, InvalidArgument for another target.
@@ -188,6 +196,8 @@ def normalize_notifications(document: bytes, arns: Collection[str]) -> bytes | N
     configuration = NOTIFICATION_GRAMMAR.parse(document)
     if not configuration.items:
         return None
+    for event in sorted(event for rule in _parse_rules(configuration) for event in rule.events & ACCESS_EVENTS):
+        extensions.require(f"The event {event}", "InvalidArgument", {"ArgumentName": "Event", "ArgumentValue": event})
     bridged = EVENT_BRIDGE in configuration and not any(is_event_bridge(arn) for arn in arns)
     unknown = [rule.arn for rule in _parse_rules(configuration) if rule.arn not in arns]
     if unknown or bridged:
@@ -206,18 +216,21 @@ def _with_id(rule: "Node | str", index: int) -> "Node | str":
 
 
 NOTIFICATION_CONFIG: Final = "notification"
+WATCH_CONFIG: Final = "watchers"
+"""Kind of the configuration that a bucket has while clients watch it (minio_events.py)."""
 _REMOVED: Final = ("ObjectRemoved:", "LifecycleExpiration:")
 _WITHOUT_SIZE: Final = (*_REMOVED, "ObjectTagging:Delete")
 
 
 class EventOrigin(NamedTuple):
     """The request that made a change. `principal`: the caller's principal id, "" for an anonymous one. `remote`: the
-    client's address."""
+    client's address. `with_metadata`: records have the object's metadata, as MinIO's do."""
 
     now_ms: int
     request_id: str
     principal: str
     remote: str
+    with_metadata: bool = False
 
 
 class QueuedEvent(NamedTuple):
@@ -239,9 +252,13 @@ class QueuedEvent(NamedTuple):
         except (ValueError, TypeError) as error:
             raise Corrupt("a queued event cannot be parsed") from error
 
+    def record_in(self, region: str) -> dict[str, Any]:
+        """The record as it is sent. `region`: the server's, for buckets without one."""
+        return {**self.record, "awsRegion": self.record["awsRegion"] or region}
+
     def message(self, region: str) -> bytes:
-        """S3's event message, as it is sent. `region`: the server's, for buckets without one."""
-        return json.dumps({"Records": [{**self.record, "awsRegion": self.record["awsRegion"] or region}]}).encode()
+        """S3's event message."""
+        return json.dumps({"Records": [self.record_in(region)]}).encode()
 
 
 @lru_cache(limits.DOCUMENTS_PARSED_MAX)
@@ -281,14 +298,13 @@ def notification_tasks(bucket: Bucket, event: str, origin: EventOrigin, version:
         # The id contains the request's: a task replaces a waiting one of the same id.
         unique = (origin.request_id, event, rule.rule_id, str(version.seq), str(origin.now_ms))
         name = sha256("\n".join(unique).encode() + version.ref_id + version.version_id + version.key).digest()[:16]
-        delivery = QueuedEvent(rule.arn, origin.now_ms, 0, _record(bucket, event, origin, rule, version))
+        delivery = QueuedEvent(rule.arn, origin.now_ms, 0, event_record(bucket, event, origin, rule.rule_id, version))
         made.append(Task(name, origin.now_ms, delivery.encode()))
     return made
 
 
-def _record(
-    bucket: Bucket, event: str, origin: EventOrigin, rule: NotificationRule, version: Version
-) -> dict[str, Any]:
+def event_record(bucket: Bucket, event: str, origin: EventOrigin, rule_id: str, version: Version) -> dict[str, Any]:
+    """The record of an event of `version`, in S3's form."""
     return {
         "eventVersion": "2.1",
         "eventSource": "aws:s3",
@@ -300,7 +316,7 @@ def _record(
         "responseElements": {"x-amz-request-id": origin.request_id, "x-amz-id-2": origin.request_id},
         "s3": {
             "s3SchemaVersion": "1.0",
-            "configurationId": rule.rule_id,
+            "configurationId": rule_id,
             "bucket": {
                 "name": bucket.name,
                 "ownerIdentity": {"principalId": bucket.owner},
@@ -316,6 +332,8 @@ def _object(event: str, origin: EventOrigin, version: Version) -> dict[str, Any]
     if not event.startswith(_WITHOUT_SIZE):
         described["size"] = version.size
         described["eTag"] = version.etag
+        if origin.with_metadata and (metadata := visible_metadata(version.attributes)):
+            described |= {"contentType": metadata.get("content-type", ""), "userMetadata": metadata}
     if version.version_id != NULL_VERSION:
         described["versionId"] = version_text(version)
     # For one key, later commits have a higher sequencer, and a removal a higher one than the commit it removes.

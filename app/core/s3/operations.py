@@ -123,6 +123,9 @@ LIST_VARIANTS: Final[Mapping[str, str]] = {
 CONTROL_OPERATIONS: Final = frozenset({"ListTagsForResource", "TagResource", "UntagResource"})
 """The implemented operations of S3 Control (control.py)."""
 
+LISTEN: Final = "ListenNotification"
+"""MinIO's stream of the events of one bucket or of all. It is no operation of S3."""
+
 PREFLIGHTS: Final = frozenset({"OptionsBucket", "OptionsObject"})
 """CORS preflights. Browsers send them unsigned; their query does not select another operation."""
 
@@ -311,7 +314,7 @@ def parse_operation(method: str, target: str, headers: Mapping[str, str], domain
         )
     if "x-amz-copy-source" in headers:
         name = COPY_VARIANTS.get(name, name)
-    if name not in SUPPORTED:
+    if name not in SUPPORTED and name != LISTEN:
         raise not_implemented(f"{name} is not implemented by this server.")
     if "versionId" in parameters and name not in TAKES_VERSION:
         raise S3Error(
@@ -411,6 +414,8 @@ def _parameter(text: str) -> str:
 
 
 def _name(method: str, bucket: str, key: bytes, parameters: Mapping[str, str]) -> str:
+    if not key and method == "GET" and "events" in parameters:
+        return LISTEN
     if not bucket:
         return _look_up_operation(method, SERVICE_OPERATIONS, {}, parameters)
     if not key:

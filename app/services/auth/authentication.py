@@ -266,6 +266,22 @@ class Authenticator:
             raise S3Error("InvalidAccessKeyId")
         return VerifiedCaller(credential.caller, None, "POST", "AWS" if claim.scope is None else ALGORITHM)
 
+    def follow_caller(self, caller: Caller, token: str) -> Callable[[], Caller]:
+        """For a long response: a function that returns the authenticated caller with its present permissions. It
+        raises InvalidAccessKeyId, InvalidToken or ExpiredToken once the credentials are no longer valid."""
+        if caller is NOBODY:
+            return lambda: caller
+        token = token if caller.session is not None else ""
+        first = self._callers.lookup(caller.access_key_id, token)
+
+        def present() -> Caller:
+            found = self._callers.lookup(caller.access_key_id, token)
+            if first is None or found is None or found.secret is None or found.secret != first.secret:
+                raise S3Error("InvalidAccessKeyId")
+            return found.caller
+
+        return present
+
     def upload_body(self, identity: VerifiedCaller, headers: Mapping[str, str], body: Body) -> UploadBody:
         """The body without its aws-chunked framing, which is verified while it is read, and the checksums the client
         declared.

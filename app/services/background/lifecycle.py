@@ -454,6 +454,19 @@ class LifecycleSweeper:
         evaluator, now_ms = self._evaluator(bucket), self._sources.now_ms()
         stop = end_of_prefix(prefix)
         place, ended = ScanPosition(prefix), False
+        expiring: dict[bytes, DueAction] = {}  # the last key that loses all versions
+
+        def actions(facts: VersionFacts) -> Sequence[DueAction]:
+            if facts.key in expiring:
+                return (expiring[facts.key],)
+            due = evaluator.due_actions(facts, now_ms)
+            if due and due[0].kind == lifecycle.EXPIRE_ALL:
+                if bucket.object_lock:
+                    return ()
+                expiring.clear()
+                expiring[facts.key] = due[0]._replace(kind=lifecycle.EXPIRE_NONCURRENT)
+            return due
+
         while not ended:
             found, ended = self._page(bucket, place, stop)
             yield PlannedPage(
@@ -461,7 +474,7 @@ class LifecycleSweeper:
                 tuple(
                     PlannedAction(action, each.version.key, each.version.seq, each.version.size)
                     for each in found
-                    for action in evaluator.due_actions(each.facts, now_ms)
+                    for action in actions(each.facts)
                     if not _keeps_locked(each.version, action, now_ms)
                     and not awaits_replication(self._store, bucket, each.version)
                 ),
@@ -580,8 +593,18 @@ class LifecycleSweeper:
     ) -> tuple[int, bool]:
         found, ended = self._page(bucket, state.place)
         deletes: list[tuple[Version, DueAction]] = []
+        emptied = None  # the key whose versions were just deleted
         for each in found:
-            for action in evaluator.due_actions(each.facts, now_ms):
+            actions = () if each.version.key == emptied else evaluator.due_actions(each.facts, now_ms)
+            if actions and actions[0].kind == lifecycle.EXPIRE_ALL:
+                outcome = self._expire_all_versions(bucket, each.version, actions[0])
+                if outcome is None:
+                    ended = False  # the next step continues with this key
+                    break
+                state.count(actions[0].rule_id, "matched")
+                state.count(actions[0].rule_id, outcome)
+                emptied, actions = each.version.key if outcome == OUTCOME_ACTED else None, ()
+            for action in actions:
                 state.count(action.rule_id, "matched")
                 if awaits_replication(self._store, bucket, each.version):
                     state.count(action.rule_id, self._count_outcome(OUTCOME_KEPT))
@@ -594,6 +617,27 @@ class LifecycleSweeper:
         for (_, action), outcome in self._run_in_batches(partial(self._actions.delete, bucket), deletes):
             state.count(action.rule_id, outcome)
         return len(found) - len(deletes), ended
+
+    def _expire_all_versions(self, bucket: Bucket, current: Version, action: DueAction) -> str | None:
+        """Delete a page of the versions older than `current`, and `current` itself once none is left: otherwise an old
+        version would become current. Returns the outcome, or None if more versions remain."""
+        if bucket.object_lock or awaits_replication(self._store, bucket, current):
+            return self._count_outcome(OUTCOME_KEPT)
+        stop, delete = current.key + b"\0", partial(self._actions.delete, bucket)
+        rows = self._store.versions_scan(bucket.bucket_id, current.key, None, stop, limits.SWEEP_STEP_ROWS)
+        if not rows or not is_unchanged(current, rows[0]):
+            return self._count_outcome(OUTCOME_KEPT)
+        noncurrent = action._replace(kind=lifecycle.EXPIRE_NONCURRENT)
+        older = [(row, noncurrent) for row in rows[1:] if not awaits_replication(self._store, bucket, row)]
+        outcomes = {outcome for _, outcome in self._run_in_batches(delete, older)}
+        if _OUTCOME_FAILED in outcomes:
+            return _OUTCOME_FAILED
+        if OUTCOME_KEPT in outcomes or len(older) < len(rows) - 1:
+            return OUTCOME_KEPT
+        if len(rows) == limits.SWEEP_STEP_ROWS:
+            return None
+        ((_, outcome),) = self._run_in_batches(delete, [(current, action)])
+        return outcome
 
     def _due_next(self, evaluator: LifecycleEvaluator, facts: VersionFacts, now_ms: int) -> int | None:
         """When the next action for this version becomes due; None when there is none."""

@@ -8,6 +8,7 @@ from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import Bucket, Versioning
 from app.core.s3 import lifecycle
+from app.core.s3.compatibility import Extensions
 from app.core.s3.lifecycle import LifecycleRule, document_of_json, enabled_rules, normalize_lifecycle
 from app.services.background.lifecycle import (
     CONFIG_KIND,
@@ -66,9 +67,13 @@ class LifecyclePreviewer:
         configs = {name: value for name, value in bucket.configs.items() if name != CONFIG_KIND}
         try:
             if isinstance(configuration, str):
-                configs[CONFIG_KIND] = normalize_lifecycle(configuration.encode(), self._sweeper.knows_class)
+                configs[CONFIG_KIND] = normalize_lifecycle(
+                    configuration.encode(), self._sweeper.knows_class, Extensions.ON
+                )
             elif given.get("Rules"):
-                configs[CONFIG_KIND] = normalize_lifecycle(document_of_json(given), self._sweeper.knows_class)
+                configs[CONFIG_KIND] = normalize_lifecycle(
+                    document_of_json(given), self._sweeper.knows_class, Extensions.ON
+                )
         except S3Error as error:
             if error.code == "MalformedXML" and error.reason:
                 raise S3Error("MalformedXML", f"The rules are not valid: {error.reason}.") from error
@@ -103,6 +108,7 @@ class LifecyclePreviewer:
 def _add(effects: dict[tuple[str, str, str], LifecycleEffect], planned: PlannedAction, keeps_versions: bool) -> None:
     due = planned.action
     action = "hide" if due.kind == lifecycle.EXPIRE and keeps_versions else due.kind
+    action = lifecycle.EXPIRE if action == lifecycle.EXPIRE_ALL else action
     effect = effects.setdefault(
         (due.rule_id, action, due.storage_class), LifecycleEffect(due.rule_id, action, due.storage_class)
     )

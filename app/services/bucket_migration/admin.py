@@ -143,6 +143,8 @@ class Migrations:
                 [f"{each.name}: {blocker}" for each in adopted for blocker in each.blockers],
                 "Nothing was started. Fix the cause and try again, or use --force to migrate without these settings.",
             )
+        if dry_run:
+            self._parts.adopter.advise(adopted)
         now_ms = self._parts.sources.now_ms()
         migration = Migration(
             name,

@@ -2,7 +2,7 @@
 reports it as absent."""
 
 import json
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -12,10 +12,12 @@ from app.core.errors import S3Error, Unavailable
 from app.core.model import Bucket, Versioning
 from app.core.policy.document import BUCKET_POLICY, check_bucket_policy, parse_policy
 from app.core.policy.evaluation import is_public_policy
+from app.core.policy.minio_buckets import original_document
 from app.core.s3 import buckets
 from app.core.s3.acl import (
     BLOCK_EVERYTHING,
     OBJECT_WRITER,
+    ORIGINAL_POLICY_CONFIG,
     OWNERSHIP_CONFIG,
     POLICY_CONFIG,
     PUBLIC_ACCESS_BLOCK_CONFIG,
@@ -23,6 +25,7 @@ from app.core.s3.acl import (
     parse_public_access_block,
     public_access_block_document,
 )
+from app.core.s3.compatibility import Extensions
 from app.core.s3.encryption import ENCRYPTION_CONFIG, SSE_S3, default_encryption, default_encryption_document
 from app.core.s3.migration import MovingBucket, SourceMarker, SourceVersion
 from app.core.s3.migration_rules import Translation, error_text, translate_lifecycle, translate_notifications
@@ -99,6 +102,7 @@ class AdoptionRules(NamedTuple):
     principals: PrincipalTranslator
     is_class: Callable[[str], bool]
     arns: Collection[str]
+    extensions: Callable[[], Extensions] = lambda: Extensions.OFF
 
 
 @dataclass(slots=True)
@@ -159,11 +163,16 @@ class BucketAdopter:
                 self._keep(adopted, kind.name, _canonical(kind, answer["Document"]))
         if encryption := _ask(remote, adopted, ENCRYPTION_CONFIG):
             self._keep(adopted, ENCRYPTION_CONFIG, lambda: self._encryption(adopted, encryption["Document"]))
+        extensions = self._rules.extensions()
         if rules := _ask(remote, adopted, "lifecycle"):
-            self._translate(adopted, "lifecycle", lambda: translate_lifecycle(rules["Document"], self._rules.is_class))
+            self._translate(
+                adopted, "lifecycle", lambda: translate_lifecycle(rules["Document"], self._rules.is_class, extensions)
+            )
         if events := _ask(remote, adopted, "notification"):
             self._translate(
-                adopted, "notification", lambda: translate_notifications(events["Document"], self._rules.arns)
+                adopted,
+                "notification",
+                lambda: translate_notifications(events["Document"], self._rules.arns, extensions),
             )
         if policy := _ask(remote, adopted, POLICY_CONFIG):
             self._adopt_policy(remote, adopted, policy)
@@ -173,6 +182,15 @@ class BucketAdopter:
         if adopted.is_minio:
             _read_minio_quota(remote, adopted)
         return adopted
+
+    def advise(self, adopted: Sequence[AdoptedBucket]) -> None:
+        """For a dry run: remark once that applications written for MinIO may need the setting, if it is off."""
+        first = next((each for each in adopted if each.is_minio), None)
+        if first is not None and self._rules.extensions() is Extensions.OFF:
+            first.remarks.append(
+                "the source is MinIO; set minio_compatibility if applications rely on its default CORS, ACL headers, "
+                "leading slashes, regions, ListBuckets, AssumeRole, webhook payload or `mc watch`"
+            )
 
     def _adopt_versioning(self, remote: RemoteStore, adopted: AdoptedBucket) -> None:
         try:
@@ -255,6 +273,8 @@ class BucketAdopter:
         with suppress(S3Error):  # then no client can have stored it either
             parse_policy(answer["Policy"], BUCKET_POLICY)
             adopted.policy_text = self._rules.principals.names_to_ids(answer["Policy"]).encode()
+        if text != answer["Policy"] and self._rules.extensions() is Extensions.ON:  # for `mc anonymous`
+            adopted.configs[ORIGINAL_POLICY_CONFIG] = original_document(answer["Policy"].encode(), document)
         if is_public_policy(policy):
             adopted.configs.pop(PUBLIC_ACCESS_BLOCK_CONFIG, None)
             adopted.remarks.append("policy: it allows public access, as at the source")

@@ -4,7 +4,7 @@ Every operation is authorized before its request body is read. Bucket configurat
 changed in one transaction.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -23,6 +23,7 @@ from app.core.model import (
     Upload,
     Version,
     Versioning,
+    VersionRef,
 )
 from app.core.s3 import buckets, encryption
 from app.core.s3 import headers as rules
@@ -42,8 +43,9 @@ from app.core.s3.compatibility import setting_hint
 from app.core.s3.encryption import SSE_S3
 from app.core.s3.headers import STANDARD, Tags
 from app.core.s3.listing import ListingPage, ListingQuery, list_page
+from app.core.s3.notifications import WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
-from app.core.s3.versions import parse_version_id
+from app.core.s3.versions import MIGRATION_CONFIG, parse_version_id, version_ref_of
 from app.core.s3.xml import Node
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
@@ -147,6 +149,10 @@ class Buckets:
             self._store.bucket_create(bucket)
         except Conflict:
             raise self._name_taken_error(call, name) from None
+        if call.minio:
+            from app.services.s3.watching import announce_new_bucket  # most servers do not need it
+
+            announce_new_bucket(self._store, call, bucket)
         return bucket
 
     def _new_bucket(self, call: RequestContext, name: str, settings: NewBucket) -> Bucket:
@@ -245,6 +251,10 @@ class Buckets:
             raise _not_empty(bucket) from None
         except Missing:
             raise S3Error("NoSuchBucket", fields={"BucketName": name}) from None
+        if WATCH_CONFIG in bucket.configs:
+            from app.services.s3.watching import announce_deleted_bucket  # most servers do not need it
+
+            announce_deleted_bucket(self._store, call, bucket)
 
     def _abort_uploads(self, bucket_id: BucketId) -> None:
         """One pass in order of key and upload id. Uploads begun behind its position are not aborted, so the pass
@@ -510,6 +520,13 @@ class VersionPage(NamedTuple):
     latest: list[bool]
 
 
+class ListedDetails(NamedTuple):
+    """What MinIO's listings add to an object on request."""
+
+    metadata: Mapping[str, str]
+    tags: Tags
+
+
 class Listing:
     """Lists objects, versions and uploads. Raises S3Error; StoreError from the store passes through."""
 
@@ -536,6 +553,50 @@ class Listing:
         bucket = call.stages.bucket
         assert bucket is not None
         return [None if each.storage_class == STANDARD else self._tier_state(bucket, each) for each in objects]
+
+    def details_of_objects(self, call: RequestContext, objects: Sequence[ListedObject]) -> list[ListedDetails]:
+        """For each object of the page that `call` has just listed, the metadata and tags that the caller may read.
+        Empty for an object that was replaced since."""
+        bucket = call.stages.bucket
+        assert bucket is not None
+        newest: dict[bytes, Version] = {}
+        if objects and MIGRATION_CONFIG not in bucket.configs:  # the listing of a source has no metadata
+            stop = objects[-1].key + b"\0"
+            for version in self._store.versions_scan(bucket.bucket_id, objects[0].key, None, stop, 2 * len(objects)):
+                newest.setdefault(version.key, version)
+        details = []
+        for listed in objects:
+            found = newest.get(listed.key) or self._find(bucket, listed.key, None)
+            is_listed = found is not None and (found.etag, found.size) == (listed.etag, listed.size)
+            details.append(self._details(call, bucket, found if is_listed else None, ""))
+        return details
+
+    def details_of_versions(self, call: RequestContext, versions: Sequence[Version]) -> list[ListedDetails]:
+        """As `details_of_objects`, for a page of versions."""
+        bucket = call.stages.bucket
+        assert bucket is not None
+        found: Iterable[Version | None] = versions
+        if MIGRATION_CONFIG in bucket.configs:
+            found = (self._find(bucket, version.key, version_ref_of(version)) for version in versions)
+        return [self._details(call, bucket, version, "Version") for version in found]
+
+    def _find(self, bucket: Bucket, key: bytes, place: VersionRef | None) -> Version | None:
+        try:
+            if place is None:
+                return self._store.current(bucket.bucket_id, key)
+            return self._store.version(bucket.bucket_id, key, place)
+        except Missing:
+            return None
+
+    def _details(self, call: RequestContext, bucket: Bucket, version: Version | None, by: str) -> ListedDetails:
+        """`by`: "Version" if the caller would have to name the version to read it."""
+        if version is None or version.delete_marker:
+            return ListedDetails({}, {})
+        call = call._replace(facts=call.facts._replace(parameters={}))  # as for a request of the object itself
+        attributes, allows = version.attributes, partial(self._guard.is_allowed, call, bucket)
+        metadata = rules.visible_metadata(attributes) if allows(f"s3:GetObject{by}", version.key, version) else {}
+        has_tags = attributes.tags and allows(f"s3:GetObject{by}Tagging", version.key, version)
+        return ListedDetails(metadata, attributes.tags if has_tags else {})
 
     def _tier_state(self, bucket: Bucket, listed: ListedObject) -> TierState | None:
         newest = self._store.versions_scan(bucket.bucket_id, listed.key, None, listed.key + b"\0", 1)

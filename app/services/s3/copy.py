@@ -570,7 +570,7 @@ class ObjectAppender:
     def _commit(
         self, call: RequestContext, bucket: Bucket, pending: PendingContent, part: Part, grow: GrowVersion, key: bytes
     ) -> Version:
-        announce = write_tasks(call, bucket, APPEND)
+        announce = write_tasks(*self._objects.for_events(call, bucket), APPEND)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
             return self._store.append(Append(bucket.bucket_id, key, part, content, grow, uploaded, pinned, announce))

@@ -37,7 +37,14 @@ from app.ports.metadata import Commit, MetadataStore, VersionCheck
 from app.services.auth.acls import AclResolver
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
-from app.services.events import DELETED_BY_KEY, event_tasks, rename_tasks, write_tasks
+from app.services.events import (
+    DELETED_BY_KEY,
+    announce_read,
+    event_tasks,
+    rename_tasks,
+    with_present_watchers,
+    write_tasks,
+)
 from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ByteStream, ObjectReader
@@ -268,9 +275,9 @@ class Objects:
         write, check, moved_from, placed = how
         if moved_from is None:
             self._new_objects.quotas.reserve(call, bucket, version.size, 1)
-            announce = write_tasks(call, bucket, write)
+            announce = write_tasks(*self.for_events(call, bucket), write)
         else:
-            announce = rename_tasks(call, bucket, moved_from[0])
+            announce = rename_tasks(*self.for_events(call, bucket), moved_from[0])
         replaced_check = removal_check(call) if placed else replacing_check(call, bucket)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
@@ -282,6 +289,17 @@ class Objects:
         except Missing:
             raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
         return PutResult(stored, written_version_id(stored))
+
+    def for_events(self, call: RequestContext, bucket: Bucket) -> tuple[RequestContext, Bucket]:
+        """The call and the bucket with which a commit queues its events; see `with_present_watchers`."""
+        if not call.minio:
+            return call, bucket
+        return with_present_watchers(self._store, call, bucket, self._writer.sources.now_ms())
+
+    def announce_read(self, call: RequestContext, event: str, version: Version) -> None:
+        """Queue MinIO's event for the version that `call` has just read. `event`: Get or Head."""
+        if call.stages.bucket is not None:
+            announce_read(self._store, call, call.stages.bucket, f"ObjectAccessed:{event}", version)
 
     def storage_options(self, bucket: Bucket, storage_class: str) -> StorageOptions:
         """The redundancy profile and inline threshold of a new object of this class."""
