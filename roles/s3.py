@@ -162,7 +162,6 @@ def _handler_table(
     running.run_every("reads", limits.READ_TRACKER_SECONDS, lambda: reads.publish(reading.oldest_ms()))
     objects = Objects(store, blobs, reading, guard, builder, settings.inline_bytes)
     copying = ObjectCopier(objects, blobs, reading, guard, builder)
-    crossing = CorsHandler(store.bucket_get, allows_by_default=settings.minio_compatibility)
     use_cases = S3UseCases(
         guard=guard,
         buckets=Buckets(store, guard, ownership, CLOCK_AND_IDS, defaults),
@@ -179,7 +178,7 @@ def _handler_table(
         resource_tags=BucketTags(store, guard),
         locks=ObjectLocks(store, guard),
         restoring=ObjectRestorer(store, objects, reading, LifecycleClock(settings.lifecycle_day_s * 1000)),
-        crossing=crossing,
+        crossing=CorsHandler(store.bucket_get, allows_by_default=settings.minio_compatibility),
         directory=directory,
         bucket_access=BucketAccess(BucketConfigEditor(store, guard), ownership),
         bucket_policies=BucketPolicies(BucketConfigEditor(store, guard), guard, naming),
@@ -190,7 +189,7 @@ def _handler_table(
         regions=settings.regions,
     )
     logs = background.start_access_logs(running, store, objects, directory)
-    return HandlerTable(_handlers(running, deps, use_cases), crossing.answer_headers), logs
+    return HandlerTable(_handlers(running, deps, use_cases), use_cases.crossing.answer_headers), logs
 
 
 def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> dict[str, Handler]:

@@ -93,7 +93,7 @@ def _bucket_handlers(settings: Settings, store: MetadataStore, cluster: Cluster)
         **handlers_of(PublicAccessHandlers(BucketAccess(editor, ownership))),
         **handlers_of(LockHandlers(ObjectLocks(store, guard))),
         **config_handlers(BucketConfigs(store, guard)),
-        **rule_config_handlers(background.rule_config_deps(settings, store, guard, profiles)),
+        **rule_config_handlers(background.rule_config_deps(settings, store, guard, profiles, cluster)),
     }
 
 

@@ -15,6 +15,8 @@ from app.core.cluster.state import SCOPE_ACCOUNT, SCOPE_ALL, SCOPE_BUCKET, Scope
 from app.core.errors import Corrupt, S3Error
 from app.core.limits import BUCKET_POLICY_BYTES_MAX, BUCKETS_PAGE_MAX, LIFECYCLE_BYTES_MAX, LIMIT_MAX
 from app.core.model import Versioning, iso_time_or_empty
+from app.core.s3.acl import ORIGINAL_POLICY_CONFIG
+from app.core.s3.notifications import WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import SHARED_CONFIG
 from app.services.auth.access_preview import Access, AccessPreviewer, Extent
@@ -278,7 +280,9 @@ def _bucket_shape(summary: BucketSummary) -> BucketShape:
         limits=limits_shape(summary.limits),
         versioning="" if bucket.versioning is Versioning.OFF else bucket.versioning.value,
         public=is_public(bucket),
-        configurations=sorted(bucket.configs.keys() - {SHARED_CONFIG, ACTIVE_CONFIG}),
+        configurations=sorted(
+            bucket.configs.keys() - {SHARED_CONFIG, ACTIVE_CONFIG, ORIGINAL_POLICY_CONFIG, WATCH_CONFIG}
+        ),
     )
 
 

@@ -127,10 +127,8 @@ def decide(request: PolicyRequest, resource: Policy | None = None, acl_allows: b
     denial, allowed_by = _evaluate_own_policies(request, action, (*principal.identity, *boundary, *principal.session))
     if denial is not None:
         return denial
-    if principal.session and any(
-        policy.kind == SERVICE_ACCOUNT_POLICY and policy not in allowed_by for policy in principal.session
-    ):
-        return _missing_allow(SERVICE_ACCOUNT_POLICY)
+    if principal.session and (limit := _binding_limit(principal, allowed_by)):
+        return _missing_allow(limit)
     of_identity = _identity_allow(request, allowed_by)
     missing = _missing(principal, allowed_by)
     if acl_allows:
@@ -142,8 +140,6 @@ def decide(request: PolicyRequest, resource: Policy | None = None, acl_allows: b
     if not principal.account_id or principal.kind in ("anonymous", "service"):
         return granted or _missing_allow("resource")
     if principal.account_id == request.resource_account:
-        if principal.kind == "user" and principal.session and not any(map(allowed_by.__contains__, principal.session)):
-            return _missing_allow("session")  # also if the bucket policy names the user: the session is not the user
         return _within_account(of_identity, granted, of_resource.named, missing)
     if granted is None:
         return _missing_allow("resource")
@@ -175,8 +171,20 @@ def _missing(principal: Principal, allowed_by: Mapping[AttachedPolicy, Statement
     is sufficient."""
     if principal.boundary is not None and principal.boundary not in allowed_by:
         return "boundary"
-    session = principal.session and [policy for policy in principal.session if policy.kind != SERVICE_ACCOUNT_POLICY]
-    return "session" if session and not any(policy in allowed_by for policy in session) else ""
+    return "session" if principal.session and _lacks_session_allow(principal, allowed_by) else ""
+
+
+def _binding_limit(principal: Principal, allowed_by: Mapping[AttachedPolicy, Statement]) -> str:
+    """The kind of policy that does not allow the request and that no bucket policy overrides, "" for none. A bucket
+    policy can name a user, but not that user's session."""
+    if any(policy.kind == SERVICE_ACCOUNT_POLICY and policy not in allowed_by for policy in principal.session):
+        return SERVICE_ACCOUNT_POLICY
+    return "session" if principal.kind == "user" and _lacks_session_allow(principal, allowed_by) else ""
+
+
+def _lacks_session_allow(principal: Principal, allowed_by: Mapping[AttachedPolicy, Statement]) -> bool:
+    session = [policy for policy in principal.session if policy.kind != SERVICE_ACCOUNT_POLICY]
+    return bool(session) and not any(policy in allowed_by for policy in session)
 
 
 def _narrowed(found: Decision | None, missing: str) -> Decision:

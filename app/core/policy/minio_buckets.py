@@ -29,11 +29,12 @@ def effective_policy(text: str) -> str:
     except ValueError as error:
         raise malformed_policy(f"The policy {error}") from None
     found = document.get("Statement") if isinstance(document, dict) else None
-    statements = found if isinstance(found, list) else [found]
+    statements: list[Any] = found if isinstance(found, list) else [found]
     if not statements or not all(isinstance(statement, dict) for statement in statements):
         return text  # the parser of policies names the fault
     names_principals = any(statement.get("Principal") not in _EVERYONE for statement in statements)
-    kept, for_everyone = [], []
+    kept: list[minio.Json] = []
+    for_everyone: list[minio.Json] = []
     for statement in statements:
         is_minios = statement.get("Principal") in _EVERYONE and (
             statement.get("Effect") == "Allow" or not names_principals

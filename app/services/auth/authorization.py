@@ -576,10 +576,10 @@ def temporary_credentials_denial(call: RequestContext, action: str) -> Decision 
 
     https://docs.aws.amazon.com/IAM/latest/UserGuide/id_credentials_sts-comparison.html
     """
-    kind = "" if call.caller.session is None else call.caller.session.kind
-    if not kind or kind in _ADMINISTERING_SESSIONS or not action.startswith(("iam:", "sts:", "admin:")):
+    session = call.caller.session
+    if session is None or session.kind in _ADMINISTERING_SESSIONS or not action.startswith(("iam:", "sts:", "admin:")):
         return None
-    if kind == SESSION and action in _ASSUME_ROLE_ACTIONS and not call.caller.identity.session:
+    if session.kind == SESSION and action in _ASSUME_ROLE_ACTIONS and not (session.policies or session.policy_arns):
         return None
     return _TEMPORARY_CREDENTIALS
 

@@ -227,7 +227,7 @@ def deeds(rule: Rule) -> list[str]:
         tell("old_moved", days=move["NoncurrentDays"], name=move["StorageClass"])
     if old:
         kept = old.get("NewerNoncurrentVersions")
-        tell("old_deleted_but" if kept else "old_deleted", days=old["NoncurrentDays"], kept=kept)
+        tell("old_deleted_but" if kept else "old_deleted", days=old.get("NoncurrentDays", 0), kept=kept)
     if "AbortIncompleteMultipartUpload" in rule:
         tell("aborted", days=rule["AbortIncompleteMultipartUpload"]["DaysAfterInitiation"])
     return told
