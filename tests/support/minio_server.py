@@ -26,7 +26,8 @@ def mc_program() -> Path:
 class MinioServer:
     """One drive in `directory`. Use it as a context manager; `stop` and `start` keep the data and the port."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, **settings: str) -> None:
+        self._settings = settings
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self.port = free_port()
@@ -51,6 +52,7 @@ class MinioServer:
             MINIO_BROWSER="off",
             MINIO_UPDATE="off",
             MINIO_CI_CD="on",  # accepts a drive on the root file system
+            **self._settings,
         )
         command = [program, "server", "--quiet", "--address", f"127.0.0.1:{self.port}", "drive"]
         with (self.directory / "log").open("ab") as log:

@@ -5,7 +5,7 @@ Both have the same root credentials, and the same alias in `mc` commands.
 
 import json
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -103,11 +103,11 @@ class Pair(NamedTuple):
 
 
 @contextmanager
-def running_pair(directory: Path, **environment: str) -> Iterator[Pair]:
-    """Both servers, for a fixture of module scope. `environment`: further settings of ZapFS."""
+def running_pair(directory: Path, of_minio: Mapping[str, str] = {}, **environment: str) -> Iterator[Pair]:
+    """Both servers, for a fixture of module scope. `of_minio`, `environment`: further settings of each."""
     settings = {"ZAPFS_MINIO_COMPATIBILITY": "true", **environment}
     with (
-        MinioServer(directory / "minio") as minio,
+        MinioServer(directory / "minio", **of_minio) as minio,
         Server(directory / "zapfs", workers=1, credentials=ROOT_KEYS, environment=settings) as server,
     ):
         yield Pair(

@@ -13,6 +13,7 @@ class Hook:
         self.refusing = False
         self.refused = 0
         self.records: list[dict[str, Any]] = []
+        self.messages: list[dict[str, Any]] = []
         self.tokens: set[str | None] = set()
         hook = self
 
@@ -23,6 +24,7 @@ class Hook:
                 if hook.refusing:
                     hook.refused += 1
                 else:
+                    hook.messages.append(json.loads(body))
                     hook.records += json.loads(body)["Records"]
                 self.send_response(503 if hook.refusing else 200)
                 self.end_headers()
@@ -32,6 +34,10 @@ class Hook:
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_port}/events"
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
+
+    def close(self) -> None:
+        self.server.shutdown()
+        self.server.server_close()
 
     def names(self) -> set[tuple[str, str]]:
         return {(record["eventName"], record["s3"]["object"]["key"]) for record in self.records}

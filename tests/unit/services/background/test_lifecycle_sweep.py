@@ -26,6 +26,7 @@ from app.core.model import (
     Versioning,
     make_id,
 )
+from app.core.s3.compatibility import Extensions
 from app.core.s3.lifecycle import DueAction, LifecycleClock, normalize_lifecycle
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import EVENT_QUEUE, Append, Commit
@@ -95,7 +96,7 @@ class Rig:
             for i, action in enumerate(actions)
         )
         text = f"<LifecycleConfiguration>{inner}</LifecycleConfiguration>".encode()
-        self.amend(versioning, lifecycle=normalize_lifecycle(text, lambda name: True))
+        self.amend(versioning, lifecycle=normalize_lifecycle(text, lambda name: True, Extensions.ON))
 
     def put(self, key: bytes, lock: ObjectLock = NO_LOCK) -> Version:
         content = Content(self.sources.new_id(), 3, b"abc")
@@ -533,3 +534,57 @@ def test_a_bucket_whose_step_raises_backs_off_and_delays_no_other(rig: Rig, monk
     for _ in range(3):
         rig.lifecycle.run()
     assert (rig.left(), rig.failures) == ([], [f"a-first: {type(error).__name__}: {error}"])
+
+
+ALL_VERSIONS = "<Expiration><Days>1</Days><ExpiredObjectAllVersions>true</ExpiredObjectAllVersions></Expiration>"
+
+
+def test_all_versions_expire_by_the_age_of_the_current_one_as_previewed(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", 3)
+    rig.rules(ALL_VERSIONS, versioning=Versioning.ENABLED)
+    for key in [b"deleted", *[b"due"] * 7, b"rewritten", b"single"]:
+        rig.put(key)
+    rig.delete(b"deleted")
+    rig.later(2)
+    rig.put(b"rewritten")
+    assert [planned.key for planned in rig.lifecycle.dry_run(rig.bucket, 100)] == [*[b"due"] * 7, b"single"]
+    rig.lifecycle.run()
+    assert rig.left() == [(b"deleted", True), (b"deleted", False), (b"rewritten", False), (b"rewritten", False)]
+
+
+def test_current_version_stays_while_an_older_one_cannot_expire(rig: Rig) -> None:
+    rig.rules(ALL_VERSIONS, versioning=Versioning.ENABLED)
+    held, current = rig.put(b"a", ObjectLock(legal_hold=True)), rig.put(b"a")
+    rig.later(2)
+    rig.lifecycle.run()
+    assert rig.store.versions_scan(rig.bucket_id, b"", None, None, 10) == [current, held]
+
+
+@pytest.mark.parametrize("unreplicated", [1, 2])
+def test_all_versions_wait_for_replication(rig: Rig, monkeypatch: pytest.MonkeyPatch, unreplicated: int) -> None:
+    waits = lambda _store, _bucket, version: version.seq == unreplicated  # noqa: E731
+    monkeypatch.setattr("app.services.background.lifecycle.awaits_replication", waits)
+    rig.rules(ALL_VERSIONS, versioning=Versioning.ENABLED)
+    assert [rig.put(b"a").seq for _ in range(2)] == [1, 2]
+    rig.later(2)
+    rig.lifecycle.run()
+    assert len(rig.left()) == 2
+
+
+def test_all_versions_stay_once_the_bucket_has_object_lock(rig: Rig) -> None:
+    rig.rules(ALL_VERSIONS, versioning=Versioning.ENABLED)
+    rig.put(b"a")
+    rig.store.bucket_amend(rig.bucket_id, lambda bucket: replace(bucket, object_lock=True))
+    rig.later(2)
+    rig.lifecycle.run()
+    assert (rig.left(), list(rig.lifecycle.dry_run(rig.bucket, 10))) == ([(b"a", False)], [])
+
+
+def test_newer_noncurrent_versions_alone_keeps_that_many(rig: Rig) -> None:
+    newer = "<NewerNoncurrentVersions>2</NewerNoncurrentVersions>"
+    rig.rules(f"<NoncurrentVersionExpiration>{newer}</NoncurrentVersionExpiration>", versioning=Versioning.ENABLED)
+    versions = [rig.put(b"a") for _ in range(5)]
+    rig.lifecycle.run()
+    assert rig.store.versions_scan(rig.bucket_id, b"", None, None, 10) == versions[:1:-1]
