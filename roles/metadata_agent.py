@@ -5,7 +5,7 @@ Gateways share one database. Leases in it let one gateway at a time do each kind
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
@@ -42,6 +42,9 @@ from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
 from roles.storage import cluster_stores, declared_buckets
+
+if TYPE_CHECKING:
+    from app.services.cluster.availability import Availability
 
 _THREADS: Final = 4  # garbage collection, writing the control state, and two that rewrite data
 
@@ -93,7 +96,7 @@ def build(config: InheritedConfig) -> Application:
             *live.s3_node_endpoints(running, cluster, store, opened.chunks, *parts),
         ],
     )
-    return _application(running, authenticator, sealer, api)
+    return _application(running, cluster, authenticator, sealer, api)
 
 
 def _background_deps(
@@ -139,10 +142,20 @@ def _start_database_backups(
 
 
 def _application(
-    running: WorkerProcess, authenticator: AdminAuthenticator, sealer: Sealer, api: AdminApi
+    running: WorkerProcess, cluster: RemoteCluster, authenticator: AdminAuthenticator, sealer: Sealer, api: AdminApi
 ) -> Application:
     report = partial(running.log.failure, "operations request failed")
     flask = admin_application(authenticator, api, report)
+    settings = running.config.settings
+    if settings.minio_compatibility:
+        from roles.admin.minio import cluster_devices, serve_availability  # most gateways do not need it
+
+        def devices() -> "Availability":
+            # Without managers the last heartbeats say nothing about the present.
+            health = {} if cluster_client.cut_off_warning(cluster) else cluster.health()
+            return cluster_devices(cluster.state().placement, health, settings.node_id)
+
+        serve_availability(flask, sealer, api.probed.unready, devices)
     return Application(flask.wsgi_app, running, credentials.viewer_seal(sealer))
 
 

@@ -15,7 +15,7 @@ from app.api.iam import app
 from app.api.iam.app import QueryApplication
 from app.api.iam.request import IamUseCases
 from app.api.iam.sts import StsActions
-from app.api.s3.app import Middleware, S3Application, S3UseCases, operation_handlers
+from app.api.s3.app import Middleware, MinioApis, S3Application, S3UseCases, operation_handlers
 from app.api.s3.request import Handler, HandlerTable, RequestRecord
 from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
@@ -98,12 +98,9 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     declared_buckets.start(running, store, cluster)
     sealer = credentials.build_sealer(running, cluster.refresh)
     tokens = SessionTokens(sealer)
-    authenticator = Authenticator(
-        CredentialStore(
-            cluster, sealer.unseal, SessionTokenReader(tokens.open, CLOCK_AND_IDS.now_ms, cluster.wait_for_version)
-        ),
-        running.offload,
-    )
+    sessions = SessionTokenReader(tokens.open, CLOCK_AND_IDS.now_ms, cluster.wait_for_version)
+    callers = CredentialStore(cluster, sealer.unseal, sessions)
+    authenticator = Authenticator(callers, running.offload)
     services = build_key_services(running, cluster.state)
     keyring = Keyring(cluster.state, sealer.open_material, cluster.catch_up, services)
     encryption = ObjectEncryption(keyring, os.urandom, over_http=settings.sse_c_over_http or settings.dev)
@@ -132,12 +129,21 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
             query,
             rate_limits.build_rate_limiter(running, cluster),
             cluster.follow,
+            _minio_apis(running, deps, sealer, callers),
         ),
     )
     # gunicorn serves a Flask application, but S3 does not use Flask's routing: it would cost more than S3's own work.
     flask = Flask("zapfs", static_folder=None)
     flask.wsgi_app = door  # type: ignore[assignment, method-assign]
     return Application(flask.wsgi_app, running, credentials.viewer_seal(sealer))
+
+
+def _minio_apis(running: WorkerProcess, deps: S3Deps, sealer: Sealer, callers: CredentialStore) -> MinioApis | None:
+    if not running.config.settings.minio_compatibility:
+        return None
+    from roles.admin import minio  # most servers do not need it
+
+    return minio.build_application(running, deps.cluster, deps.store, sealer, callers)
 
 
 def _handler_table(

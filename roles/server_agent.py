@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from functools import partial
 
+from flask import Flask
+
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import SqlStore
@@ -56,8 +58,7 @@ def build(config: InheritedConfig) -> Application:
     store, binding = _open_database(running, cluster)
     storage = server_disks.open_storage(running, cluster)
     chunks, reads = storage.chunks, HeldReads(FileReadTracker(directory.reads))
-    gc = _collect_garbage(running, store, chunks, reads)
-    key_services = build_key_services(running, cluster.state)
+    gc, key_services = _collect_garbage(running, store, chunks, reads), build_key_services(running, cluster.state)
     encryption = background_encryption(sealer, cluster.state, key_services)
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
@@ -96,7 +97,27 @@ def build(config: InheritedConfig) -> Application:
     )
     flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
     console.add(flask, running, ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_server(config)))
+    _serve_availability(flask, running, sealer, readiness, cluster, disks)
     return Application(flask.wsgi_app, running)
+
+
+def _serve_availability(
+    flask: Flask,
+    running: WorkerProcess,
+    sealer: Sealer,
+    readiness: Readiness,
+    cluster: StateFileWriter,
+    disks: manager_disks.DiskParts,
+) -> None:
+    if running.config.settings.minio_compatibility:
+        from roles.admin.minio import serve_availability, server_devices  # most servers do not need it
+
+        serve_availability(
+            flask,
+            sealer,
+            readiness.reason,
+            lambda: server_devices(cluster.state().placement, disks.health(), disks.only_disk()),
+        )
 
 
 def _readiness(

@@ -64,11 +64,14 @@ _RESERVE_SECONDS = 5.0
 
 
 class DiskParts(NamedTuple):
-    """`warning`: a line for /ready, "" for none."""
+    """`warning`: a line for /ready, "" for none. `health`: of a server with devices; `only_disk`: the summary of one
+    without."""
 
     endpoints: list[Endpoint]
     gauges: Callable[[], Readings] = dict
     warning: Callable[[], str] = str
+    health: Callable[[], Mapping[str, NodeHealth]] = dict
+    only_disk: Callable[[], Mapping[str, Any]] = dict
 
 
 def start(
@@ -120,7 +123,7 @@ def start(
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
     ]
     gauges = partial(_gauges, own, status, shown)
-    return DiskParts(endpoints, gauges, lambda: readiness_warning(shown.summary()))
+    return DiskParts(endpoints, gauges, lambda: readiness_warning(shown.summary()), own.health)
 
 
 def _gauges(own: "_OwnNode", status: ClusterStatus, shown: DiskStatus) -> Readings:
@@ -248,4 +251,6 @@ def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice,
         told = summary()
         return safety_gauges(told["redundancy"], told["metadata"])
 
-    return DiskParts(disk_endpoints(notices.added_to(summary), None), gauges, lambda: readiness_warning(summary()))
+    return DiskParts(
+        disk_endpoints(notices.added_to(summary), None), gauges, lambda: readiness_warning(summary()), only_disk=summary
+    )

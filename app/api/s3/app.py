@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 from app.api import wsgi
 from app.api.iam.app import QueryApplication, QueryOutcome
+from app.api.minio import paths as minio_paths
 from app.api.s3.buckets import (
     AclHandlers,
     BucketHandlers,
@@ -76,6 +77,14 @@ class Websites(Protocol):
         """The response to an anonymous visitor. Raises S3Error only where the error should be answered as XML."""
 
 
+class MinioApis(Protocol):
+    """MinIO's health checks and admin API; see app/api/minio/app.py."""
+
+    def health(self, request: Request) -> Response | None: ...
+
+    def answer(self, request: Request, call: RequestContext, note: Callable[[QueryOutcome], None]) -> Response: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Middleware:
     """What handles requests before the S3 operations.
@@ -89,6 +98,7 @@ class Middleware:
     query: QueryApplication | None = None
     rates: RateLimiter | None = None
     follow_state: Callable[[], None] | None = None
+    minio: MinioApis | None = None
 
 
 NO_MIDDLEWARE: Final = Middleware()
@@ -152,6 +162,10 @@ class S3Application:
         if request.target == "/" and request.headers.get("user-agent") == wsgi.PROBE_AGENT:
             wsgi.send_head(Response(204), start_response)  # ZapFS's own probe: neither logged nor counted
             return ()
+        minio = self._middleware.minio
+        if minio is not None and self._is_minio_path(request) and (health := minio.health(request)) is not None:
+            wsgi.send_head(health, start_response)  # neither logged nor counted, as above
+            return health.pieces
         if self._middleware.follow_state is not None:
             self._middleware.follow_state()
         begun, new_id = perf_counter(), self._sources.new_id()
@@ -193,8 +207,7 @@ class S3Application:
             if bucket:
                 self._check_rates(state, bucket)
                 return self._middleware.websites.serve(request, bucket, self._request_context(state, request, secure))
-        query = self._middleware.query
-        if query is not None and query.is_query_request(request) and not self._signed_request(request).bucket_of_host:
+        if (query := self._other_api(request)) is not None:
             self._check_rates(state, "")
             return query.answer(request, self._request_context(state, request, secure), state.set_query_outcome)
         parse_error: S3Error | None = None
@@ -225,6 +238,20 @@ class S3Application:
         if state.stages.charged:
             response.headers.append(_CHARGED)
         return response
+
+    def _other_api(self, request: Request) -> QueryApplication | MinioApis | None:
+        """The API that a request is for, None for S3."""
+        query, minio = self._middleware.query, self._middleware.minio
+        if query is not None and query.is_query_request(request) and not self._signed_request(request).bucket_of_host:
+            return query
+        return minio if minio is not None and self._is_minio_path(request) else None
+
+    def _is_minio_path(self, request: Request) -> bool:
+        """Whether the path is one of MinIO's own. It is an ordinary key where the host names a bucket."""
+        if not request.target.startswith(minio_paths.PREFIX) or not minio_paths.is_reserved(request.target):
+            return False
+        websites, host = self._middleware.websites, request.headers.get("host", "")
+        return not self._signed_request(request).bucket_of_host and not (websites and websites.bucket_of(host))
 
     def _check_rates(self, state: _RequestState, bucket: str) -> None:
         """Raises SlowDown if a rate limit of the account or bucket is reached."""
@@ -270,6 +297,8 @@ class S3Application:
         headers.append(("Content-Type", "application/xml"))
         if state.request.method == "HEAD":
             return Response(error.status, headers)
+        if self._middleware.minio is None and error.status != 500 and self._is_minio_path(state.request):
+            error.message = f"{error.message.rstrip('.')}. {minio_paths.SETTING_HINT}"
         resource = state.request.target.partition("?")[0]
         if control.is_control_request(resource, state.request.headers):
             document = control_error_document(error, state.request_id, state.host_id)

@@ -228,7 +228,7 @@ ADMIN_CALL_KEY: Final = "zapfs:minioaction"
 """The condition key that only calls of MinIO's admin API have: the actions that allow the call at MinIO."""
 _ADMIN_CALLS: Final = (
     "AddUserToGroup AttachUserOrGroupPolicy CreatePolicy CreateServiceAccount CreateUser DataUsageInfo DeletePolicy "
-    "DeleteUser DisableGroup DisableUser EnableGroup EnableUser GetBucketQuota GetGroup GetPolicy GetUser ListGroups "
+    "DeleteUser EnableGroup EnableUser GetBucketQuota GetGroup GetPolicy GetUser ListGroups "
     "ListServiceAccounts ListUserPolicies ListUsers RemoveServiceAccount RemoveUserFromGroup ServerInfo SetBucketQuota "
     "UpdatePolicyAssociation UpdateServiceAccount"
 )

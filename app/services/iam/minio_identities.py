@@ -25,7 +25,14 @@ from app.core.cluster import (
     commands,
 )
 from app.core.cluster.identity_names import digest
-from app.core.cluster.state import MINIO_IDENTITIES, ServiceTerms, entity_arn, is_name_taken
+from app.core.cluster.state import (
+    BUILT_IN_POLICIES,
+    BUILT_IN_POLICY_PREFIX,
+    MINIO_IDENTITIES,
+    ServiceTerms,
+    entity_arn,
+    is_name_taken,
+)
 from app.core.cluster.transitions import arns_using_policy
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import minio
@@ -235,10 +242,29 @@ class MinioIdentities:
 
     # --- policies
 
-    def policy_documents(self) -> dict[str, object]:
-        """Every policy by name: as it was written for MinIO, or else as it is stored."""
-        versions = {name: shown_version(policy) for name, policy in self.account.policies.items()}
-        return {**BUILT_IN, **{name: json.loads(each.source or each.text) for name, each in versions.items()}}
+    def policies(self) -> list[str]:
+        """The names of all policies, sorted."""
+        return sorted({*BUILT_IN, *self.account.policies})
+
+    def policy_document(self, name: str) -> minio.Json:
+        """A policy as it was written for MinIO, or else as it is stored. Raises NoSuchPolicy."""
+        policy, aws_arn = self.account.policies.get(name), BUILT_IN_POLICY_PREFIX + name
+        if policy is None and name in BUILT_IN:
+            return BUILT_IN[name]
+        if policy is None and aws_arn not in BUILT_IN_POLICIES:
+            raise CommandRefused("NoSuchPolicy", f"The policy {name} does not exist.")
+        return dict(json.loads(shown_version(policy).source or policy.text if policy else BUILT_IN_POLICIES[aws_arn]))
+
+    def combined_policy(self, user: User | None) -> minio.Json:
+        """The statements of the policies attached to a user and its groups; for None, those of an administrator."""
+        if user is None:
+            return BUILT_IN["consoleAdmin"]
+        holders: list[User | Group] = [user, *map(self.group, user.groups)]
+        statements = []
+        for name in sorted({name for holder in holders for name in policy_names(holder)}):
+            found = self.policy_document(name).get("Statement") or []
+            statements += found if isinstance(found, list) else [found]
+        return {"Version": LATEST, "Statement": statements}
 
     def put_policy(self, name: str, document: object) -> None:
         """Create or replace a policy."""
