@@ -190,3 +190,8 @@ def test_a_stream_of_unknown_length_uploads_through_the_transfer_manager(s3: Any
     target = io.BytesIO()
     s3.download_fileobj(bucket, "big", target)
     assert target.getvalue() == data
+
+
+def test_watching_without_minio_compatibility_is_refused_instead_of_listed(server, bucket):
+    answer = server.raw().call("GET", f"/{bucket}?events=s3%3AObjectCreated%3A%2A")
+    assert (answer.status, b"minio_compatibility" in answer.body) == (501, True)

@@ -140,6 +140,7 @@ def test_extensions_of_minio_are_translated_or_named(minio: MinioServer, old: An
     minio.mc("ilm", "rule", "add", path, "--expire-days", "3", "--expire-all-object-versions")
     minio.mc("ilm", "rule", "add", path, "--noncurrent-expire-newer", "3")
     minio.mc("ilm", "rule", "add", path, "--expire-days", "9", "--prefix", "a/", "--tags", "a=b")
+    assert "set minio_compatibility" in operator.start(name, dry_run=True)[-1]
     notes = "\n".join(operator.start(name))
     for text in ("excludes prefixes", "only the current version", "after one day", f"--bytes {1 << 30}"):
         assert text in notes
