@@ -29,21 +29,24 @@ def create_network() -> None:
     call("ip", "link", "set", "switch", "up")
 
 
+def _mount_new(image: Path, mount: Path, size: int) -> None:
+    image.unlink(missing_ok=True)
+    with image.open("wb") as file:
+        file.truncate(size)
+    call("mkfs.ext4", "-q", "-E", "lazy_itable_init=1,lazy_journal_init=1", image)
+    call("mount", "-o", "loop,noinit_itable", image, mount)
+
+
 class Disk:
-    """An ext4 file system in a file."""
+    """An ext4 file system in a file. That file is on a file system of its own, which can be frozen."""
 
     def __init__(self, mount: Path) -> None:
-        self.mount = mount
-        mount.mkdir()
-        self._create()
-
-    def _create(self) -> None:
-        self._image = self.mount.with_suffix(".image")
-        self._image.unlink(missing_ok=True)
-        with self._image.open("wb") as file:
-            file.truncate(_DISK_BYTES)
-        call("mkfs.ext4", "-q", "-E", "lazy_itable_init=1,lazy_journal_init=1", self._image)
-        call("mount", "-o", "loop,noinit_itable", self._image, self.mount)
+        self.mount, self._medium = mount, mount.with_suffix(".medium")
+        self._image = self._medium / "image"
+        for directory in (mount, self._medium):
+            directory.mkdir()
+        _mount_new(mount.with_suffix(".image"), self._medium, 2 * _DISK_BYTES)
+        _mount_new(self._image, mount, _DISK_BYTES)
 
     def cut_power(self) -> None:
         """From now on nothing reaches the disk, and what was not flushed is lost."""
@@ -54,16 +57,16 @@ class Disk:
             os.close(fd)
 
     def hang(self) -> None:
-        """Every write blocks until `resume`."""
-        call("fsfreeze", "--freeze", self.mount)
+        """As with a real disk, the page cache still accepts writes, but every sync blocks until `resume`."""
+        call("fsfreeze", "--freeze", self._medium)
 
     def resume(self) -> None:
-        call("fsfreeze", "--unfreeze", self.mount)
+        call("fsfreeze", "--unfreeze", self._medium)
 
     def remount(self, *, wiped: bool = False) -> None:
         wait_until(lambda: subprocess.run(["umount", self.mount], capture_output=True).returncode == 0)
         if wiped:
-            self._create()
+            _mount_new(self._image, self.mount, _DISK_BYTES)
         else:
             call("mount", "-o", "loop,noinit_itable", self._image, self.mount)
 

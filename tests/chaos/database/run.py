@@ -79,6 +79,11 @@ class DatabaseCluster:
 
         wait_until(is_synced, SECONDS_MAX, describe=self._peers.collect, interval_s=0.5)
 
+    def wait_excluded(self, host: Host) -> None:
+        other = next(one for one in self.hosts if one is not host)
+        size = partial(self.query, other, "SHOW STATUS LIKE 'wsrep_cluster_size'")
+        wait_until(lambda: size()[0][1] == "2", SECONDS_MAX, describe=self._peers.collect, interval_s=0.5)
+
     def writer(self) -> Host:
         ((name,),) = self.query(
             self.hosts[0], "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT DISTINCT writer FROM writer_fence"
@@ -139,12 +144,15 @@ class Run:
         undo, ledgers = self._strike(fault, writer, dice)
         since = time.monotonic()
         try:
+            if fault == "hang-disk":  # a few writes succeed on a new writer, before Galera waits for the old one
+                self.database.wait_excluded(writer)
+            counted_from = time.monotonic()
             for ledger in ledgers:
-                resumed = partial(ledger.resumed_at, since)
+                resumed = partial(ledger.resumed_at, counted_from)
                 wait_until(resumed, SECONDS_MAX, describe=lambda: f"no write after {fault}", interval_s=0.2)
         finally:
             undo()  # no signal ends a process that waits for a frozen file system
-        pause = max(ledger.resumed_at(since) or 0 for ledger in ledgers) - since
+        pause = max(ledger.resumed_at(counted_from) or 0 for ledger in ledgers) - since
         self.database.wait_synced()
         self.rounds.append(Round(fault, pause, fault != "power-cut-of-all" and self.database.writer() is not writer))
         self.say(f"{self.rounds[-1]}, synced after {time.monotonic() - since:.0f} s")
