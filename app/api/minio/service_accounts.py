@@ -136,7 +136,8 @@ def _get(call: AdminCall) -> Response:
     parent = parent_user(call.identities.account, user)
     policy = user.service.source or json.dumps(call.identities.combined_policy(parent))
     kind = {"userType": "Service Account", "userProvider": "builtin"}
-    return call.sealed_response({**_summary(user, _parent_name(call, parent)), "policy": policy, **kind})
+    info = {**_summary(user, _parent_name(call, parent)), "policy": policy, **kind}
+    return call.sealed_response(info if user.service.expires_ms else {**info, "expiration": None})
 
 
 def _list(call: AdminCall) -> Response:

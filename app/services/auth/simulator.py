@@ -199,7 +199,7 @@ class PolicySimulator:
         for text in texts:
             parse_policy(text, IDENTITY_POLICY)
         session = tuple(AttachedPolicy("session", str(number), text) for number, text in enumerate(texts))
-        return caller._replace(principal=replace(caller.identity, session=session))
+        return caller._replace(principal=replace(caller.identity, session=caller.identity.session + session))
 
     def _find_principal(self, principal: str, within: str) -> Caller:
         state = self._cluster.state()

@@ -269,6 +269,8 @@ class MinioIdentities:
     def put_policy(self, name: str, document: object) -> None:
         """Create or replace a policy."""
         NAME_RULES["policy"].check("The policy name", name)
+        if not document:
+            raise CommandRefused("MalformedPolicyDocument", "The policy has no statement.")
         translated, old, now_ms = translate(document), self.account.policies.get(name), self._submitter.now_ms()
         if old is None or (old.text, shown_version(old).source) != translated:
             version = PolicyVersion("v1", translated.text, now_ms, translated.source)

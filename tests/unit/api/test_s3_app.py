@@ -273,3 +273,15 @@ def test_a_copy_that_fails_late_says_so_in_its_document(ask, monkeypatch):
 def test_a_copy_that_is_quick_is_answered_as_everything_else(ask):
     seen = copy(ask, failing(S3Error("NoSuchKey")))
     assert (seen.status[:3], seen.records[0].code) == ("404", "NoSuchKey")
+
+
+@pytest.mark.parametrize("target", ["/minio/health/live", "/minio/admin/v3/info"])
+def test_without_minio_compatibility_its_paths_are_keys_and_errors_name_the_setting(ask, target):
+    def missing(request):
+        raise S3Error("NoSuchBucket")
+
+    assert ask(lambda request: Response(200, [], (request.operation.key,)), target=target).body == target[7:].encode()
+    seen = ask(missing, target=target)
+    assert seen.status.startswith("404")
+    assert b"minio_compatibility" in seen.body
+    assert b"minio_compatibility" not in ask(missing, target="/minio/cat.jpg").body

@@ -30,7 +30,9 @@ _PLURALS: Final = {"Policy": "policies", "Group": "groups", "User": "users"}
 def _names(word: str, session: Session) -> list[str]:
     plural = _PLURALS[word]
     session.require(f"List{plural.capitalize()}")
-    return sorted(getattr(session.account, plural))
+    entities = getattr(session.account, plural)
+    # A service account has no permissions of its own, so it cannot be declared as a user.
+    return sorted(name for name, each in entities.items() if word != "User" or not each.service.parent)
 
 
 def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
