@@ -89,7 +89,7 @@ def run_steps(pair, *steps):
             assert eventually(lambda side=side, step=step: access(side, step[0]) == step[1]), (side.name, step)
 
 
-def test_health_checks(pair):
+def test_health_checks_pass_with_get_and_head(pair):
     for side in (pair.minio, pair.zapfs):
         for check in ("live", "ready", "cluster", "cluster/read"):
             for method in ("GET", "HEAD"):
@@ -199,7 +199,7 @@ def test_administration_with_minio_py(pair):
     pair.same(script)
 
 
-def test_quota(pair):
+def test_quota_is_set_enforced_and_cleared(pair):
     pair.same(lambda side: side.mc("mb", f"{ALIAS}/small"))
     run_steps(pair, "quota set @/small --size 1KiB", "quota info @/small")
     for side in (pair.minio, pair.zapfs):
