@@ -164,6 +164,20 @@
         tasks_from: retire
       when: groups.database | default([]) | length > 1
 
+- name: Declared state
+  hosts: servers:gateways
+  become: true
+  gather_facts: false
+  roles:
+    - role: zapfs
+  tasks:
+    - name: Apply the declared state
+      ansible.builtin.include_role:
+        name: declared_state
+      when:
+        - zapfs_declared_state | length > 0 and not ansible_check_mode
+        - inventory_hostname in groups.servers | default([]) + (groups.gateways | default([]))[:1]
+
 - name: Result
   hosts: managers:file_hosts:gateways:database:balancers:servers
   gather_facts: false

@@ -6,6 +6,7 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import kubernetes_validate
 import pytest
@@ -34,6 +35,7 @@ EVERYTHING = {
     "tls": {"secret": "certificate", "listeners": ["s3", "admin", "operations"]},
     "serviceAccount": {"existing": "storage"},
     "ipv6": True,
+    "declaredState": {"file": '[[bucket]]\nname = "photos"\n', "secret": "app-keys"},
 }
 REPLICATED = {
     "database": {"members": 3, "backup": {"to": "https://backup.example.com/zapfs", "keep": 9}},
@@ -48,6 +50,7 @@ SECRETS_OF = {  # beside the token for metrics
     "gateway": {"cluster_secret", "iam_master_key", "metadata_url"},
     "file": {"cluster_secret"},
     "add-devices": {"root_access_key", "root_secret_key"},
+    "apply": {"root_access_key", "root_secret_key"},
     "test": {"root_access_key", "root_secret_key"},
 }
 
@@ -115,6 +118,20 @@ def test_pods_have_no_more_rights_and_secrets_than_they_need(values: dict[str, A
             needed = [each["secret"] for each in volume["sources"] if not each["secret"].get("optional")]
             from_variables = {"metadata_url"} if values is REPLICATED else set()
             assert {item["key"] for each in needed for item in each["items"]} == SECRETS_OF[component] - from_variables
+
+
+@pytest.mark.parametrize(("mode", "service", "port"), [("server", "admin", 8060), ("cluster", "ops", 8085)])
+def test_the_declared_state_is_sent_unchanged_to_a_node_with_the_database(mode: str, service: str, port: int) -> None:
+    text = '\ufeff  # {{ not a template }} <&>\r\n[[bucket]]\r\nname = "photos"'
+    tls = {"certManager": {"enabled": True, "issuer": {"name": "own"}}, "listeners": ["admin", "operations"]}
+    objects = helm.manifests({"mode": mode, "fullnameOverride": "z", "declaredState": {"file": text}, "tls": tls})
+    named = {(each["kind"], each["metadata"]["name"]): each for each in objects}
+    assert named["ConfigMap", "z-state"]["data"] == {"state.toml": text}
+    (container,) = dict(pods(objects))["apply"]["containers"]
+    endpoint = urlsplit(next(each["value"] for each in container["env"] if each["name"] == "ZAPFS_ENDPOINT"))
+    assert (endpoint.scheme, endpoint.port, str(endpoint.hostname).split(".")[0]) == ("https", port, f"z-{service}")
+    assert named["Service", f"z-{service}"]["spec"]["ports"][0]["port"] == port
+    assert endpoint.hostname in named["Certificate", "z"]["spec"]["dnsNames"]
 
 
 def test_probes_speak_tls_where_the_pods_do() -> None:

@@ -12,6 +12,12 @@ allowSharedNodes: null
 # Time for running requests to finish when a pod stops, in seconds
 shutdownTimeoutSeconds: 30
 
+declaredState:
+  # Content of a file for `zapfs admin apply`, applied after each install and upgrade: `--set-file declaredState.file=state.toml`
+  file: ""
+  # Existing Secret whose keys the file can name as environment variables or as files
+  secret: ""
+
 image:
   # Image name, without the tag
   repository: zapfs

@@ -22,7 +22,8 @@ def with_defaults(text: object) -> str:
     return re.sub(r"\$\{\w+:-(.*?)}", r"\1", str(text))
 
 
-COMPOSE = {name: yaml.safe_load((FOLDER / name).read_text()) for name in ("compose.yaml", "cluster.yaml")}
+OVERLAYS = {"apply.yaml": "compose.yaml", "cluster-apply.yaml": "cluster.yaml"}
+COMPOSE = {name: yaml.safe_load((FOLDER / name).read_text()) for name in (*OVERLAYS.values(), *OVERLAYS)}
 SECRET_FILES = {name: Path(with_defaults(one["file"])) for name, one in COMPOSE["cluster.yaml"]["secrets"].items()}
 SERVICES = [
     pytest.param(file, name, id=f"{file}-{name}")
@@ -52,6 +53,15 @@ def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
     shutil.copy(FOLDER / "no-secret", made.parent)
     subprocess.run([made], check=True, capture_output=True)
     return made.with_name("secrets")
+
+
+@pytest.mark.parametrize(("overlay", "base"), OVERLAYS.items())
+def test_declared_state_is_sent_to_a_port_on_which_its_service_listens(overlay: str, base: str) -> None:
+    service = COMPOSE[overlay]["services"]["apply"]
+    host, port = service["command"].rpartition("http://")[2].split(":")
+    assert list(service["depends_on"]) == [host]
+    bind = "ZAPFS_OPS_BIND" if host.startswith("gateway") else "ZAPFS_ADMIN_BIND"
+    assert COMPOSE[base]["services"][host]["environment"][bind] == f"0.0.0.0:{port}"
 
 
 def test_the_image_sets_variables_that_are_settings() -> None:

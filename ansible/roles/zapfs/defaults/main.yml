@@ -63,6 +63,14 @@ zapfs_server_settings: {}
 # Applies only to a database with three or five members.
 zapfs_database_settings: {}
 
+# --- buckets, users and policies (docs/declared-state.md)
+# A TOML file on the control node, which site.yml applies to the cluster and to each standalone server.
+zapfs_declared_state: ""
+# Files and directories on the control node that it refers to. They are copied next to it.
+zapfs_declared_files: []
+# The variables that its secret_key_env keys name: {APP_SECRET: ...}. Encrypt them with ansible-vault.
+zapfs_declared_secrets: {}
+
 # --- clients
 # S3 port on gateways and standalone servers.
 zapfs_s3_port: 8082

@@ -9,7 +9,17 @@
 {{- if and (not $serviceNames) (has "admin" .Values.tls.listeners) (eq .Values.mode "cluster") .Values.fileHosts.addDevices }}
 {{- fail "tls.listeners: with admin, the Job that adds devices needs the names of the Services in the certificate; remove admin, or use a private issuer and set tls.certManager.serviceNames to true" }}
 {{- end }}
-{{- range ternary (list "s3" "admin") list $serviceNames }}
+{{- $services := list "s3" "admin" }}
+{{- if .Values.declaredState.file }}
+{{- $listener := ternary "admin" "operations" (eq .Values.mode "server") }}
+{{- if and (not $serviceNames) (has $listener .Values.tls.listeners) }}
+{{- fail (printf "tls.listeners: with %s, the Job that applies declaredState needs the names of the Services in the certificate; remove %s, or use a private issuer and set tls.certManager.serviceNames to true" $listener $listener) }}
+{{- end }}
+{{- if eq .Values.mode "cluster" }}
+{{- $services = append $services "ops" }}
+{{- end }}
+{{- end }}
+{{- range ternary $services list $serviceNames }}
 {{- $service := printf "%s-%s" $name . }}
 {{- $hosts = concat $hosts (list $service (printf "%s.%s.svc" $service $.Release.Namespace) (include "zapfs.host" (list $ $service))) }}
 {{- end }}
