@@ -1,0 +1,107 @@
+"""Declared state when a store fails or must not be used."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from os import urandom
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from app.adapters.kms.local import Sealer
+from app.adapters.metadata.store import SqliteStore
+from app.api.admin.declared.endpoints import DeclarationShape
+from app.api.admin.endpoints import AdminRequest
+from app.cli.admin.declared_commands import APPLY
+from app.config.settings import Settings, SettingsError, resolve_settings
+from app.core.cluster import Account, ClusterState, CreateAccount
+from app.core.errors import Full, WrongDatabase
+from app.core.model import Bucket
+from app.services.context import Caller, RequestContext, RequestTrace
+from app.services.iam.iam import DryRunCluster
+from migrations.run import migrate_sqlite
+from roles.jobs.declared_state import build_applier
+from roles.storage import declared_buckets
+
+ROOT = Account(account_id="0" * 12, canonical_id="root", name="root", email="", created_ms=0, keys=(), root=True)
+
+
+class FailingStore(SqliteStore):
+    """Cannot create the bucket `refused`."""
+
+    refused = ""
+    error: Exception = Full("the disk is full")
+
+    def bucket_create(self, bucket: Bucket) -> None:
+        if bucket.name == self.refused:
+            raise self.error
+        super().bucket_create(bucket)
+
+    def names(self) -> list[str]:
+        return [bucket.name for bucket in self.buckets_scan("", "", "", 10)]
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[FailingStore]:
+    migrate_sqlite(tmp_path / "zapfs.db")
+    opened = FailingStore(tmp_path / "zapfs.db")
+    yield opened
+    opened.close()
+
+
+@pytest.fixture
+def cluster() -> DryRunCluster:
+    made = DryRunCluster(ClusterState())
+    assert not made.submit(CreateAccount("1", ROOT)).error
+    return made
+
+
+def test_failure_stops_the_rest_and_is_reported_and_audited(store: FailingStore, cluster: DryRunCluster) -> None:
+    audited: list[tuple[Any, ...]] = []
+    authenticator: Any = SimpleNamespace(record=lambda _, *entry: audited.append(entry))
+    applier = build_applier(Settings(), store, cluster, Sealer(bytes(32), urandom), authenticator, ())
+    call = RequestContext(Caller(ROOT.account_id, "root", "", "", root=True), "", 0, RequestTrace())
+    body = DeclarationShape(state={"bucket": [{"name": name} for name in ("one", "two", "three")]})
+    request = AdminRequest(call, "root", {}, {}, body)
+
+    store.refused = "two"
+    answer = applier.apply(request).model_dump()
+    assert APPLY.shown is not None
+    assert APPLY.shown(answer) == [
+        "+ bucket one",
+        "+ bucket two  (FAILED)",
+        "+ bucket three  (not applied)",
+        "Applied 1 of 3 changes.",
+    ]
+    assert APPLY.failure(answer).startswith("bucket two: the disk is full")
+    assert store.names() == ["one"]
+    assert [(resource, error) for _, resource, _, error in audited] == [
+        ("arn:aws:s3:::one", ""),
+        ("arn:aws:s3:::two", "Full"),
+    ]
+
+    store.refused = ""
+    assert [change.subject for change in applier.apply(request).changes] == ["bucket two", "bucket three"]
+
+
+def test_gateway_creates_buckets_only_in_a_verified_database(store: FailingStore, cluster: DryRunCluster) -> None:
+    settings, states = Settings(node_id="gateway-1", buckets=("one", "two")), [cluster.state()]
+    log = SimpleNamespace(write=lambda *_, **__: None)
+    running: Any = SimpleNamespace(config=SimpleNamespace(settings=settings), log=log, run_every=lambda *_: None)
+    followed: Any = SimpleNamespace(state=lambda: states[-1])
+    unready = declared_buckets.start(running, store, followed)
+    assert ("before the database is verified" in unready(), store.names()) == (True, [])
+
+    states.append(replace(cluster.state(), database_id="bound"))
+    store.refused, store.error = "one", WrongDatabase("the database is empty")
+    assert ("bucket one (setting buckets) cannot be created" in unready(), store.names()) == (True, [])
+
+    store.refused = ""
+    assert (unready(), store.names()) == ("", ["one", "two"])
+
+
+@pytest.mark.parametrize("names", ["good,Bad", "ab", "photos:public", "a;b"])
+def test_invalid_bucket_name_in_the_setting_is_refused(names: str) -> None:
+    with pytest.raises(SettingsError, match="is not a bucket name"):
+        resolve_settings({}, {"ZAPFS_BUCKETS": names})
