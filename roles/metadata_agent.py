@@ -15,6 +15,7 @@ from app.api.admin import buckets
 from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
 from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.garbage_collection import garbage_collection_endpoints
+from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt
@@ -41,7 +42,7 @@ from roles.node.data_dir import DataDir
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
-from roles.storage import cluster_stores, declared_buckets
+from roles.storage import cluster_stores, declared_buckets, savings
 
 if TYPE_CHECKING:
     from app.services.cluster.availability import Availability
@@ -77,7 +78,9 @@ def build(config: InheritedConfig) -> Application:
     unready = _readiness(running, deps, sealer, database.unbound_reason).reason
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     heartbeat.watch(unready)
-    parts = *_gauges(gc, cluster), work.gauges
+    meter = savings.start(running, store, opened.chunks)
+    heartbeat.savings = lambda: meter.last
+    parts = *_gauges(gc, cluster), work.gauges, partial(savings.gauges, meter)
     view = lambda: ClusterView(cluster.state().placement, frozenset(), cluster.health())  # noqa: E731 -- asked each time
     api = AdminApi(
         Probes(unready, node_metrics.exposition(running, unready, *parts), _readiness_warnings(cluster, gc)),
@@ -85,6 +88,7 @@ def build(config: InheritedConfig) -> Application:
             *garbage_collection_endpoints(gc, collect),
             *cluster_database_endpoints(database),
             *work.endpoints,
+            savings_endpoint(meter.current),
             *admin_api.diagnostic_endpoints(running, cluster, store),
             *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),
             *buckets.redundancy_endpoints(BucketRedundancyChecker(store, opened.hosts.device, view)),

@@ -16,11 +16,13 @@ from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
+from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster.key_deletion import key_deletion_warning
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import GarbageCollector
+from app.services.background.savings import SavingsMeter
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
 from app.services.cluster.database_binding import DatabaseBinding
@@ -43,7 +45,7 @@ from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
 from roles.node.server_places import copied_files
-from roles.storage import declared_buckets, manager_disks, server_disks, stores
+from roles.storage import declared_buckets, manager_disks, savings, server_disks, stores
 from roles.storage.server_notices import ServerNotices
 
 _THREADS = 2  # one collects garbage while the other writes the control state
@@ -72,17 +74,20 @@ def build(config: InheritedConfig) -> Application:
     owns = partial(_owns_buckets, store)
     backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
     readiness = _readiness(running, store, cluster, binding)
-    notices = _notices(readiness, cluster, gc.warning, copies.warning)
+    meter = savings.start(running, store, chunks)
+    notices = _notices(readiness, cluster, meter, gc.warning, copies.warning)
     disks = manager_disks.start(running, submitter, store, storage, notices)
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
     warning = lambda: "; ".join(filter(None, (disks.warning(), *notices.warnings())))  # noqa: E731
+    metrics = node_metrics.exposition(running, readiness.reason, *parts, partial(savings.gauges, meter))
     api = AdminApi(
-        Probes(readiness.reason, node_metrics.exposition(running, readiness.reason, *parts), warning),
+        Probes(readiness.reason, metrics, warning),
         [
             *_identity_endpoints(submitter, sealer, kms_keys),
             *garbage_collection_endpoints(gc, gc.run),
             *([] if binding is None else cluster_database_endpoints(binding)),
             *work.endpoints,
+            savings_endpoint(meter.current),
             *admin_api.diagnostic_endpoints(running, cluster, store),
             *disks.endpoints,
             *backups.endpoints,
@@ -128,11 +133,13 @@ def _readiness(
     return Readiness(running.config, store, lambda: unbound() or uncreated())
 
 
-def _notices(readiness: Readiness, cluster: StateFileWriter, *warnings: Callable[[], str]) -> ServerNotices:
+def _notices(
+    readiness: Readiness, cluster: StateFileWriter, meter: SavingsMeter, *warnings: Callable[[], str]
+) -> ServerNotices:
     def deletions() -> str:
         return key_deletion_warning(cluster.state(), CLOCK_AND_IDS.now_ms())
 
-    return ServerNotices(readiness.reason, (readiness.space_warning, *warnings, deletions))
+    return ServerNotices(readiness.reason, (readiness.space_warning, *warnings, deletions), meter.current)
 
 
 def _identity_endpoints(submitter: CommandSubmitter, sealer: Sealer, kms_keys: KmsKeys) -> list[Endpoint]:

@@ -160,12 +160,25 @@ def format_status(answer: Row) -> list[str]:
         f"releases    {_releases(answer.get('releases', {}))}",
         *_node_tls(answer.get("node_tls")),
         f"devices     {states or 'none'}; {filled}",
+        *_savings(answer, 12),
         f"transition  {_transition(transition)}",
         "",
     ]
     profiles = [_of(one, _PROFILE_COLUMNS) for one in answer["profiles"]]
     work = [_of(one, _WORK_COLUMNS) | _pace(one) for one in answer["work"]]
     return [*lines, *format_table(profiles), "", *format_table(work)]
+
+
+def _savings(answer: Row, width: int) -> list[str]:
+    if "savings" not in answer:  # an earlier release
+        return []
+    told, text = answer["savings"], "not measured yet"
+    if told is not None:
+        deduplicated, compressed = (format_size(told[f"{way}_bytes"]) for way in ("deduplication", "compression"))
+        about = "about " if told["estimated"] else ""
+        total = format_size(told["object_bytes"])
+        text = f"{deduplicated} by deduplication and {about}{compressed} by compression, of {total}"
+    return ["saved".ljust(width) + text]
 
 
 def _node_tls(status: Row | None) -> list[str]:
@@ -308,7 +321,15 @@ def format_disks(answer: Row) -> list[str]:
     if answer.get("unready"):
         heads.insert(0, f"serving       no: {answer['unready']}")
     warnings = [f"warning       {line}" for line in answer.get("warnings", ())]
-    return [*heads, *_metadata(answer.get("metadata"), 14), *warnings, "", *format_table(rows), *reasons]
+    return [
+        *heads,
+        *_metadata(answer.get("metadata"), 14),
+        *_savings(answer, 14),
+        *warnings,
+        "",
+        *format_table(rows),
+        *reasons,
+    ]
 
 
 def _redundancy(answer: Row) -> str:

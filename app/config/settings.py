@@ -408,6 +408,14 @@ class Settings(MemberSettings):
         "Buckets that are created for the root account at each start, before the server is ready. Existing buckets are "
         "not changed. See docs/declared-state.md.",
     )
+    compression: str = _setting(
+        (BUCKETS, (SERVER,)),
+        form.one_of("none", "zstd"),
+        "none",
+        "none|zstd",
+        "Compress new data. Data that does not compress is stored and served as usual. With devices, it applies when "
+        "the storage class STANDARD is defined for them. See docs/compression.md.",
+    )
     encrypt_by_default: bool = _setting(
         (BUCKETS, _S3),
         form.flag,

@@ -495,6 +495,11 @@ class MetadataStore(Protocol):
         """Rows of each kind, counted up to `most`. Takes time proportional to their number."""
         ...
 
+    def content_bytes_step(self, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
+        """The bytes of the chunks that up to `limit` content pages behind `after` list, repetitions included, and the
+        next `after` (None = the end)."""
+        ...
+
     def count_step(self, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
         """Count up to `limit` rows of one kind (a field of GcCounts, or "events") behind `after`. Returns the count
         and the next `after` (None = the end)."""

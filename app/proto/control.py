@@ -20,6 +20,7 @@ from app.core.placement.cluster_map import (
     RedundancyCounts,
 )
 from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
+from app.core.placement.savings import Savings
 from app.proto import control_pb2 as pb
 
 
@@ -92,6 +93,17 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         message.database_replicas,
         node_tls=message.node_tls,
         database_report=_database_value(message.database_report) if message.HasField("database_report") else None,
+        savings=_savings_value(message.savings) if message.HasField("savings") else None,
+    )
+
+
+def _savings_value(message: pb.Savings) -> Savings:
+    return Savings(
+        message.object_bytes,
+        message.deduplication_bytes,
+        message.compression_bytes,
+        message.estimated,
+        message.measured_ms,
     )
 
 

@@ -114,8 +114,22 @@ class DatabaseReport(_message.Message):
     backup: BackupReport
     def __init__(self, replication: _Optional[str] = ..., members: _Optional[_Iterable[_Union[DatabaseMember, _Mapping]]] = ..., backup: _Optional[_Union[BackupReport, _Mapping]] = ...) -> None: ...
 
+class Savings(_message.Message):
+    __slots__ = ("object_bytes", "deduplication_bytes", "compression_bytes", "estimated", "measured_ms")
+    OBJECT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DEDUPLICATION_BYTES_FIELD_NUMBER: _ClassVar[int]
+    COMPRESSION_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ESTIMATED_FIELD_NUMBER: _ClassVar[int]
+    MEASURED_MS_FIELD_NUMBER: _ClassVar[int]
+    object_bytes: int
+    deduplication_bytes: int
+    compression_bytes: int
+    estimated: bool
+    measured_ms: int
+    def __init__(self, object_bytes: _Optional[int] = ..., deduplication_bytes: _Optional[int] = ..., compression_bytes: _Optional[int] = ..., estimated: _Optional[bool] = ..., measured_ms: _Optional[int] = ...) -> None: ...
+
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "node_tls")
+    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "node_tls")
     class LedgerEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -139,6 +153,7 @@ class NodeReport(_message.Message):
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     DATABASE_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     DATABASE_REPORT_FIELD_NUMBER: _ClassVar[int]
+    SAVINGS_FIELD_NUMBER: _ClassVar[int]
     NODE_TLS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     role: str
@@ -156,8 +171,9 @@ class NodeReport(_message.Message):
     database: str
     database_replicas: int
     database_report: DatabaseReport
+    savings: Savings
     node_tls: str
-    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., node_tls: _Optional[str] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., node_tls: _Optional[str] = ...) -> None: ...
 
 class NodeHealth(_message.Message):
     __slots__ = ("node_id", "up", "seen_ms", "report", "release", "formats")

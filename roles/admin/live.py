@@ -43,6 +43,7 @@ _ABOUT: Final[Mapping[str, str]] = {
     "key services": "refreshes the keys that Vault or AWS KMS hold",
     "key service tokens": "renews the tokens of key services",
     "usage": "records the size of each bucket for the history",
+    "savings": "measures the space that deduplication and compression save",
     "rollout": "performs format upgrades once every node runs the new release",
     "backup": "creates scheduled backups of the control state",
     "checkpoints": "starts scheduled metadata checkpoints",

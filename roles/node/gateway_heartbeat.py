@@ -10,6 +10,7 @@ from app.core import limits
 from app.core.backup.database_backups import BackupRecord
 from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
+from app.core.placement.savings import Savings
 from roles.node.gateway_urls import OwnUrls
 from roles.node.process import WorkerProcess, now_ms
 
@@ -28,6 +29,7 @@ class GatewayHeartbeat:
         self._observed = DatabaseReport()
         self._observed_s = float("-inf")
         self._backup = _configured_backup(running.config.settings)
+        self.savings: Callable[[], Savings | None] = lambda: None
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
 
     def watch(self, unready: Callable[[], str]) -> None:
@@ -85,6 +87,7 @@ class GatewayHeartbeat:
                 database=self._database[: limits.NODE_NAME_CHARS_MAX],
                 database_replicas=self._replicas if is_recent else 0,
                 database_report=observed,
+                savings=self.savings(),
             )
         )
 

@@ -10,7 +10,7 @@ from app.adapters.storage.recovery import abandon_locks, recover
 from app.config.settings import Settings
 from app.core.errors import CommandRefused, Conflict, StoreError, Unavailable
 from app.core.limits import PLACE_SECONDS_MAX
-from app.core.placement.cluster_map import Placement
+from app.core.placement.cluster_map import STANDARD, ZSTD, Placement
 from app.ports.storage import PreparedDisk
 from app.runtime.side_thread import require_writable
 from app.services.cluster.disks import DiskChanges
@@ -34,11 +34,17 @@ def prepare_storage(settings: Settings, sources: ClockAndIds, warn: PrintLine) -
         _recover_former_device(settings, directory)
     with closing(StateFileWriter(directory.cluster)) as cluster:
         disks = ServerDisks(settings, lambda: cluster.state().placement)
-        changes = DiskChanges(command_submitter(cluster, sources), disks)
+        changes = DiskChanges(command_submitter(cluster, sources), disks, compression=settings.compression)
         try:
             _enter_disks(settings, disks, changes, warn)
         except CommandRefused as error:
             raise Conflict(error.message) from error
+        standard = cluster.state().placement.profile_for(STANDARD)
+        if settings.compression == ZSTD and standard is not None and standard.compression != ZSTD:
+            warn(
+                "compression is set, but the storage class STANDARD already exists without it; enable it with `zapfs "
+                "admin cluster profile STANDARD REDUNDANCY --compression zstd`"
+            )
 
 
 def _recover_former_device(settings: Settings, directory: DataDir) -> None:

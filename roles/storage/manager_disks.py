@@ -84,8 +84,8 @@ def start(
     """Start the work on the disks; without any there is only one line to show."""
     running.run_every("log reserve", _RESERVE_SECONDS, partial(_reserve_log, running.config.settings)).run_now()
     if storage.disks is None:
-        assert isinstance(storage.chunks, OnlyDevice)
-        return _only_disk(running, store, storage.chunks, notices)
+        assert storage.only is not None
+        return _only_disk(running, store, storage.only, notices)
     cluster, disks = commands.cluster, storage.disks
 
     def placement() -> Placement:
@@ -107,7 +107,8 @@ def start(
     )
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
     copies = partial(metadata_copies, running.config.settings)
-    changes = DiskChanges(commands, disks, _wait_for_workers, copies)
+    compression = running.config.settings.compression
+    changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression)
     _watch(running, commands, disks, changes.finish_removals, own)
     if isinstance(storage.chunks, GrownChunkStore):
         _empty_former_disk(running, placement, store, storage.chunks)
@@ -115,7 +116,9 @@ def start(
     shown = DiskStatus(status, disks)
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
     rehearsal = Rehearsal(commands, own, wide=False)
-    changed = ChangedDisks(changes, partial(rehearsal.disks, disks, copies=copies), disks.candidates)
+    changed = ChangedDisks(
+        changes, partial(rehearsal.disks, disks, copies=copies, compression=compression), disks.candidates
+    )
     endpoints = [
         *disk_endpoints(notices.added_to(shown.summary), changed),
         *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),

@@ -199,10 +199,11 @@ class ServerDisks:
 
 
 class ServerStorage(NamedTuple):
-    """Where a server keeps chunks. `disks`: None if only in its data directory."""
+    """Where a server keeps chunks. `disks`: None if only in its data directory, which is then the device `only`."""
 
     chunks: ChunkStore
     disks: ServerDisks | None = None
+    only: OnlyDevice | None = None
 
 
 def open_storage(running: WorkerProcess, cluster: Cluster) -> ServerStorage:
@@ -212,7 +213,7 @@ def open_storage(running: WorkerProcess, cluster: Cluster) -> ServerStorage:
         own = OnlyDevice(stores.server_device(settings), running.offload)
         running.at_end(own.close)
         running.run_every("index", limits.DEVICE_LOOK_SECONDS, lambda: own.look(time.monotonic))
-        return ServerStorage(own)
+        return ServerStorage(stores.with_compression(settings, own, running.offload), only=own)
     disks = ServerDisks(settings, lambda: cluster.state().placement)
     disks.open_all(cluster.state().cluster_id)
     running.at_end(disks.close)

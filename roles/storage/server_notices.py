@@ -6,13 +6,20 @@ from typing import Any
 import gevent
 
 from app.core import limits
+from app.core.placement.savings import Savings, status_field
 
 
 class ServerNotices:
     """`unready`: why the server cannot serve. `warnings`: those of /ready that are not about disks. All return "" for
     none, and may wait for the database."""
 
-    def __init__(self, unready: Callable[[], str], warnings: Sequence[Callable[[], str]]) -> None:
+    def __init__(
+        self,
+        unready: Callable[[], str],
+        warnings: Sequence[Callable[[], str]],
+        savings: Callable[[], Savings | None] = lambda: None,
+    ) -> None:
+        self._savings = savings
         self._unready = unready
         self._warnings = warnings
         self._check: Any = None
@@ -22,8 +29,8 @@ class ServerNotices:
         return [line for warning in self._warnings if (line := warning())]
 
     def added_to(self, summary: Callable[[], Mapping[str, Any]]) -> Callable[[], Mapping[str, Any]]:
-        """`summary` with the fields `unready` and `warnings`."""
-        return lambda: {**self._fields(), **summary()}
+        """`summary` with the fields `unready`, `warnings` and `savings`."""
+        return lambda: {**self._fields(), "savings": status_field(self._savings()), **summary()}
 
     def _fields(self) -> Mapping[str, Any]:
         """The status must be available while the database hangs, so callers share one check and limit their wait."""

@@ -4,6 +4,7 @@ import time
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,10 @@ from app.adapters.storage.store import SegmentStore
 from app.config.settings import Settings
 from app.core import limits
 from app.core.errors import Conflict, StoreError, Unavailable
+from app.core.placement.cluster_map import ZSTD
+from app.ports.storage import Compressor
 from app.runtime.tasks import ThreadPool
+from app.services.placement.compressed_disk import CompressedDisk, IndexedChunks
 from migrations import run
 from migrations.run import migrate_sqlite
 from roles.node.data_dir import DataDir
@@ -84,9 +88,22 @@ def read_metadata(settings: Settings, *, is_in_use: bool) -> SqlStore:
     return SqlStore(sqlite.ReadOnlyDatabase(str(path), is_in_use=is_in_use), BucketCache(f"{path}.namespace"))
 
 
-def open_chunks(settings: Settings, offload: ThreadPool) -> SegmentStore:
+def open_chunks(settings: Settings, offload: ThreadPool) -> CompressedDisk:
     """The chunk store on the recovered device. Raises StoreError."""
-    return SegmentStore(server_device(settings), offload)
+    return with_compression(settings, SegmentStore(server_device(settings), offload), offload)
+
+
+def with_compression(settings: Settings, disk: IndexedChunks, offload: ThreadPool) -> CompressedDisk:
+    """The device in the data directory as every reader must see it: it may hold compressed chunks whatever the setting
+    is now."""
+    return CompressedDisk(disk, _compressor, offload, compresses=settings.compression == ZSTD)
+
+
+@cache
+def _compressor() -> Compressor:
+    from app.adapters.storage.codecs import Zstd  # most servers do not need it
+
+    return Zstd()
 
 
 # --- devices of a file host: prepared once before its processes start, then opened in each

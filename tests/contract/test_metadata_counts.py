@@ -45,6 +45,18 @@ def test_steps_of_any_size_add_up_to_what_is_there(filled: MetadataStore) -> Non
             assert counted == rows, (kind, limit)
 
 
+@pytest.mark.parametrize("limit", [1, 2, 3, 1_000])
+def test_content_bytes_count_every_page_and_repetition(store: MetadataStore, limit: int) -> None:
+    repeated = [entry("repeated")] * (limits.MANIFEST_PAGE_ENTRIES + 1)
+    store.commit(chunked(b"two pages", *repeated))
+    store.commit(chunked(b"one page", entry("other")))
+    total, after = store.content_bytes_step((), limit)
+    while after is not None:
+        found, after = store.content_bytes_step(after, limit)
+        total += found
+    assert total == sum(each.length for each in (*repeated, entry("other")))
+
+
 def test_a_count_ends_where_it_is_told_to(filled: MetadataStore) -> None:
     assert filled.gc_counts(3) == GcCounts(3, 2, 0, 3, 3)
     assert (filled.tasks_count(EVENT_QUEUE, 3), filled.tasks_count(EVENT_QUEUE), filled.tasks_count("others")) == (

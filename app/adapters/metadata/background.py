@@ -356,6 +356,18 @@ def tasks_count(db: SqlSession, queue: str, most: int) -> int:
     return int(db.execute(statement, (queue,)).fetchone()[0])
 
 
+def content_bytes_step(db: SqlSession, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
+    """See MetadataStore.content_bytes_step."""
+    ref_id, page = after or (b"", 0)
+    rows = db.execute(
+        "SELECT ref_id, page, entries FROM content WHERE ref_id >= ? AND (ref_id > ? OR page > ?) "
+        "ORDER BY ref_id, page LIMIT ?",
+        (ref_id, ref_id, page, limit),
+    ).fetchall()
+    total = sum(entry.length for _, _, entries in rows for entry in unpack_entries(entries or b""))
+    return total, tuple(rows[-1][:2]) if len(rows) == limit else None
+
+
 def count_step(db: SqlSession, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
     """Count the next rows, at most `limit`, and return the key to continue after; None after the last row."""
     table, keys, condition = _KINDS[kind]

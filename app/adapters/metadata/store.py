@@ -316,6 +316,9 @@ class SqlStore:
     def gc_counts(self, most: int = EVERY_ROW) -> GcCounts:
         return self._database.read(background.gc_counts, most)
 
+    def content_bytes_step(self, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
+        return self._database.read_aside(background.content_bytes_step, after, limit)
+
     def count_step(self, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
         return self._database.read_aside(background.count_step, kind, after, limit)
 

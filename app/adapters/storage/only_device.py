@@ -72,6 +72,10 @@ class OnlyDevice:
         """Whether each blob is in the index, in order."""
         return self._open_store().has_many(blob_ids)
 
+    def stored_lengths(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
+        """The length of each blob that is in the index."""
+        return self._open_store().stored_lengths(blob_ids)
+
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
         """See ChunkStore."""
         return self._open_store().footprints(blob_ids)

@@ -142,6 +142,10 @@ class SegmentStore:
         places = self._index.locations(blob_ids)
         return [blob_id in places for blob_id in blob_ids]
 
+    def stored_lengths(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
+        """The length of each blob that is in the index."""
+        return {blob_id: place.length for blob_id, place in self._index.locations(blob_ids).items()}
+
     def verify(self, blob_id: BlobId) -> int:
         """Read a whole blob from the device, past the page cache, and verify it; its length in bytes.
 

@@ -51,9 +51,7 @@ _SERVICE: Final = "zapfs"  # the service name in signatures: see app/api/admin/a
 _WHERE: Final = (
     "in a cluster, gateways (ops_bind) and managers handle different commands, so try the other kind of node"
 )
-_NEEDS_DEVICES: Final = (
-    "a single server supports redundancy profiles and compression only when `devices` is set (--devices DIR)"
-)
+_NEEDS_DEVICES: Final = "a single server supports storage profiles only when `devices` is set (--devices DIR)"
 _ENDPOINT_FORMS: Final = "HOST:PORT, http://HOST:PORT or https://HOST:PORT"
 _BUSY_STATUSES: Final = frozenset({429, 502, 503, 504, 507})
 

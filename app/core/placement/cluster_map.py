@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from app.core.model import BlobId, ChunkId
 from app.core.placement.database_report import DatabaseReport
+from app.core.placement.savings import Savings
 
 # Profiles: how the chunks of a storage class are stored.
 
@@ -307,7 +308,7 @@ class NodeReport:
 
     Gateways of release 0.2.0 and earlier send none of the following. `unready`: why the gateway cannot serve, "" if it
     can. `database`: the address of its database. `database_replicas`: other hosts that have every acknowledged change.
-    `database_report`: its members and backups.
+    `database_report`: its members and backups. `savings`: of the whole cluster, as the gateway last measured them.
 
     `node_tls`: the setting with which the node runs; "" for release 0.2.0 and earlier.
     """
@@ -329,6 +330,7 @@ class NodeReport:
     database_replicas: int = 0
     node_tls: str = ""
     database_report: DatabaseReport | None = None
+    savings: Savings | None = None
 
 
 class NodeRelease(NamedTuple):

@@ -39,6 +39,7 @@ from app.core.placement.group_assignment import (
     with_missing_maps,
 )
 from app.core.placement.margins import Margin, smallest
+from app.core.placement.savings import status_field
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.services.cluster.database_gauges import database_gauges
 from app.services.cluster.metadata_status import MetadataStatus, metadata_of_cluster, metadata_of_server
@@ -113,7 +114,7 @@ class ClusterStatus:
             "metadata": metadata.as_json(),
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
             "formats": state.written_formats,
-            **({} if self._copies else {"node_tls": node_tls}),
+            **({} if self._copies else {"node_tls": node_tls, "savings": _newest_savings(health)}),
             "nodes": {node_id: _node_status(health.get(node_id)) for node_id in sorted({*placement.nodes, *health})},
             "devices": _devices_summed(placement, health),
             "redundancy": self.redundancy(),
@@ -492,6 +493,11 @@ def _device_counts(placement: Placement, health: Mapping[str, NodeHealth]) -> di
     reports = _device_reports(health)
     counts = Counter((d.state, _device_status(d, health, reports.get(n))) for n, d in placement.devices.items())
     return {(("state", state), ("status", status)): float(count) for (state, status), count in counts.items()}
+
+
+def _newest_savings(health: Mapping[str, NodeHealth]) -> JsonObject | None:
+    measured = [node.report.savings for node in health.values() if node.report and node.report.savings]
+    return status_field(max(measured, key=lambda savings: savings.measured_ms, default=None))
 
 
 def _up_reports(placement: Placement, health: Mapping[str, NodeHealth]) -> list[NodeReport]:

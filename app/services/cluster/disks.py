@@ -23,6 +23,7 @@ from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
+    NO_COMPRESSION,
     OUT,
     SERVER_GROUP_COUNT,
     STANDARD,
@@ -56,7 +57,8 @@ def found_layout(commands: CommandSubmitter) -> str:
 class DiskChanges:
     """Changes of the disks. Each is durable on return, and raises CommandRefused or StoreError.
 
-    `settle`: waits until all processes have opened new disks. `copies`: where the database and its standbys are."""
+    `settle`: waits until all processes have opened new disks. `copies`: where the database and its standbys are.
+    `compression`: of the default profile."""
 
     def __init__(
         self,
@@ -64,7 +66,9 @@ class DiskChanges:
         disks: DiskDirectories,
         settle: Callable[[], object] = lambda: None,
         copies: ReadCopies | None = None,
+        compression: str = NO_COMPRESSION,
     ) -> None:
+        self._compression = compression
         self._commands = commands
         self._disks = disks
         self._settle = settle
@@ -185,9 +189,13 @@ class DiskChanges:
 
     def _follow_number(self, placement: Placement, disks: int) -> None:
         """Define STANDARD for this number of disks, unless an operator chose a profile of his own."""
-        found, wanted = placement.profile_for(STANDARD), profile_for_disks(disks)
+        found, wanted = (
+            placement.profile_for(STANDARD),
+            replace(profile_for_disks(disks), compression=self._compression),
+        )
         present = None if found is None else replace(found, number=0)
-        if present in (None, profile_for_disks(len(_in_use(placement)))) and present != wanted:
+        default = profile_for_disks(len(_in_use(placement)))
+        if present in (None, default, replace(default, compression=self._compression)) and present != wanted:
             self._commands.submit(lambda command_id: PutProfile(command_id, wanted))
 
     def _device_at(self, path: str) -> Device:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from app.core.cluster import ClusterState, Command, Outcome, apply
-from app.core.placement.cluster_map import DRAINING, IN, DeviceReport, Placement, Profile
+from app.core.placement.cluster_map import DRAINING, IN, NO_COMPRESSION, DeviceReport, Placement, Profile
 from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
@@ -49,11 +49,19 @@ class Rehearsal:
         return {**told, **self._compare(copy)}
 
     def disks(
-        self, disks: DiskDirectories, change: Callable[[DiskChanges], object], copies: ReadCopies | None = None
+        self,
+        disks: DiskDirectories,
+        change: Callable[[DiskChanges], object],
+        copies: ReadCopies | None = None,
+        compression: str = NO_COMPRESSION,
     ) -> JsonObject:
-        """A change of a single machine's disks. `copies`: as in DiskChanges."""
+        """A change of a single machine's disks. `copies`, `compression`: as in DiskChanges."""
         copy = _Copy(self._commands.cluster)
-        change(DiskChanges(self._commands.with_cluster(copy), _UnchangedDisks(disks), copies=copies))
+        change(
+            DiskChanges(
+                self._commands.with_cluster(copy), _UnchangedDisks(disks), copies=copies, compression=compression
+            )
+        )
         return self._compare(copy)
 
     def _compare(self, copy: "_Copy") -> JsonObject:

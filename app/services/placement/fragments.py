@@ -144,11 +144,11 @@ def compressed(compressor: Compressor, chunk: bytes) -> bytes:
         return chunk
     sample = limits.COMPRESS_SAMPLE_BYTES
     if len(chunk) >= 8 * sample and not any(
-        _saves(compressor.compress(piece), piece) for piece in (chunk[:sample], chunk[len(chunk) // 2 :][:sample])
+        saves_enough(compressor.compress(piece), piece) for piece in (chunk[:sample], chunk[len(chunk) // 2 :][:sample])
     ):
         return chunk
     frame = compressor.compress(chunk)
-    return frame if _saves(frame, chunk) else chunk
+    return frame if saves_enough(frame, chunk) else chunk
 
 
 def uncompressed_fragment_bytes(profile: Profile, codec: ErasureCodec | None, length: int) -> int:
@@ -161,7 +161,8 @@ def encoding_memory_bytes(profile: Profile, length: int) -> int:
     return length + (length * profile.width // profile.data if profile.erasure else 0)
 
 
-def _saves(frame: bytes, data: bytes) -> bool:
+def saves_enough(frame: bytes, data: bytes | memoryview) -> bool:
+    """Whether `frame` is so much shorter than `data` that it is stored instead."""
     return len(frame) * 100 <= len(data) * (100 - limits.COMPRESS_SAVES_PERCENT_MIN)
 
 

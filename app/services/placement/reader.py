@@ -318,10 +318,11 @@ class CopyReader(ClusterChunkReader):
         self._check(offset, length)
         deps = self._sources.deps
         local = next((place for place in self._home_places() if deps.is_local(place[1])), None)
-        if local is not None and not self._compresses and length:
+        if local is not None and length:
             try:
                 reader = self._sources.take_reader(local)
-                span = reader.span(offset, length)
+                is_compressed = self._compresses and reader.length != self.length
+                span = None if is_compressed else reader.span(offset, length)
             except StoreError as error:
                 self._sources.report_failure(local, error)
             else:

@@ -11,7 +11,7 @@ from flask import request
 from app.api.admin.console import formats
 from app.api.admin.console.charts import SIZES, Chart, Scale, Span, draw, usage_charts
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import Visit
+from app.api.admin.console.visit import ApiError, Visit
 from app.runtime.telemetry.activity import LATENCY_BOUNDS_S, latency
 
 # The overview.
@@ -109,7 +109,21 @@ def show_storage(visit: Visit) -> Any:
     last = request.args.get("last", "")
     last = last if last in _STORAGE_RANGES else "30d"
     charts = usage_charts(visit.admin("GET", f"/v1/usage?last={last}"))
-    return visit.page("live/storage.html", ranges=_STORAGE_RANGES, last=last, charts=charts)
+    return visit.page("live/storage.html", ranges=_STORAGE_RANGES, last=last, charts=charts, savings=_savings(visit))
+
+
+def _savings(visit: Visit) -> str:
+    """A sentence; "" if the person may not see them, or the gateway runs an earlier release."""
+    try:
+        told = visit.admin("GET", "/v1/savings")["savings"]
+    except ApiError as error:
+        if error.status not in (403, 404):
+            raise
+        return ""
+    if told is None:
+        return say("live.savings_unknown")
+    sizes = {name: formats.size(told[f"{name}_bytes"]) for name in ("object", "deduplication", "compression")}
+    return say("live.savings_estimated", **sizes) if told["estimated"] else say("live.savings", **sizes)
 
 
 def _rate(value: float | None) -> str:
