@@ -62,7 +62,7 @@ def test_compressed_and_older_data_survive_a_backup_and_new_disks(
     assert "by deduplication and " in server.admin("status")
     assert "zapfs_deduplication_saved_bytes 1.2e+06" in server.admin_get("/metrics")[1]
     backup, restored = str(tmp_path / "backup"), str(tmp_path / "restored")
-    master_key = ["--master-key-file", str(server.data_dir / "secrets" / "master-key")]
+    master_key = ["--master-key-file", str(server.data_dir / "secrets" / "master.key")]
     for arguments in (["create", backup, "--dev"], ["restore", backup, "--data-dir", restored, *master_key]):
         done = server.launch_raw(["backup", *arguments], 110)
         assert done.returncode == 0, done.stderr

@@ -30,9 +30,11 @@ _PLURALS: Final = {"Policy": "policies", "Group": "groups", "User": "users"}
 def _names(word: str, session: Session) -> list[str]:
     plural = _PLURALS[word]
     session.require(f"List{plural.capitalize()}")
-    entities = getattr(session.account, plural)
-    # A service account has no permissions of its own, so it cannot be declared as a user.
-    return sorted(name for name, each in entities.items() if word != "User" or not each.service.parent)
+    return sorted(name for name in getattr(session.account, plural) if not _is_service_account(word, session, name))
+
+
+def _is_service_account(word: str, session: Session, name: str) -> bool:
+    return word == "User" and bool(session.account.users[name].service.parent)
 
 
 def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
@@ -42,6 +44,8 @@ def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
         if error.code != "NoSuchEntity":
             raise
     else:
+        if _is_service_account(word, session, name):
+            raise InvalidDeclaration("is a service account, which has its parent's permissions; use `mc admin` for it")
         return False
     body = {"username" if word == "User" else "name": name, "path": entry.get("path") or "/"}
     if word == "Policy":

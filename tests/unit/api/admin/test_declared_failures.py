@@ -52,9 +52,7 @@ def store(tmp_path: Path) -> Iterator[FailingStore]:
 
 @pytest.fixture
 def cluster() -> DryRunCluster:
-    made = DryRunCluster(ClusterState())
-    assert not made.submit(CreateAccount("1", ROOT)).error
-    return made
+    return DryRunCluster(ClusterState(accounts={"root": ROOT}, by_account_id={ROOT.account_id: "root"}))
 
 
 def test_failure_stops_the_rest_and_is_reported_and_audited(store: FailingStore, cluster: DryRunCluster) -> None:
@@ -95,7 +93,7 @@ def test_gateway_creates_buckets_only_in_a_verified_database(store: FailingStore
 
     states.append(replace(cluster.state(), database_id="bound"))
     store.refused, store.error = "one", WrongDatabase("the database is empty")
-    assert ("bucket one (setting buckets) cannot be created" in unready(), store.names()) == (True, [])
+    assert ("cannot be created: WrongDatabase" in unready(), store.names()) == (True, [])
 
     store.refused = ""
     assert (unready(), store.names()) == ("", ["one", "two"])
