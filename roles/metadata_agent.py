@@ -79,8 +79,9 @@ def build(config: InheritedConfig) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     heartbeat.watch(unready)
     meter = savings.start(running, store, opened.chunks)
+    preparations = cluster.read_barrier, database.require_bound
     heartbeat.savings = lambda: meter.last
-    parts = *_gauges(gc, cluster), work.gauges, partial(savings.gauges, meter)
+    parts: list[Callable[[], Readings]] = [*_gauges(gc, cluster), work.gauges, partial(savings.gauges, meter)]
     view = lambda: ClusterView(cluster.state().placement, frozenset(), cluster.health())  # noqa: E731 -- asked each time
     api = AdminApi(
         Probes(unready, node_metrics.exposition(running, unready, *parts), _readiness_warnings(cluster, gc)),
@@ -93,9 +94,7 @@ def build(config: InheritedConfig) -> Application:
             *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),
             *buckets.redundancy_endpoints(BucketRedundancyChecker(store, opened.hosts.device, view)),
             *admin_api.bucket_summary_endpoints(store, cluster, work.sweep),
-            *declared_endpoints.build(
-                settings, deps, sealer, authenticator, cluster.read_barrier, database.require_bound
-            ),
+            *declared_endpoints.build(settings, deps, sealer, authenticator, *preparations),
             *admin_api.settings_endpoints(settings),
             *live.s3_node_endpoints(running, cluster, store, opened.chunks, *parts),
         ],

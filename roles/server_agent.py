@@ -11,7 +11,7 @@ from app.adapters.metadata.store import SqlStore
 from app.adapters.shared_counters import FileReadTracker
 from app.adapters.standby.files import CONTROL_STATE
 from app.api.admin import permissions, system
-from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
 from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.garbage_collection import garbage_collection_endpoints
@@ -71,10 +71,8 @@ def build(config: InheritedConfig) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
-    owns = partial(_owns_buckets, store)
-    backups = admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
-    readiness = _readiness(running, store, cluster, binding)
-    meter = savings.start(running, store, chunks)
+    backups = _start_backups(running, submitter, sealer, store)
+    readiness, meter = _readiness(running, store, cluster, binding), savings.start(running, store, chunks)
     notices = _notices(readiness, cluster, meter, gc.warning, copies.warning)
     disks = manager_disks.start(running, submitter, store, storage, notices)
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
@@ -100,10 +98,18 @@ def build(config: InheritedConfig) -> Application:
             *live.s3_node_endpoints(running, cluster, store, chunks, *parts),
         ],
     )
-    flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
-    console.add(flask, running, ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_server(config)))
+    flask = _with_console(running, api, authenticator, cluster, sealer)
     _serve_availability(flask, running, sealer, readiness, cluster, disks)
     return Application(flask.wsgi_app, running)
+
+
+def _with_console(
+    running: WorkerProcess, api: AdminApi, authenticator: AdminAuthenticator, cluster: StateFileWriter, sealer: Sealer
+) -> Flask:
+    flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
+    nodes = nodes_of_server(running.config)
+    console.add(flask, running, ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes))
+    return flask
 
 
 def _serve_availability(
@@ -123,6 +129,13 @@ def _serve_availability(
             readiness.reason,
             lambda: server_devices(cluster.state().placement, disks.health(), disks.only_disk()),
         )
+
+
+def _start_backups(
+    running: WorkerProcess, submitter: CommandSubmitter, sealer: Sealer, store: MetadataStore
+) -> admin_api.BackupParts:
+    owns = partial(_owns_buckets, store)
+    return admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), owns)
 
 
 def _readiness(

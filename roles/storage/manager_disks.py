@@ -86,7 +86,7 @@ def start(
     if storage.disks is None:
         assert storage.only is not None
         return _only_disk(running, store, storage.only, notices)
-    cluster, disks = commands.cluster, storage.disks
+    cluster, disks, compression = commands.cluster, storage.disks, running.config.settings.compression
 
     def placement() -> Placement:
         return cluster.state().placement
@@ -107,7 +107,6 @@ def start(
     )
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
     copies = partial(metadata_copies, running.config.settings)
-    compression = running.config.settings.compression
     changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression)
     _watch(running, commands, disks, changes.finish_removals, own)
     if isinstance(storage.chunks, GrownChunkStore):
@@ -116,11 +115,9 @@ def start(
     shown = DiskStatus(status, disks)
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
     rehearsal = Rehearsal(commands, own, wide=False)
-    changed = ChangedDisks(
-        changes, partial(rehearsal.disks, disks, copies=copies, compression=compression), disks.candidates
-    )
+    rehearse = partial(rehearsal.disks, disks, copies=copies, compression=compression)
     endpoints = [
-        *disk_endpoints(notices.added_to(shown.summary), changed),
+        *disk_endpoints(notices.added_to(shown.summary), ChangedDisks(changes, rehearse, disks.candidates)),
         *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
         *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),

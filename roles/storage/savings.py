@@ -1,5 +1,7 @@
 """Starts the measurement of what deduplication and compression save."""
 
+from time import monotonic
+
 from app.core import limits
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
@@ -19,6 +21,7 @@ def start(running: WorkerProcess, store: MetadataStore, chunks: ChunkStore) -> S
         own.stored_lengths if isinstance(own, CompressedDisk) else None,
         placed.deps if isinstance(placed, ClusterChunkStore) else None,
         now_ms,
+        monotonic,
     )
     running.run_job("savings", limits.COUNT_SECONDS, meter.run)
     return meter

@@ -6,7 +6,6 @@ Writes keep no counters for it, so they cost nothing more, and data of earlier r
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from time import monotonic
 from typing import Any, Final
 
 import gevent
@@ -43,8 +42,14 @@ class SavingsMeter:
     """`own`: the lengths of blobs in the data directory. `placed`: the devices. Either is None if there is none."""
 
     def __init__(
-        self, store: MetadataStore, own: StoredLengths | None, placed: PlacementDeps | None, now_ms: Callable[[], int]
+        self,
+        store: MetadataStore,
+        own: StoredLengths | None,
+        placed: PlacementDeps | None,
+        now_ms: Callable[[], int],
+        monotonic: Callable[[], float],
     ) -> None:
+        self._monotonic = monotonic
         self._store = store
         self._own = own
         self._placed = placed
@@ -56,15 +61,15 @@ class SavingsMeter:
 
     def run(self) -> None:
         """Measure in the background, then rest for COUNT_REST_FACTOR times the time that it took. Raises StoreError."""
-        if monotonic() < self._next_s:
+        if self._monotonic() < self._next_s:
             return
-        spent_s, begun = 0.0, monotonic()
+        spent_s, begun = 0.0, self._monotonic()
         for _ in self._steps():
-            spent_s += monotonic() - begun
+            spent_s += self._monotonic() - begun
             gevent.sleep(_PAUSE_SECONDS)
-            begun = monotonic()
+            begun = self._monotonic()
         self._is_quick = spent_s < _QUICK_SECONDS
-        self._next_s = monotonic() + limits.COUNT_REST_FACTOR * spent_s
+        self._next_s = self._monotonic() + limits.COUNT_REST_FACTOR * spent_s
 
     def current(self) -> Savings | None:
         """A new measurement if there is little data, else the last one; None before the first. The status must be

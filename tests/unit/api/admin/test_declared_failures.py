@@ -15,7 +15,7 @@ from app.api.admin.declared.endpoints import DeclarationShape
 from app.api.admin.endpoints import AdminRequest
 from app.cli.admin.declared_commands import APPLY
 from app.config.settings import Settings, SettingsError, resolve_settings
-from app.core.cluster import Account, ClusterState, CreateAccount
+from app.core.cluster import Account, ClusterState
 from app.core.errors import Full, WrongDatabase
 from app.core.model import Bucket
 from app.services.context import Caller, RequestContext, RequestTrace
