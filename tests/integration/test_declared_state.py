@@ -233,6 +233,11 @@ def test_secret_typed_into_the_file_is_refused_and_not_printed(apply: Apply, sou
     assert (done.returncode, "hunter2" in done.stderr, "user typed" in done.stderr) == (2, False, True)
 
 
+def test_empty_file_is_refused(apply: Apply) -> None:
+    done = apply("\n")
+    assert (done.returncode, "state.toml is empty" in done.stderr) == (2, True)
+
+
 def test_lists_are_matched_and_unmentioned_keys_are_kept(declared: Server) -> None:
     old = new_user(declared, "rotated", allowing("s3:ListAllMyBuckets"))
     key = {"access_key": old.access_key, "secret_key": "the-second-secret"}

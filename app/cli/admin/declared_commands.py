@@ -30,7 +30,10 @@ def _declaration(given: Arguments) -> RequestBody:
     """Raises OSError, and ValueError with every reference that cannot be resolved."""
     path = Path(given["declaration"])
     try:
-        state = _without_dates(parse_toml(_read(path)))
+        text = decode_text(_read(path))
+        if not text.strip():  # as a failed export leaves it; the export of an empty account has a comment
+            raise ValueError("is empty")
+        state = _without_dates(parse_toml(text))
     except ValueError as error:
         raise ValueError(f"{path} {error}") from None
     mistakes = []
