@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.admin_api import ask
 from tests.support.chunk_stores import payload_of
+from tests.support.console_user import Person
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 
@@ -60,6 +61,7 @@ def test_compressed_and_older_data_survive_a_backup_and_new_disks(
     assert measured["deduplication_bytes"] == 2 * SIZE
     assert measured["compression_bytes"] == 3 * SIZE - before > SIZE // 2
     assert "by deduplication and " in server.admin("status")
+    assert "deduplication saves 1.1" in Person(server).get("live/storage").text
     assert "zapfs_deduplication_saved_bytes 1.2e+06" in server.admin_get("/metrics")[1]
     backup, restored = str(tmp_path / "backup"), str(tmp_path / "restored")
     master_key = ["--master-key-file", str(server.data_dir / "secrets" / "master.key")]
