@@ -429,8 +429,8 @@ def ldap_url(value: object) -> str:
 
 
 def origin_url(value: object) -> str:
-    """URL of a server without a path."""
-    if not re.fullmatch(r"https?://([A-Za-z0-9.-]{1,253}|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?/?", text(value)):
+    """URL of a server without a path; "" for none."""
+    if not re.fullmatch(r"(https?://([A-Za-z0-9.-]{1,253}|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?/?)?", text(value)):
         raise ValueError(
             "must be http://HOST:PORT or https://HOST:PORT, without a path: ZapFS cannot be served under a path prefix"
         )

@@ -82,6 +82,10 @@ def test_development_credentials_are_not_taken_as_settings_without_dev():
     assert "require --dev" in mistakes_of({}, environ)[0]
 
 
+def test_empty_public_url_from_compose_means_none():
+    assert resolve_settings({}, {"ZAPFS_PUBLIC_S3_URL": ""}).public_s3_url == ""
+
+
 def test_root_credentials_come_in_pairs():
     assert "both or neither" in mistakes_of({}, {"ZAPFS_ROOT_ACCESS_KEY": "AKIAABC"})[0]
 
