@@ -33,8 +33,9 @@ START = """\
 set -eu
 [ -n "${MARIADB_DATABASE:-}" ] || exec haproxy -W -db -f /usr/local/etc/haproxy/haproxy.cfg
 cd /var/lib/mysql
-chown -R 999:999 .
+chown 999:999 .
 [ -d mysql ] || mariadb-install-db --user=mysql --datadir="$PWD" >/dev/null
+chown -R 999:999 .
 cat >/tmp/init.sql <<END
 CREATE DATABASE IF NOT EXISTS $MARIADB_DATABASE;
 CREATE USER IF NOT EXISTS $MARIADB_USER IDENTIFIED BY '$(cat "$MARIADB_PASSWORD_FILE")';

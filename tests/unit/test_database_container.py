@@ -1,5 +1,6 @@
 """The files with which containers start the database never convert or replace a single server's data by themselves."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -7,6 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from app.adapters.galera.directory import MemberDirectory
+from app.cli.serve.database_member import claim_directory
+from app.core.database_members import Data
 from deploy.docker import start_database
 from deploy.docker.start_database import Refused, prepare
 from tests.support.server import ROOT
@@ -37,6 +41,15 @@ def test_volume_of_a_single_server_is_refused_without_consent(volume: Path):
     with pytest.raises(Refused, match="single MariaDB server"):
         prepare(volume, may_convert=False)
     assert files(volume) == SINGLE
+
+
+def test_supervisor_accepts_a_converted_volume(volume: Path):
+    prepare(volume, may_convert=True)
+    directory = MemberDirectory(volume / "member", volume / "member/mysql")
+    for _ in range(2):
+        os.close(claim_directory(directory))
+    assert directory.examine()[0] is Data.SINGLE
+    assert files(directory.data) == SINGLE
 
 
 def test_conversion_to_another_mariadb_version_is_refused(volume: Path, monkeypatch: pytest.MonkeyPatch):

@@ -88,7 +88,7 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         provider = programs.require_galera()
     except StoreError as error:
         raise InvalidSetting(str(error)) from error
-    data_dir.claim(directory.root, "database", time.time_ns() // 1_000_000, "database member")
+    claim_directory(directory)
     listener = _listen(options)
     process.adopt_orphans()
     process.raise_open_file_limit()
@@ -110,6 +110,15 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         service_manager.notify("READY=1")
         supervisor.run()
     return 0
+
+
+def claim_directory(directory: MemberDirectory) -> int:
+    """Returns the lock of the supervisor's directory. At a conversion, that directory may already contain the single
+    server's files, and nothing else. Raises CannotStart."""
+    identity = "database", time.time_ns() // 1_000_000, "database member"
+    if [path for path in directory.root.glob("*") if path.suffix != ".tmp"] == [directory.data]:
+        data_dir.create_marker(directory.root, *identity)
+    return data_dir.claim(directory.root, *identity)
 
 
 def _member_options(settings: Settings) -> MemberOptions:
