@@ -75,7 +75,7 @@ def test_rejected_secret_is_not_also_reported_as_missing(tmp_path):
     secret = saved(tmp_path / "secret", "short")
     with pytest.raises(SettingsError) as raised:
         resolve_settings({}, {"ZAPFS_ROOT_ACCESS_KEY": "root", "ZAPFS_ROOT_SECRET_KEY_FILE": str(secret)})
-    assert "8 to 128" in str(raised.value)
+    assert "8 to 1024" in str(raised.value)
     assert "both or neither" not in str(raised.value)
 
 
