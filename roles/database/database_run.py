@@ -28,6 +28,7 @@ from app.core.errors import StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX
 from app.core.lineage import Lineage, Witness
+from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import call_all, call_within
 from app.services.backup.isolation import ISOLATION_NOTE
 from migrations.run import migrate_sqlite
@@ -116,7 +117,7 @@ def _learn_checksums(start: Start, say: Say) -> None:
     """Of a new database, or of one whose damaged pages stay in use."""
     database = DataDir(start.directory).database
     if start.chosen is None:
-        migrate_sqlite(database)
+        _create_database(database)
         with read_only(database) as db:
             learn_again(database, Lineage(), db.execute("PRAGMA page_count").fetchone()[0])
         return
@@ -124,6 +125,19 @@ def _learn_checksums(start: Start, say: Say) -> None:
     with closing(PageSums(database)) as sums:
         for page in start.chosen.damaged:
             sums.forget(range(page, page + 1))
+
+
+def _create_database(database: Path) -> None:
+    """It gets its name only when it is complete. After an interrupted first start, the next one would take a file
+    without tables for a lost database."""
+    partial_file = database.with_name(f"{database.name}.new")
+    for leftover in database.parent.glob(f"{partial_file.name}*"):
+        leftover.unlink()
+    migrate_sqlite(partial_file)
+    Path(f"{partial_file}.migrate").unlink()
+    Path(f"{database}-wal").unlink(missing_ok=True)  # SQLite would apply it to the new file
+    partial_file.rename(database)
+    sync_directory(database.parent)
 
 
 def damage_notice(start: Start) -> str:

@@ -18,17 +18,21 @@ from app.adapters.standby.link import boot_id, link_path, read_link
 from app.adapters.standby.log_files import LogFiles
 from app.adapters.standby.page_scrub import PageScrub, steps
 from app.adapters.standby.page_sums import CLEAN, PageSums, SumsHead, SumsRecorder
-from app.adapters.standby.wal_frames import PAGE_BYTES
+from app.adapters.standby.wal_frames import PAGE_BYTES, page_checksum
 from app.adapters.standby.wal_index import read_index
 from app.core.errors import Corrupt
 from app.core.limits import COPY_AT_START_BYTES_MAX
 from app.core.lineage import Lineage, Witness, shortfall
+from app.runtime.durable_files import write_whole
 
 INCOMPLETE: Final = "incomplete"
 """A file beside a standby that is being created."""
 START_PAGES: Final = COPY_AT_START_BYTES_MAX // PAGE_BYTES  # verified at every start; the scrub does the rest
 _DAMAGE_CODES: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 _PRIMARY: Final = 0xFF  # the low byte of an extended result code
+_CHANGE_COUNTER: Final = slice(24, 28)  # https://www.sqlite.org/fileformat2.html#the_database_header
+_COUNTER_COPY: Final = slice(92, 96)
+_REFUSED_STARTS_MAX: Final = 10_000  # each is a chance of 1 in 2**32 to overlook damage
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +122,8 @@ def _verify(found: Inspection, pages: int, *, thorough: bool) -> Inspection:
     if has_valid_sums(database, lineage):
         record_log(database)
         with closing(PageScrub(database)) as scrub:
+            if scrub.damaged(range(1, 2)):
+                _restore_change_counter(database)
             damaged = scrub.damaged(scrub.pages() if thorough else scrub.pages()[:START_PAGES])
         if not damaged:
             return replace(found, is_verified=True, is_rewritten=False)
@@ -134,6 +140,21 @@ def _verify(found: Inspection, pages: int, *, thorough: bool) -> Inspection:
             raise
         return replace(found, problem="needs a little free space for its page checksums", is_transient=True)
     return found
+
+
+def _restore_change_counter(database: Path) -> None:
+    """Release 0.2.0 increases SQLite's change counter before it refuses a newer database. SQLite does not use the
+    counter in WAL mode. It is set back if the first page then matches its checksum, and so its standbys."""
+    with closing(PageSums(database)) as sums, database.open("r+b", buffering=0) as file:
+        entry, page = sums.entries(range(1, 2)).get(1), bytearray(file.read(PAGE_BYTES))
+        if entry is None or page[_CHANGE_COUNTER] != page[_COUNTER_COPY]:
+            return
+        for counter in range(int.from_bytes(page[_CHANGE_COUNTER], "big"))[::-1][:_REFUSED_STARTS_MAX]:
+            page[_CHANGE_COUNTER] = page[_COUNTER_COPY] = counter.to_bytes(4, "big")
+            if page_checksum(memoryview(page)) == entry.checksum:
+                write_whole(file.fileno(), page, 0)
+                os.fdatasync(file.fileno())
+                return
 
 
 def has_valid_sums(database: Path, lineage: Lineage) -> bool:

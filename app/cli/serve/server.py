@@ -132,8 +132,6 @@ def _supervise(
 ) -> tuple[int, bool]:
     """Run the children to their end; returns the exit code, and whether a signal asked for the stop."""
     settings = prepared.settings
-    if prepared.root.generated_now:  # printed before anything else can fail: they are printed only once
-        cli_supervisor.print_root_credentials(prepared.root)
     probes = [
         Probe(local_address(prepared.admin), "/ready", tls.is_encrypted(settings, tls.ADMIN)),
         Probe(local_address(prepared.s3), encrypted=tls.is_encrypted(settings, tls.S3)),
@@ -189,6 +187,8 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
         if not directory.database.exists():
             control_plane.check_seed(settings, sealer, sources)
         root = control_plane.prepare_control_state(directory, sealer, sources, settings, print_line)
+        if root.generated_now:  # printed before anything else can fail: they are printed only once
+            cli_supervisor.print_root_credentials(root)
         if settings.metadata_url:
             stores.migrate_metadata(settings)
         else:

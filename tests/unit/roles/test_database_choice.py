@@ -8,6 +8,7 @@ from argparse import Namespace
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -357,6 +358,50 @@ def test_vacuum_of_a_stopped_server_is_not_taken_for_damage(request, kind):
     assert machine.names() == ["one", "two"]
     assert not is_paused(machine)
     assert status(machine) == 0
+
+
+def start_earlier_release(machine: Machine) -> None:
+    """What 0.2.0 does to the database before it refuses it."""
+    with closing(sqlite3.connect(machine.root / DATABASE, isolation_level=None)) as db:
+        db.execute("PRAGMA auto_vacuum=INCREMENTAL")
+
+
+@pytest.mark.parametrize("kind", ["one", "four"])
+def test_refused_start_of_an_earlier_release_is_not_taken_for_damage(request, kind):
+    machine = request.getfixturevalue(kind)
+    machine.run("one")
+    before = (machine.root / DATABASE).read_bytes()
+    for _ in range(2):
+        start_earlier_release(machine)
+    assert (machine.root / DATABASE).read_bytes() != before
+    assert "metadata/zapfs.db" not in machine.run("two")
+    assert (machine.names(), is_paused(machine), status(machine)) == (["one", "two"], False, 0)
+
+
+def test_damage_in_the_first_page_is_found_after_a_start_of_an_earlier_release(one):
+    one.run("one")
+    start_earlier_release(one)
+    flip(one.root / DATABASE, 80)  # reserved, so SQLite does not notice it
+    with pytest.raises(InvalidSetting, match="failed the checksum test"):
+        one.start()
+
+
+def test_first_start_that_is_interrupted_while_it_creates_the_database_can_be_repeated(one, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("migrations.run._applied", Mock(side_effect=KeyboardInterrupt))
+        with pytest.raises(KeyboardInterrupt):
+            one.start()
+    assert not (one.root / DATABASE).exists()
+    one.run("one")
+    assert (one.names(), list((one.root / "data/metadata").glob("*.new*"))) == (["one"], [])
+
+
+def test_generated_credentials_are_announced_by_a_first_start_that_fails(one, monkeypatch, capsys):
+    one.settings = replace(one.settings, dev=False)
+    monkeypatch.setattr("roles.database.database_run.begin_run", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        one.start()
+    assert "Root credentials" in capsys.readouterr().out
 
 
 SIDE_FILES = ["metadata/zapfs.db.sums", "metadata/zapfs.db.link", "position", "zapfs.json"]
