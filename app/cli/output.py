@@ -356,6 +356,8 @@ def _next_failure(answer: Row) -> str:
     data = answer.get("data_disks_may_fail", spare)
     if answer["redundancy"] == "lost":
         return "some objects are unreadable: bring the unavailable disks back online, then run `zapfs fsck`"
+    if answer.get("converting"):
+        return "objects that have not moved to the devices yet will be lost if the disk of the data directory fails"
     if not answer.get("may_fail_known", True):
         return _UNKNOWN_MARGIN
     text = "any one disk may fail" if spare == 1 else f"any {spare} disks may fail at the same time"

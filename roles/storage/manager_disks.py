@@ -32,7 +32,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.local_disks import NODE_ID
 from app.ports.metadata import MetadataStore
-from app.ports.storage import DEVICE_DOWN, DEVICE_UP
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
 from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
@@ -109,10 +109,9 @@ def start(
     copies = partial(metadata_copies, running.config.settings)
     changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression)
     _watch(running, commands, disks, changes.finish_removals, own)
-    if isinstance(storage.chunks, GrownChunkStore):
-        _empty_former_disk(running, placement, store, storage.chunks)
+    is_converting = _empty_former_disk(running, placement, store, storage.chunks)
     status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
-    shown = DiskStatus(status, disks)
+    shown = DiskStatus(status, disks, is_converting)
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
     rehearsal = Rehearsal(commands, own, wide=False)
     rehearse = partial(rehearsal.disks, disks, copies=copies, compression=compression)
@@ -203,14 +202,17 @@ def _watch(
 
 
 def _empty_former_disk(
-    running: WorkerProcess, placement: Callable[[], Placement], store: MetadataStore, chunks: GrownChunkStore
-) -> None:
-    """Move the chunks from before there were disks, at the rate of repair."""
+    running: WorkerProcess, placement: Callable[[], Placement], store: MetadataStore, chunks: ChunkStore
+) -> Callable[[], bool]:
+    """Move the chunks from before there were disks, at the rate of repair. Returns whether some may be left."""
+    if not isinstance(chunks, GrownChunkStore):
+        return bool
     settings, profiles = running.config.settings, ProfileSelector(placement)
     rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000)
     throttle = Throttle(lambda: settings.heal_bytes_per_s, monotonic, gevent.sleep)
     emptier = FormerDiskEmptier(store, chunks.former, rewriter, profiles, throttle)
     running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step)
+    return lambda: not emptier.is_done
 
 
 def _start_census(running: WorkerProcess, store: MetadataStore, find_absent: FindAbsent) -> ChunkCensus:

@@ -140,7 +140,7 @@ class FormerDiskEmptier:
     """Moves all chunks off the former disk, at a limited rate.
 
     A pass moves the open multipart uploads first, so one that is completed meanwhile is found among the versions. Each
-    pass finds what the last one could not move."""
+    pass finds what the last one could not move. `is_done`: a whole pass has left nothing behind."""
 
     def __init__(
         self,
@@ -158,11 +158,21 @@ class FormerDiskEmptier:
         self._after: _Position | None = None
         self._buckets: Mapping[BucketId, Bucket] = {}
         self._uploads: Iterator[Upload] | None = None  # None between passes
+        self._has_left_some = False
+        self.is_done = False
 
     def step(self) -> bool:
         """Handle a page of uploads or versions. False at the end of a pass. Raises StoreError; the next call continues
         after the one that failed."""
+        try:
+            return self._step()
+        except BaseException:
+            self._has_left_some = True
+            raise
+
+    def _step(self) -> bool:
         if self._uploads is None:
+            self._has_left_some = False
             self._buckets = {bucket.bucket_id: bucket for bucket in self._all_buckets()}
             self._uploads = self._all_uploads()
         has_uploads = False
@@ -178,6 +188,7 @@ class FormerDiskEmptier:
                 self._move(self._rewriter.move, version)
         if not page:
             self._after = self._uploads = None
+            self.is_done |= not self._has_left_some
         return bool(page)
 
     def _move(self, move: Callable[[_Stored, int, Callable[[BlobId], bool]], int], stored: _Stored) -> None:
@@ -185,7 +196,8 @@ class FormerDiskEmptier:
         try:
             moved = move(stored, profile, lambda blob_id: self._former.has_many([blob_id])[0])
         except (Missing, Conflict):
-            return  # replaced or deleted meanwhile
+            self._has_left_some = True  # replaced, deleted or appended to meanwhile
+            return
         self._throttle.spend(moved)
 
     def _all_uploads(self) -> Iterator[Upload]:

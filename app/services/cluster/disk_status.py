@@ -1,6 +1,6 @@
 """The status of a single server's disks, and the redundancy of the objects on them."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from app.core.placement.cluster_map import DRAINING, IN
@@ -13,9 +13,11 @@ Gauges = Mapping[str, tuple[str, float]]
 
 
 class DiskStatus:
-    """The status of the layout's only node, with the paths of its disks."""
+    """The status of the layout's only node, with the paths of its disks. `is_converting()`: whether objects from before
+    there were devices may still be only in the data directory."""
 
-    def __init__(self, status: ClusterStatus, disks: DiskDirectories) -> None:
+    def __init__(self, status: ClusterStatus, disks: DiskDirectories, is_converting: Callable[[], bool] = bool) -> None:
+        self._is_converting = is_converting
         self._status = status
         self._disks = disks
 
@@ -23,12 +25,13 @@ class DiskStatus:
         """`redundancy`: full, reduced, critical (the next failure may lose objects), lost, or unknown while
         objects are compared or moved. `restored_percent`, `done_ms`: of the work that makes it full again, None while
         that cannot be told. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy."""
-        told = self._status.redundancy()
+        told = self._redundancy()
         names = ("since_ms", "restored_percent", "done_ms", "disks_may_fail", "data_disks_may_fail", "may_fail_known")
         standard = next((one for one in self._status.profiles() if one["in_force"]), None)
         return {
             "redundancy": told["level"],
             **{name: told[name] for name in names},
+            **({"converting": True} if self._is_converting() else {}),
             "kept_as": "" if standard is None else standard["redundancy"],
             "metadata": self._status.metadata().as_json(),
             "disks": self._rows(),
@@ -44,9 +47,16 @@ class DiskStatus:
             ),
             "zapfs_disk_losses_survived": (
                 "Disks that can fail simultaneously without losing an object or the database; 0 while unknown.",
-                float(self._status.redundancy()["disks_may_fail"]),
+                float(self._redundancy()["disks_may_fail"]),
             ),
         }
+
+    def _redundancy(self) -> Mapping[str, Any]:
+        told = self._status.redundancy()
+        if not self._is_converting():
+            return told
+        level = told["level"] if told["level"] in (CRITICAL, LOST) else UNKNOWN
+        return {**told, "level": level, "disks_may_fail": 0, "data_disks_may_fail": 0, "may_fail_known": True}
 
     def _rows(self) -> list[JsonObject]:
         paths = {device_id: path for path, device_id in self._disks.known().items()}
@@ -93,6 +103,8 @@ def readiness_warning(summary: Mapping[str, Any]) -> str:
     lines = [f"disk {row['path']} is {row['status']}{': ' + row['why'] if row['why'] else ''}" for row in down]
     if summary["redundancy"] in (CRITICAL, LOST):
         lines.append(f"the redundancy of objects is {summary['redundancy']}")
+    if summary.get("converting"):
+        lines.append("objects are still being moved from the data directory to the devices")
     if summary["data_disks_may_fail"]:
         lines += summary["metadata"]["single_points_of_failure"]
     return "; ".join([*lines, *summary["metadata"]["problems"]])

@@ -121,6 +121,22 @@ def test_former_disk_is_emptied_of_the_parts_of_open_uploads(rig: Rig, monkeypat
         assert zapfs.get(b"k") == data
 
 
+def test_former_disk_is_not_done_while_a_chunk_cannot_be_moved(rig: Rig) -> None:
+    zapfs = rig.zapfs
+    rig.put(b"k", payload_of(1, 100_000))
+    old = rig.blobs(b"k")[0].blob_id
+    former: Any = SimpleNamespace(has_many=lambda blob_ids: [blob_id == old for blob_id in blob_ids])
+    profiles: Any = SimpleNamespace(options_for=lambda bucket, _: rig.profiles.options_for(bucket, "COLD"))
+    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, profiles, zapfs.offload, zapfs.sources, GRACE_MS)
+    emptier = FormerDiskEmptier(zapfs.store, former, rewriter, profiles, Throttle(lambda: 0, float, bool))
+    rig.env.stop(*rig.env.placement.homes(old))
+    with pytest.raises(Unavailable):
+        emptier.step()
+    assert (emptier.step(), emptier.is_done) == (False, False)
+    rig.env.start()
+    assert (emptier.step(), emptier.step(), emptier.is_done) == (True, False, True)
+
+
 def test_an_encrypted_object_moves_as_it_is_stored_and_opens_as_before(rig: Rig) -> None:
     zapfs, data = rig.zapfs, payload_of(3, LENGTH)
     wanted = WriteOptions(Attributes(), encryption=parse_encryption_headers({"x-amz-server-side-encryption": "AES256"}))
