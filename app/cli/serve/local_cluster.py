@@ -27,7 +27,7 @@ from app.adapters.galera.programs import has_mariadb
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
 from app.cli.output import print_error, print_line
 from app.cli.serve.local_database import database_command
-from app.config.settings import resolve_settings
+from app.config.settings import ROLES, SETTINGS, SettingsError, resolve_settings, variable_of
 from app.core.limits import MEMBER_PORTS
 from app.runtime.process import die_with_parent
 from roles.control import credentials
@@ -603,6 +603,17 @@ class _StopSignals:
         time.sleep(_STEP_SECONDS)
 
 
+def settings_of_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+    """Role -> additional settings. Nodes do not inherit ZAPFS_ variables, so only ZAPFS_BUCKETS is passed on, and other
+    settings are named in a warning. Raises SettingsError."""
+    passed = variable_of("buckets")
+    buckets = resolve_settings({}, {passed: environment[passed]} if passed in environment else {}).buckets
+    of_nodes = {variable_of(name) for name, setting in SETTINGS.items() if set(setting.metadata["roles"]) & {*ROLES}}
+    if ignored := sorted(environment.keys() & (of_nodes - {passed})):
+        print_error(f"warning: `zapfs cluster` does not pass these variables to its nodes: {', '.join(ignored)}")
+    return {GATEWAY: {"buckets": list(buckets)}} if buckets else {}
+
+
 def run(given: argparse.Namespace) -> int:
     """Run the cluster until a signal. Returns 0 after a stop, 1 with a line on stderr if it could not start."""
     os.umask(0o077)
@@ -612,11 +623,16 @@ def run(given: argparse.Namespace) -> int:
     if min(given.managers, gateways, given.hosts, given.devices, given.workers) < 1:
         print_error("--managers, --gateways, --hosts, --devices and --workers must be 1 or more")
         return 2
+    try:
+        extra = settings_of_environment(os.environ)
+    except SettingsError as error:
+        print_error("; ".join(error.mistakes))
+        return 2
     started = time.monotonic()
     try:
         lock = claim_directory(given.dir.absolute())
         usual_ports = not (given.any_ports or given.port_range)
-        options = PlanOptions(database, usual_ports=usual_ports, ports=given.port_range or _PORTS)
+        options = PlanOptions(database, extra, usual_ports=usual_ports, ports=given.port_range or _PORTS)
         plan = write_plan(given.dir.absolute(), size, options)
     except (CannotStart, OSError) as error:
         print_error(str(error))

@@ -15,6 +15,7 @@ from app.cli.serve.local_cluster import (
     ClusterSize,
     PlanOptions,
     claim_directory,
+    settings_of_environment,
     write_plan,
 )
 from app.config import settings as config_settings
@@ -95,3 +96,14 @@ def test_a_directory_of_somebody_else_or_in_use_is_refused(tmp_path: Path) -> No
     claim_directory(tmp_path / "ours")
     with pytest.raises(CannotStart, match="in use"):
         claim_directory(tmp_path / "ours")
+
+
+def test_gateways_get_the_buckets_of_the_environment(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    environment = {"ZAPFS_BUCKETS": "one, two", "ZAPFS_REGION": "eu", "ZAPFS_SECRET_KEY": "of a client"}
+    made = plan(tmp_path, extra=settings_of_environment(environment))
+    for member in made.members:
+        buckets = config_settings.resolve_settings({}, {}, member.config).buckets
+        assert buckets == (("one", "two") if member.kind == GATEWAY else ())
+    assert capsys.readouterr().err.endswith("to its nodes: ZAPFS_REGION\n")
+    with pytest.raises(config_settings.SettingsError, match="is not a bucket name"):
+        settings_of_environment({"ZAPFS_BUCKETS": "Bad"})
