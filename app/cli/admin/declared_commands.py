@@ -4,6 +4,7 @@ The command reads the files and environment variables that the declaration names
 """
 
 import json
+import math
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -57,11 +58,13 @@ def _read(path: Path) -> bytes:
 
 
 def _without_dates(value: Any) -> Any:
-    """TOML has dates, and JSON has none."""
+    """TOML has dates, and JSON has none. Raises ValueError for inf and nan, which JSON lacks too."""
     if isinstance(value, dict):
         return {key: _without_dates(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_without_dates(item) for item in value]
+    if isinstance(value, float) and not math.isfinite(value):
+        raise ValueError(f"has the value {value}, which no setting accepts")
     return value.isoformat() if isinstance(value, date | time) else value
 
 
@@ -78,13 +81,17 @@ def _resolve(kind: str, entry: dict[str, Any], directory: Path) -> None:
     if source in entry:
         if key in entry:
             raise ValueError(f"set either {key} or {source}, not both")
-        path = directory / Path(str(entry.pop(source))).expanduser()
+        path = _named_file(directory, entry.pop(source))
         try:
             entry[key] = decode_text(_read(path))
         except ValueError as error:
             raise ValueError(f"{path} {error}") from None
     for access_key in _tables(entry.get("keys")) if kind == "user" else ():
         _resolve_secret(access_key, directory)
+
+
+def _named_file(directory: Path, name: object) -> Path:
+    return directory / os.path.expanduser(str(name))
 
 
 def _resolve_secret(key: dict[str, Any], directory: Path) -> None:
@@ -99,8 +106,11 @@ def _resolve_secret(key: dict[str, Any], directory: Path) -> None:
     # Neither value is quoted in an error, because it may be the secret itself.
     where = f"the secret_key_{'env' if file is None else 'file'} of {key.get('access_key', 'a key')}"
     if file is not None:
+        path = _named_file(directory, file)
         try:
-            key["secret_key"] = read_secret_file(directory / Path(str(file)).expanduser(), private=False)
+            key["secret_key"] = read_secret_file(path, private=False)
+        except ValueError as error:
+            raise ValueError(str(error).replace(str(path), where)) from None
         except FileNotFoundError:
             raise ValueError(f"{where} does not exist; a relative path begins at {directory.absolute()}") from None
     elif variable is not None:

@@ -126,9 +126,9 @@ def _write_encryption(session: Session, name: str, _: Any, declared: Any) -> Non
     if not default and "blocked" not in given:
         raise InvalidDeclaration("must be true, false, or a table with kms_key or algorithm")
     rule = {
-        "apply_server_side_encryption_by_default": default or [],
+        **({"apply_server_side_encryption_by_default": default} if default else {}),
         "bucket_key_enabled": given.get("bucket_key", False),
-        "blocked_encryption_types": {"encryption_types": given["blocked"]} if "blocked" in given else [],
+        **({"blocked_encryption_types": {"encryption_types": given["blocked"]}} if "blocked" in given else {}),
     }
     session.write_s3("PutBucketEncryption", name, document_of(ENCRYPTION_GRAMMAR, {"rule": rule}))
 
@@ -230,7 +230,9 @@ def _read_quota(session: Session, name: str) -> Table:
 
 
 def _limits(value: Any) -> dict[str, int]:
-    given = {} if value is False else {"bytes": value} if type(value) in (str, int) else value
+    if value is not False and type(value) not in (str, int, dict):
+        raise InvalidDeclaration('must be a size such as "10 GiB", a table, or false')
+    given = {} if value is False else value if isinstance(value, dict) else {"bytes": value}
     limits = dict(table(given, bytes=(str, int), bytes_per_s=(str, int), objects=int, requests_per_s=int))
     for key, amount in limits.items():
         try:

@@ -110,6 +110,8 @@ def _markup(record: Record, value: Any) -> str:
         if field is None:
             raise unknown_key(key, [_key(each) for each in fields.values()])
         try:
+            if isinstance(given, list) and field.most == 1:  # an empty one would drop a condition, and widen the rule
+                raise InvalidDeclaration("must be one value, not a list")
             items = given if isinstance(given, list) else [given]
             parts += [f"<{field.name}>{_content(field, item)}</{field.name}>" for item in items]
         except InvalidDeclaration as error:
@@ -119,7 +121,8 @@ def _markup(record: Record, value: Any) -> str:
 
 def _content(field: Field, value: Any) -> str:
     if not isinstance(field.shape, Record):
-        return escape(str(value).lower() if isinstance(value, bool) else str(typed(value, str, int)))
+        is_flag = isinstance(value, bool) and _FLAG.search(field.name)
+        return escape(str(value).lower() if is_flag else str(typed(value, str, int)))
     return _markup(field.shape, value)
 
 

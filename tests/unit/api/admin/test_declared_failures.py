@@ -16,7 +16,7 @@ from app.api.admin.endpoints import AdminRequest
 from app.cli.admin.declared_commands import APPLY
 from app.config.settings import Settings, SettingsError, resolve_settings
 from app.core.cluster import Account, ClusterState
-from app.core.errors import Full, WrongDatabase
+from app.core.errors import Full, S3Error, WrongDatabase
 from app.core.model import Bucket
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.iam.iam import DryRunCluster
@@ -81,6 +81,35 @@ def test_failure_stops_the_rest_and_is_reported_and_audited(store: FailingStore,
 
     store.refused = ""
     assert [change.subject for change in applier.apply(request).changes] == ["bucket two", "bucket three"]
+
+
+@pytest.mark.parametrize("condition", [{"prefix": []}, {"tag": []}, {"prefix": False}])
+def test_empty_condition_does_not_make_a_rule_expire_every_object(
+    store: FailingStore, cluster: DryRunCluster, condition: dict[str, Any]
+) -> None:
+    authenticator: Any = SimpleNamespace(record=lambda *_: None)
+    applier = build_applier(Settings(), store, cluster, Sealer(bytes(32), urandom), authenticator, ())
+    call = RequestContext(Caller(ROOT.account_id, "root", "", "", root=True), "", 0, RequestTrace())
+    bucket = {"name": "one", "lifecycle": [{"filter": condition, "expiration": {"days": 1}}]}
+    with pytest.raises(S3Error, match=f"filter: {next(iter(condition))}: must be"):
+        applier.apply(AdminRequest(call, "root", {}, {}, DeclarationShape(state={"bucket": [bucket]})))
+    assert store.names() == []
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ('keys = [{ access_key = "k", secret_key_file = "~hunter2" }]', "secret_key_file of k does not exist"),
+        ('keys = [{ access_key = "k", secret_key_file = "state.toml/hunter2" }]', "of k: Not a directory"),
+        ("tags = { a = nan }", "has the value nan"),
+    ],
+)
+def test_unusable_value_is_named_without_a_secret(tmp_path: Path, line: str, reason: str) -> None:
+    (path := tmp_path / "state.toml").write_text(f'[[user]]\nname = "app"\n{line}')
+    assert APPLY.content is not None
+    with pytest.raises(ValueError, match=reason) as raised:
+        APPLY.content({"declaration": str(path)})
+    assert "hunter2" not in str(raised.value)
 
 
 def test_gateway_creates_buckets_only_in_a_verified_database(store: FailingStore, cluster: DryRunCluster) -> None:
