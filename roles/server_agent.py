@@ -123,11 +123,12 @@ def _serve_availability(
     if running.config.settings.minio_compatibility:
         from roles.admin.minio import serve_availability, server_devices  # most servers do not need it
 
+        reserve_bytes = running.config.settings.disk_reserve_bytes
         serve_availability(
             flask,
             sealer,
             readiness.reason,
-            lambda: server_devices(cluster.state().placement, disks.health(), disks.only_disk()),
+            lambda: server_devices(cluster.state().placement, disks.health(), disks.only_disk(), reserve_bytes),
         )
 
 

@@ -46,13 +46,17 @@ _CACHE_SECONDS: Final = 0.2  # of a worker; health checks need no authentication
 # --- the agent
 
 
-def server_devices(placement: Placement, health: Mapping[str, NodeHealth], summary: Mapping[str, Any]) -> Availability:
-    """The devices of a single server. `summary`: of its disks, as `zapfs admin status` shows it."""
-    if health:
+def server_devices(
+    placement: Placement, health: Mapping[str, NodeHealth], summary: Mapping[str, Any], reserve_bytes: int
+) -> Availability:
+    """The devices of a single server. `summary`: of its only disk, as `zapfs admin status` shows it; empty for a server
+    with devices, whose `health` is empty until their first report."""
+    if not summary:
         return device_availability(placement, health, is_cluster=False)
     (disk,) = summary["disks"]
-    drive = Drive(disk["path"], disk["status"] == DEVICE_UP, disk["bytes_total"], disk["bytes_free"])
-    return Availability(writable=drive.up and drive.bytes_free >= limits.MIB, readable=drive.up, drives=(drive,))
+    free = max(0, disk["bytes_free"] - reserve_bytes)
+    drive = Drive(disk["path"], disk["status"] == DEVICE_UP, disk["bytes_total"], free)
+    return Availability(writable=drive.takes_data, readable=drive.up, drives=(drive,))
 
 
 def cluster_devices(placement: Placement, health: Mapping[str, NodeHealth], node_id: str) -> Availability:

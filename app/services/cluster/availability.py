@@ -3,13 +3,14 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
+from app.core.limits import CHUNK_BYTES_MAX
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, NodeHealth, Placement, Profile
 from app.ports.storage import DEVICE_UP
 
 
 @dataclass(frozen=True, slots=True)
 class Drive:
-    """A device in service. `up`: it is known to work."""
+    """A device in service. `up`: it is known to work. `bytes_free`: without the reserve (disk_reserve_bytes)."""
 
     name: str
     up: bool
@@ -19,6 +20,11 @@ class Drive:
     @property
     def bytes_used(self) -> int:
         return self.bytes_total - self.bytes_free
+
+    @property
+    def takes_data(self) -> bool:
+        """Whether it can store any chunk. A device that uploads have filled keeps a remainder of less than one."""
+        return self.up and self.bytes_free >= CHUNK_BYTES_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,9 +60,11 @@ def device_availability(placement: Placement, health: Mapping[str, NodeHealth], 
     standard = placement.profile_for(STANDARD)
     if standard is None:
         return Availability(drives=tuple(drives.values()))
-    with_space = sum(drives[number].bytes_free > 0 for number in up if placement.devices[number].state == IN)
+    working = [drives[number] for number in up if placement.devices[number].state == IN]
+    # See WriteProgress.has_quorum: a single server lowers its quorum for devices that are down, not for full ones.
+    quorum = standard.quorum if is_cluster else max(standard.needed, min(standard.quorum, len(working)))
     return Availability(
-        writable=with_space >= (standard.quorum if is_cluster else 1),  # see fragments.write_quorum
+        writable=sum(drive.takes_data for drive in working) >= quorum,
         readable=all(_is_readable(placement, placement.profiles[each], up) for each in placement.classes.values()),
         drives=tuple(drives.values()),
         parity=standard.parity,

@@ -8,6 +8,7 @@ from app.api.minio.app import MinioApplication
 from app.api.minio.paths import is_reserved
 from app.api.wsgi import Request
 from app.core.errors import Unavailable
+from app.core.limits import GIB, MIB
 from app.core.placement.cluster_map import DeviceReport, NodeHealth, NodeReport, erasure_coded_profile
 from app.services.cluster.availability import Availability
 from roles.admin.minio import cluster_devices, server_devices
@@ -54,7 +55,7 @@ def test_cluster_needs_a_quorum_of_devices_with_recent_reports(up, writable, rea
     placement = placement_of(erasure_coded_profile(1, "STANDARD", 4, 2), 6)
     health = {
         node: NodeHealth(
-            node, number <= up, 0, NodeReport(node, "file", 0, devices=(DeviceReport(number, "up", 9, 5, 0),))
+            node, number <= up, 0, NodeReport(node, "file", 0, devices=(DeviceReport(number, "up", GIB, GIB, 0),))
         )
         for number, device in placement.devices.items()
         for node in [device.node_id]
@@ -78,10 +79,30 @@ def test_gateway_is_replaceable_only_by_another_that_is_ready(up, unready, expec
 
 @pytest.mark.parametrize(
     ("status", "free", "expected"),
-    [("up", 1 << 30, (True, True)), ("up", 0, (False, True)), ("down", 1 << 30, (False, False))],
+    [("up", GIB, (True, True)), ("up", 257 * MIB, (False, True)), ("down", GIB, (False, False))],
 )
-def test_only_disk_must_work_and_have_space(status, free, expected):
-    found = server_devices(
-        None, {}, {"disks": [{"path": "/d", "status": status, "bytes_total": 1 << 31, "bytes_free": free}]}
-    )
+def test_only_disk_must_work_and_have_space_beyond_the_reserve(status, free, expected):
+    disk = {"path": "/d", "status": status, "bytes_total": 2 * GIB, "bytes_free": free}
+    found = server_devices(None, {}, {"disks": [disk]}, 256 * MIB)
     assert (found.writable, found.readable) == expected
+
+
+@pytest.mark.parametrize(
+    ("disks", "writable"),
+    [
+        ("up up up full", True),
+        ("up up down down", True),
+        ("up up full full", False),
+        ("up up full down", False),
+        ("up down down down", False),
+        ("", False),  # before the first report
+    ],
+)
+def test_server_is_writable_only_if_its_disks_can_store_an_object(disks, writable):
+    placement = placement_of(erasure_coded_profile(1, "STANDARD", 2, 2), 4)
+    devices = tuple(
+        DeviceReport(number, "down" if disk == "down" else "up", GIB, 100 if disk == "full" else GIB, 0)
+        for number, disk in zip(placement.devices, disks.split(), strict=False)
+    )
+    health = {"server": NodeHealth("server", True, 0, NodeReport("server", "file", 0, devices=devices))}
+    assert server_devices(placement, health if devices else {}, {}, 0).writable is writable
