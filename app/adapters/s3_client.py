@@ -25,7 +25,28 @@ def _isolated_session() -> Any:
     defaults |= {"config_file": os.devnull, "credentials_file": os.devnull}
     # Each entry is (key in the file, environment variable, default, converter).
     variables = {name: (None, None, default, None) for name, default in defaults.items()}
-    return boto3.Session(botocore_session=Session(variables))
+    session = Session(variables)
+    session.register_component("data_loader", _model_loader())
+    return boto3.Session(botocore_session=session)
+
+
+def _model_loader() -> Any:
+    """Adds MinIO's ExpiredObjectAllVersions to the description of S3. boto3 silently drops elements that it does not
+    know, so rules that are read and put again would lose it."""
+    from botocore.loaders import Loader
+
+    loader = Loader()
+    load = loader.load_service_model
+
+    def load_service_model(service_name: str, type_name: str, api_version: str | None = None) -> Any:
+        model = load(service_name, type_name, api_version)
+        if (service_name, type_name) == ("s3", "service-2"):
+            members = model["shapes"]["LifecycleExpiration"]["members"]
+            members["ExpiredObjectAllVersions"] = members["ExpiredObjectDeleteMarker"]  # also a flag
+        return model
+
+    loader.load_service_model = load_service_model
+    return loader
 
 
 class S3Clients:

@@ -1,12 +1,15 @@
 """Lifecycle rules in a form: what comes back is what was typed, and a refusal stands at the field that mends it."""
 
 from datetime import UTC, datetime
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from app.adapters.s3_client import S3Clients
 from app.api.admin.console.buckets import lifecycle_rules
 from app.api.admin.console.buckets.bucket_fields import WrongField
+from app.ports.nodes import NodeAddress
 
 FULL: dict[str, Any] = {
     "ID": "all & more",
@@ -81,3 +84,20 @@ def test_rules_are_told_in_words():
     assert lifecycle_rules.deeds(FULL)[-1] == "delete noncurrent versions after 9 days, except the newest 2"
     assert lifecycle_rules.sentence({"Rules": [rule(Expiration={"Days": 3})]}) == "All objects: delete after 3 days."
     assert lifecycle_rules.sentence({"Rules": [{**FULL, "Status": "Disabled"}]}) == lifecycle_rules.sentence({})
+
+
+def test_expiration_of_all_versions_is_shown_and_stored_again():
+    expiration = b"<Expiration><Days>7</Days><ExpiredObjectAllVersions>true</ExpiredObjectAllVersions></Expiration>"
+    stored = b"<LifecycleConfiguration><Rule><Status>Enabled</Status>%s</Rule></LifecycleConfiguration>" % expiration
+    sent = []
+
+    def send(address, method, target, headers, body):
+        sent.append(body)
+        return SimpleNamespace(status=200, headers={}, stream=lambda: [stored if method == "GET" else b""])
+
+    client = S3Clients(SimpleNamespace(send=send), "us-east-1").client(NodeAddress("http://127.0.0.1"), "key", "secret")
+    (found,) = client.get_bucket_lifecycle_configuration(Bucket="bucket")["Rules"]
+    assert lifecycle_rules.deeds(found) == ["permanently delete all versions when the current version is 7 days old"]
+    assert not lifecycle_rules.fits_form(found)
+    client.put_bucket_lifecycle_configuration(Bucket="bucket", LifecycleConfiguration={"Rules": [found]})
+    assert expiration in sent[-1]

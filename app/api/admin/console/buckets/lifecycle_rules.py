@@ -220,6 +220,8 @@ def deeds(rule: Rule) -> list[str]:
         tell(key, days=move.get("Days"), date=_date(move.get("Date")), name=move["StorageClass"])
     if expiration.get("ExpiredObjectDeleteMarker"):
         tell("markers_removed")
+    elif expiration.get("ExpiredObjectAllVersions"):
+        tell("all_deleted", days=expiration["Days"])
     elif expiration:
         key = "deleted" if "Days" in expiration else "deleted_on"
         tell(key, days=expiration.get("Days"), date=_date(expiration.get("Date")))
