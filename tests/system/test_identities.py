@@ -77,6 +77,9 @@ def test_what_no_policy_allows_a_user_may_not(served):
     with pytest.raises(ClientError, match="AccessDenied"):
         served.client(keys).create_bucket(Bucket="not-by-a-reader")
     assert json.loads(served.admin("group", "show", "readers", "--account", "team", "--json"))["members"] == ["new"]
+    for verb in ("disable", "enable"):
+        group = json.loads(served.admin("group", verb, "readers", "--account", "team", "--json"))
+        assert group["disabled"] is (verb == "disable")
 
 
 def administer(served: Server, keys: Credentials, method: str, path: str) -> int:

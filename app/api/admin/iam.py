@@ -301,13 +301,14 @@ class UserShape(Shape):
 
 
 class GroupShape(Shape):
-    """A group and its members."""
+    """A group and its members. `disabled`: its members are denied everything."""
 
     name: str
     arn: str
     group_id: str
     path: str
     created: str
+    disabled: bool
     members: list[str]
     inline_policies: list[str]
     attached_policies: list[str]
@@ -479,6 +480,7 @@ def _group_shape(account: Account, group: Group) -> GroupShape:
         group_id=group.unique_id,
         path=group.path,
         created=iso_time_or_empty(group.created_ms),
+        disabled=group.disabled,
         members=sorted(user.name for user in account.users.values() if group.name in user.groups),
         inline_policies=sorted(group.inline),
         attached_policies=list(group.attached),
@@ -557,6 +559,7 @@ class UserChangeShape(Shape):
 class GroupChangeShape(Shape):
     """Changes to a group. Omitted fields are unchanged."""
 
+    disabled: bool | None = None
     new_name: str | None = None
     new_path: str | None = None
 
@@ -702,6 +705,8 @@ def _change_endpoints(iam: Iam) -> list[Endpoint]:
         return _rename_entity(iam, request, "user", body.new_username, body.new_path)
 
     def change_group(request: AdminRequest) -> Shape:
+        if request.body.disabled is not None:
+            iam.set_group_disabled(entity_of_path(request, "group"), request.body.disabled)
         return _rename_entity(iam, request, "group", request.body.new_name, request.body.new_path)
 
     def change_role(request: AdminRequest) -> Shape:

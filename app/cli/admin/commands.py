@@ -286,7 +286,7 @@ KEY_COMMANDS: Final[Mapping[str, AdminCommand]] = {
 
 _COLUMNS: Final[Mapping[str, tuple[str, ...]]] = {
     "users": ("username", "path", "groups", "attached_policies", "inline_policies", "disabled", "created"),
-    "groups": ("name", "path", "members", "attached_policies", "inline_policies", "created"),
+    "groups": ("name", "path", "members", "attached_policies", "inline_policies", "disabled", "created"),
     "roles": ("name", "path", "attached_policies", "inline_policies", "session_seconds_max", "created"),
 }
 
@@ -427,6 +427,16 @@ IDENTITY_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
             "name",
             options=("to", "path"),
             content=_group_change,
+        ),
+        "disable": account_command(
+            "disable a group; its members are denied everything",
+            "PATCH",
+            "/v1/iam/groups/{name}",
+            "name",
+            content=fixed_body(disabled=True),
+        ),
+        "enable": account_command(
+            "enable a disabled group", "PATCH", "/v1/iam/groups/{name}", "name", content=fixed_body(disabled=False)
         ),
         "add-user": account_command("add a user to a group", "PUT", _MEMBER, "name", "user"),
         "remove-user": account_command("remove a user from a group", "DELETE", _MEMBER, "name", "user"),

@@ -53,8 +53,8 @@ from app.core.cluster import (
     apply,
     entity_arn,
 )
-from app.core.cluster.commands import SeedAccount, SeedEntity, SeedKey
-from app.core.cluster.state import ENTITY_FIELDS, NO_LIMITS, SCOPE_ACCOUNT, Scope
+from app.core.cluster.commands import SeedAccount, SeedEntity, SeedKey, SetGroupDisabled
+from app.core.cluster.state import ENTITY_FIELDS, MINIO_IDENTITIES, NO_LIMITS, SCOPE_ACCOUNT, Scope
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import document as policy_document
 from app.services.auth.principals import PrincipalTranslator
@@ -251,6 +251,12 @@ class Iam:
         """Disable or enable an account or a user, with all access keys and sessions. Raises DeleteConflict for the
         operator's account."""
         self._commands.submit(lambda command_id: SetDisabled(command_id, holder, disabled))
+
+    def set_group_disabled(self, who: Who, disabled: bool) -> None:
+        """The members of a disabled group are denied everything. Raises UpgradeInProgress."""
+        if self._commands.cluster.state().written_formats < MINIO_IDENTITIES:
+            raise CommandRefused("UpgradeInProgress", "Some nodes of the cluster run an earlier release. Upgrade them.")
+        self._commands.submit(lambda command_id: SetGroupDisabled(command_id, who, disabled))
 
     def set_member(self, account: str, group: str, user: str, member: bool) -> None:
         """Add a user to a group, or remove it."""

@@ -188,7 +188,7 @@ class MinioIdentities:
         if isinstance(entity, User):
             self._iam.set_disabled(Holder(self._name, entity.name), disabled)
         else:
-            self._submit(lambda command_id: commands.SetGroupDisabled(command_id, self._who(entity), disabled))
+            self._iam.set_group_disabled(self._who(entity), disabled)
 
     def remove_user(self, user: User) -> None:
         """Delete a service account, or a user with everything that belongs to it."""
@@ -269,6 +269,9 @@ class MinioIdentities:
     def put_policy(self, name: str, document: object) -> None:
         """Create or replace a policy."""
         NAME_RULES["policy"].check("The policy name", name)
+        if name not in BUILT_IN and name not in self.account.policies and name.lower() in map(str.lower, BUILT_IN):
+            # The built-in policy could not be attached afterwards.
+            raise CommandRefused("EntityAlreadyExists", f"The name {name} differs only in case from a built-in one.")
         if not document:
             raise CommandRefused("MalformedPolicyDocument", "The policy has no statement.")
         translated, old, now_ms = translate(document), self.account.policies.get(name), self._submitter.now_ms()

@@ -160,6 +160,13 @@ def test_disabled_group_denies_its_members_everything(admin):
         assert allowed(admin, "ann") == actions
 
 
+def test_policy_cannot_take_the_name_of_a_built_in_one_in_another_case(admin):
+    document = {"Version": "2012-10-17", "Statement": [statement([READ])]}
+    assert admin.call("PUT add-canned-policy", name="WriteOnly", plain=document).status == 409
+    admin.add_user("ann")
+    admin.ok(ATTACH, sealed={"user": "ann", "policies": ["writeonly"]})
+
+
 def test_policy_is_shown_as_written_and_evaluated_as_at_minio(admin):
     statements = statement(["s3:*"]), statement([READ], effect="Deny")
     admin.add_user("ann", *statements)
