@@ -4,15 +4,20 @@ Use cases learn of the setting from `RequestContext.minio`.
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from hashlib import sha256
 from typing import Final
 
 from app.api.s3.request import Handler, S3Request
 from app.api.wsgi import Response
-from app.core.errors import Missing
+from app.core.errors import Missing, S3Error
 from app.core.s3.operations import not_implemented
 from app.core.s3.replication import REPLICA_HEADER
 from app.ports.metadata import MetadataStore
 
+_EXACT_KEY_NOTES: Final = "exact-key/"
+_CREATING: Final = ("PutObject", "CopyObject", "CreateMultipartUpload", "RenameObject")
 _SNOWBALL_HEADER: Final = "x-amz-meta-snowball-auto-extract"
 _UNSUPPORTED_HEADERS: Final = {
     "x-minio-extract": "Reading inside a ZIP archive is not supported. Download the archive instead.",
@@ -48,17 +53,23 @@ class MinioDialect:
             resolve: Callable[[str, bytes], bytes] | None = None
             # The console and other ZapFS servers name stored keys exactly.
             if not request.http.of_console and REPLICA_HEADER not in request.headers:
-                resolve = self._resolve_key
-                if operation.key.startswith(b"/"):
+                resolve = partial(self._resolve_key, may_remove=request.http.method not in ("GET", "HEAD"))
+                if operation.key.startswith(b"/") and not self._names_stored_upload(request):
                     operation = operation._replace(key=resolve(operation.bucket, operation.key))
+            elif request.http.of_console and operation.name in _CREATING:
+                self._refuse_new_slash(operation.bucket, operation.key)
             call = request.call._replace(minio=True)
             return handler(request._replace(operation=operation, call=call, resolve_key=resolve))
 
         return handle
 
-    def _resolve_key(self, bucket: str, key: bytes) -> bytes:
+    def _resolve_key(self, bucket: str, key: bytes, *, may_remove: bool) -> bytes:
         """The key without its leading slashes, unless it is stored with them. Such a key was written without the
-        setting, and a request for it must not read or delete another object."""
+        setting, and a request for it must not read or delete another object.
+
+        Nor must a repeated deletion, which finds the key gone. If the other object exists, a note therefore keeps the
+        two keys distinct.
+        """
         stripped = key.lstrip(b"/")
         if stripped in (key, b""):
             return key
@@ -66,7 +77,30 @@ class MinioDialect:
             bucket_id = self._store.bucket_get(bucket).bucket_id
         except Missing:
             return stripped
-        return key if self._store.versions_scan(bucket_id, key, None, key + b"\0", 1) else stripped
+        # The key is read before the note, which a concurrent deletion writes first.
+        is_stored = self._is_stored(bucket_id, key)
+        note = _EXACT_KEY_NOTES + sha256(bucket_id + key).hexdigest()
+        with suppress(Missing):
+            self._store.note_get(note)
+            return key
+        if is_stored and may_remove and self._is_stored(bucket_id, stripped):
+            self._store.note_put(note, b"{}")
+        return key if is_stored else stripped
+
+    def _refuse_new_slash(self, bucket: str, key: bytes) -> None:
+        """Clients would get a new `/a` in place of `a`, although the policies for `a` were not applied to it."""
+        if self._resolve_key(bucket, key, may_remove=False) != key:
+            raise S3Error("InvalidArgument", "With minio_compatibility, a new key cannot begin with a slash.")
+
+    def _is_stored(self, bucket_id: bytes, key: bytes) -> bool:
+        return bool(self._store.versions_scan(bucket_id, key, None, key + b"\0", 1))
+
+    def _names_stored_upload(self, request: S3Request) -> bool:
+        """Whether the request continues an upload that was begun under exactly its key."""
+        if text := request.parameters.get("uploadId"):
+            with suppress(Missing, ValueError):  # the handler reports an unknown upload, or one of another bucket
+                return self._store.upload_get(bytes.fromhex(text)).key == request.operation.key
+        return False
 
 
 def _refuse_unsupported(request: S3Request) -> None:

@@ -8,21 +8,23 @@ import json
 from hashlib import sha256
 from typing import Any, Final
 
+from app.core.errors import S3Error
 from app.core.policy import minio
-from app.core.policy.conditions import parse_pattern
-from app.core.policy.document import S3_ACTIONS, malformed_policy
+from app.core.policy.conditions import Condition, parse_operator, parse_pattern
+from app.core.policy.document import BUCKET_POLICY, S3_ACTIONS, malformed_policy, parse_policy
 from app.core.typed_text import parse_json
 
 _MINIO_ACTIONS: Final = ("s3:headbucket", "s3:listenbucketnotification", "s3:listennotification")
 _EVERYONE: Final = ("*", {"AWS": "*"}, {"AWS": ["*"]})
 
 
-def effective_policy(text: str) -> str:
+def effective_policy(text: str, replaced: bytes = b"") -> str:
     """The policy that has, under AWS's rules, the effect that `text` has at MinIO: statements for everyone apply to
     anonymous requests only. Raises MalformedPolicy, also if part of the policy has no equivalent.
 
     MinIO has no principals other than everyone. A policy that names one was therefore written for AWS's rules, and
-    only its grants to everyone are narrowed.
+    only its grants to everyone are narrowed. The same holds if `replaced`, the policy in effect, has a Deny that binds
+    everyone: `mc anonymous` puts such a statement back, and must not weaken it.
     """
     try:
         document = parse_json(text)
@@ -32,17 +34,34 @@ def effective_policy(text: str) -> str:
     statements: list[Any] = found if isinstance(found, list) else [found]
     if not statements or not all(isinstance(statement, dict) for statement in statements):
         return text  # the parser of policies names the fault
-    names_principals = any(statement.get("Principal") not in _EVERYONE for statement in statements)
+    keeps_denials = _denies_everyone(replaced) or any(each.get("Principal") not in _EVERYONE for each in statements)
     kept: list[minio.Json] = []
     for_everyone: list[minio.Json] = []
     for statement in statements:
         is_minios = statement.get("Principal") in _EVERYONE and (
-            statement.get("Effect") == "Allow" or not names_principals
+            statement.get("Effect") == "Allow" or not keeps_denials
         )
         (for_everyone if is_minios else kept).append(statement)
     if not for_everyone:
         return text
     return minio.policy_text([*kept, *_translate({**document, "Statement": for_everyone})])
+
+
+def _denies_everyone(stored: bytes) -> bool:
+    """Whether a stored policy has a Deny for everyone that is not limited to anonymous requests."""
+    try:
+        statements = parse_policy(stored.decode(), BUCKET_POLICY).statements if stored else ()
+    except (S3Error, UnicodeDecodeError):
+        return True  # unknown; an unreadable policy must remain replaceable
+    return any(
+        not each.allows and each.audience and each.audience.everybody and not any(map(_is_anonymous, each.conditions))
+        for each in statements
+    )
+
+
+def _is_anonymous(condition: Condition) -> bool:
+    wanted = parse_operator("StringEquals"), "aws:principaltype", ("Anonymous",)
+    return (condition.operator, condition.key.lower(), condition.values) == wanted
 
 
 def _translate(document: dict[str, Any]) -> list[minio.Json]:

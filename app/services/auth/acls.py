@@ -405,7 +405,7 @@ class BucketPolicies:
         if call.minio:
             from app.core.policy import minio_buckets  # most servers do not need it
 
-            effective = minio_buckets.effective_policy(text)
+            effective = minio_buckets.effective_policy(text, bucket.configs.get(acl.POLICY_CONFIG, b""))
         policy = parse_policy(effective, BUCKET_POLICY)
         check_bucket_policy(policy, bucket.name)
         document = self._principals.names_to_ids(effective).encode()

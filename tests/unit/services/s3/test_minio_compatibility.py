@@ -3,6 +3,7 @@
 import json
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +13,7 @@ from app.api.s3.website import CorsHandler
 from app.api.wsgi import Request
 from app.config.settings import resolve_settings
 from app.core.errors import CommandRefused, S3Error
+from app.core.model import Upload
 from app.core.policy.document import BUCKET_POLICY, PolicyRequest, parse_policy
 from app.core.policy.evaluation import decide
 from app.core.policy.minio_buckets import effective_policy
@@ -93,6 +95,15 @@ class TestBucketPolicies:
         server.store.bucket_amend(bucket_id, lambda each: replace(each, configs={**each.configs, "policy": other}))
         assert policies.get(minio_call(server), BUCKET) == other
 
+    @pytest.mark.parametrize("was_minios", [False, True])
+    def test_denial_that_is_put_back_binds_the_same_callers(self, server, policies, was_minios):
+        denial = PUBLIC | {"Effect": "Deny", "Action": "s3:DeleteObject"}
+        policies.put(server.call()._replace(minio=was_minios), BUCKET, text(denial).encode, lock_out=False)
+        for _ in range(2):
+            policies.put(minio_call(server), BUCKET, text(denial, PUBLIC).encode, lock_out=False)
+            bucket = server.store.bucket_get("bucket")
+            assert server.guard.is_allowed(server.call(), bucket, "s3:DeleteObject", b"a") is was_minios
+
     def test_policy_that_names_a_principal_keeps_its_denials_for_everyone(self):
         named, denial = PUBLIC | {"Principal": {"AWS": user_arn("mia")}}, PUBLIC | {"Effect": "Deny"}
         assert json.loads(effective_policy(text(named, denial, PUBLIC)))["Statement"][:2] == [named, denial]
@@ -160,15 +171,43 @@ class TestAssumeRole:
             env.sessions.own_session(env.call("AKIAMIA"), SessionOptions(policy=policy))
 
 
+def resolved_key(server, key, headers=None, **parameters):
+    handler = MinioDialect(server.store).around({"DeleteObject": lambda request: request.operation.key})["DeleteObject"]
+    http = Request("DELETE", "/", headers or {}, None, "", False)
+    return handler(S3Request(http, Operation("DeleteObject", "bucket", key, parameters), server.call(), None, None))
+
+
 @pytest.mark.parametrize(
     ("key", "headers", "resolved"),
     [(b"//new", {}, b"new"), (b"/stored", {}, b"/stored"), (b"/", {}, b"/"), (b"/new", {REPLICA_HEADER: "x"}, b"/new")],
 )
 def test_leading_slash_is_kept_for_a_stored_key_and_for_a_replica(server, key, headers, resolved):
     server.put(b"/stored", b"")
-    handler = MinioDialect(server.store).around({"DeleteObject": lambda request: request.operation.key})["DeleteObject"]
-    http = Request("DELETE", "/", headers, None, "", False)
-    assert handler(S3Request(http, Operation("DeleteObject", "bucket", key, {}), server.call(), None, None)) == resolved
+    assert resolved_key(server, key, headers) == resolved
+
+
+def test_repeated_deletion_of_a_key_with_a_leading_slash_keeps_the_key_without_it(server):
+    server.stack(b"a", b"kept")
+    (version,) = server.stack(b"/a", b"deleted")
+    server.remove(resolved_key(server, b"/a"), version)
+    assert resolved_key(server, b"/a") == b"/a"
+
+
+def test_console_replaces_but_does_not_create_a_key_with_a_leading_slash(server):
+    server.put(b"/stored", b"")
+    handler = MinioDialect(server.store).around({"PutObject": lambda request: request.operation.key})["PutObject"]
+
+    def put(key):
+        http = SimpleNamespace(method="PUT", headers={}, of_console=True)
+        return handler(S3Request(http, Operation("PutObject", "bucket", key, {}), server.call(), None, None))
+
+    assert (put(b"/stored"), put(b"new"), refused(put, b"/new")) == (b"/stored", b"new", "InvalidArgument")
+
+
+def test_upload_that_was_begun_with_a_leading_slash_continues_under_that_key(server):
+    upload = Upload(bytes(16), server.store.bucket_get("bucket").bucket_id, b"/a", "", 0)
+    server.store.upload_create(upload)
+    assert [resolved_key(server, b"/a", uploadId=each * 32) for each in "01"] == [b"/a", b"a"]
 
 
 def test_filtered_bucket_list_has_full_pages(server):
