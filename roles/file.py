@@ -6,6 +6,8 @@ which devices are out.
 
 from collections.abc import Callable
 
+import gevent
+
 from app.adapters.cluster.local import StateFileFollower
 from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
 from app.core import limits
@@ -29,6 +31,8 @@ def build(config: InheritedConfig) -> Application:
     opened: dict[str, LocalDevice] = {}
     state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(stores.open_devices(running, cluster_id)))
     state.step()
+    # A worker that accepted connections before its devices are open would fail requests that the others could serve.
+    gevent.wait([device.checked for device in opened.values()], limits.BLOB_STALL_SECONDS_MAX)
     running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step)
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)

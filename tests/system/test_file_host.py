@@ -69,6 +69,11 @@ def test_what_was_acknowledged_survives_a_kill_in_the_middle_of_many_puts(host: 
         store.read_fragment(name_of(99).blob_id)
 
 
+def test_new_worker_opens_its_devices_before_it_accepts_a_request(host: BlobHost) -> None:
+    host.kill()
+    assert "not opened yet" not in (host.start().data / "log").read_text()
+
+
 def half_a_put(host: BlobHost, number: int) -> socket.socket:
     """A connection that has sent half of a fragment and sends no more."""
     name, body = name_of(number), payload_of(number, MIB)

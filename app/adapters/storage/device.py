@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import gevent
-from gevent.event import AsyncResult
+from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
 
 from app.adapters.storage import recovery, segments
@@ -106,13 +106,14 @@ class IsolatedDevice:
     """app.ports.storage.LocalDevice on a directory. Down until the first `check_health` has opened it.
 
     `owner`: the cluster id and node id the device is claimed for. `clock`: monotonic seconds. `found_id`: the
-    device that the last check found at `root`, "" for none.
+    device that the last check found at `root`, "" for none. `checked`: set once the first check has ended.
     """
 
     def __init__(self, device_id: str, device: DeviceFiles, owner: tuple[str, str], clock: Callable[[], float]) -> None:
         self.device_id = device_id
         self.root = device.root
         self.found_id = ""
+        self.checked = Event()
         self._device = device
         self._owner = owner
         self.clock = clock
@@ -200,6 +201,7 @@ class IsolatedDevice:
             self._health = DeviceHealth(DEVICE_UP, self._health.errors)
         finally:
             self._checking.release()
+            self.checked.set()
 
     def move_to(self, root: Path, found_id: str) -> None:
         """Look for the device at another path from now on. `found_id`: what is known to be there."""
