@@ -7,7 +7,7 @@ reported as healed only when there is no reason against it; the reasons are list
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, SetDeviceState
 from app.core.cluster.key_deletion import key_deletion_warning
@@ -63,6 +63,9 @@ _EVERYTHING = "all"  # the subject of the history that stands for all profiles
 _REDUNDANCY = ("full", "reduced", "critical", "lost", "unswept")
 
 
+CONVERTING: Final = "objects are still being moved from the data directory to the devices"
+
+
 class ClusterStatus:
     """The status of the cluster, as values for JSON and as metrics. Nothing here blocks."""
 
@@ -82,6 +85,8 @@ class ClusterStatus:
         self._now_ms = now_ms
         self._managers = managers
         self._copies = copies
+        self.is_converting: Callable[[], bool] = bool
+        """Whether a server's objects from before it had devices may still be only in its data directory."""
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
         self._seen = (0, 0, 0)  # an epoch, when its status was first read here, and the groups pending then
@@ -94,7 +99,7 @@ class ClusterStatus:
         up, and no transition is in flight."""
         state, health = self._cluster.state(), self._heartbeats.health()
         placement = state.placement
-        reasons = list(_reasons_not_healed(placement, health))
+        reasons = [*_reasons_not_healed(placement, health), *([CONVERTING] if self.is_converting() else [])]
         releases = node_releases(placement, health, self._managers())
         mixed, metadata = describe_mixed(releases), self.metadata()
         deletions = "" if self._copies else key_deletion_warning(state, self._now_ms())  # a server adds it itself
@@ -125,7 +130,8 @@ class ClusterStatus:
 
     def is_healed(self) -> bool:
         """Whether everything is known to be fully redundant."""
-        return not any(_reasons_not_healed(self._cluster.state().placement, self._heartbeats.health()))
+        reasons = _reasons_not_healed(self._cluster.state().placement, self._heartbeats.health())
+        return not (any(reasons) or self.is_converting())
 
     def observe(self) -> None:
         """Remember since when the redundancy is not full. To be called every few seconds."""
@@ -179,7 +185,7 @@ class ClusterStatus:
             settled = healed or (conditions.reported and not (counts.unswept or placement.previous))
             found[str(number)] = redundancy_of(counts, Margin(*layout), conditions, settled=settled)
         level = min((one.level for one in found.values()), key=LEVELS.index, default=UNKNOWN)
-        margins = [one.margin for one in found.values()]
+        margins = [Margin(0, 0)] if self.is_converting() else [one.margin for one in found.values()]
         margin = smallest(margins) if None not in margins or (0, 0) in margins else None
         waiting = sum(one.waiting for one in found.values() if (one.level == UNKNOWN) == (level == UNKNOWN))
         level = UNKNOWN if level == FULL and not healed else level

@@ -1,11 +1,11 @@
 """The status of a single server's disks, and the redundancy of the objects on them."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from app.core.placement.cluster_map import DRAINING, IN
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DiskDirectories
-from app.services.cluster.admin import ClusterStatus, JsonObject
+from app.services.cluster.admin import CONVERTING, ClusterStatus, JsonObject
 from app.services.cluster.metadata_status import MetadataStatus
 from app.services.cluster.redundancy_history import CRITICAL, FULL, LOST, UNKNOWN
 
@@ -13,11 +13,9 @@ Gauges = Mapping[str, tuple[str, float]]
 
 
 class DiskStatus:
-    """The status of the layout's only node, with the paths of its disks. `is_converting()`: whether objects from before
-    there were devices may still be only in the data directory."""
+    """The status of the layout's only node, with the paths of its disks."""
 
-    def __init__(self, status: ClusterStatus, disks: DiskDirectories, is_converting: Callable[[], bool] = bool) -> None:
-        self._is_converting = is_converting
+    def __init__(self, status: ClusterStatus, disks: DiskDirectories) -> None:
         self._status = status
         self._disks = disks
 
@@ -25,13 +23,13 @@ class DiskStatus:
         """`redundancy`: full, reduced, critical (the next failure may lose objects), lost, or unknown while
         objects are compared or moved. `restored_percent`, `done_ms`: of the work that makes it full again, None while
         that cannot be told. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy."""
-        told = self._redundancy()
+        told = self._status.redundancy()
         names = ("since_ms", "restored_percent", "done_ms", "disks_may_fail", "data_disks_may_fail", "may_fail_known")
         standard = next((one for one in self._status.profiles() if one["in_force"]), None)
         return {
             "redundancy": told["level"],
             **{name: told[name] for name in names},
-            **({"converting": True} if self._is_converting() else {}),
+            **({"converting": True} if self._status.is_converting() else {}),
             "kept_as": "" if standard is None else standard["redundancy"],
             "metadata": self._status.metadata().as_json(),
             "disks": self._rows(),
@@ -47,16 +45,9 @@ class DiskStatus:
             ),
             "zapfs_disk_losses_survived": (
                 "Disks that can fail simultaneously without losing an object or the database; 0 while unknown.",
-                float(self._redundancy()["disks_may_fail"]),
+                float(self._status.redundancy()["disks_may_fail"]),
             ),
         }
-
-    def _redundancy(self) -> Mapping[str, Any]:
-        told = self._status.redundancy()
-        if not self._is_converting():
-            return told
-        level = told["level"] if told["level"] in (CRITICAL, LOST) else UNKNOWN
-        return {**told, "level": level, "disks_may_fail": 0, "data_disks_may_fail": 0, "may_fail_known": True}
 
     def _rows(self) -> list[JsonObject]:
         paths = {device_id: path for path, device_id in self._disks.known().items()}
@@ -104,7 +95,7 @@ def readiness_warning(summary: Mapping[str, Any]) -> str:
     if summary["redundancy"] in (CRITICAL, LOST):
         lines.append(f"the redundancy of objects is {summary['redundancy']}")
     if summary.get("converting"):
-        lines.append("objects are still being moved from the data directory to the devices")
+        lines.append(CONVERTING)
     if summary["data_disks_may_fail"]:
         lines += summary["metadata"]["single_points_of_failure"]
     return "; ".join([*lines, *summary["metadata"]["problems"]])

@@ -7,6 +7,7 @@ import re
 import threading
 import time
 from collections.abc import Iterator, Mapping
+from types import SimpleNamespace
 
 import pytest
 from werkzeug.serving import make_server
@@ -15,7 +16,7 @@ from app.adapters.cluster.local import StateFileWriter
 from app.api.admin import cluster
 from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
 from app.cli import main
-from app.cli.output import format_size
+from app.cli.output import format_disks, format_size
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
 from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
 from app.core.placement.cluster_map import (
@@ -28,6 +29,7 @@ from app.core.placement.cluster_map import (
 )
 from app.services.auth.authentication import CredentialStore
 from app.services.cluster.admin import ClusterChanges, ClusterStatus
+from app.services.cluster.disk_status import DiskStatus, readiness_warning
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
 from roles.control import credentials
@@ -174,6 +176,21 @@ def test_adding_what_waits_can_be_repeated_and_brings_back_nothing_that_was_drai
     assert rig("add-devices", "--waiting") == "nothing changed\n"
     assert rig.json("status")["devices"]["draining"] == 1
     assert "the selection contains no device that is waiting or draining or out" in rig.refused("add-devices", "file-2")
+
+
+@pytest.mark.parametrize("is_converting", [True, False])
+def test_no_redundancy_is_claimed_while_objects_are_in_the_data_directory(rig, is_converting):
+    rig.register(1, 2, 3)
+    rig("add-devices", "--waiting")
+    rig.settle()
+    rig.status.is_converting = lambda: is_converting
+    disks = DiskStatus(rig.status, SimpleNamespace(known=dict)).summary()
+    assert rig.status.summary()["healed"] != is_converting
+    assert (disks["redundancy"], disks["data_disks_may_fail"] > 0) == (
+        ("unknown", False) if is_converting else ("full", True)
+    )
+    assert ("being moved" in readiness_warning(disks)) == is_converting
+    assert ("have not moved" in format_disks({**disks, "metadata": None})[1]) == is_converting
 
 
 def test_nothing_short_unswept_moving_or_down_is_called_healed(rig):
