@@ -6,8 +6,6 @@ from collections.abc import Callable
 from functools import cache
 from typing import NamedTuple
 
-from flask import Flask
-
 from app.adapters.cluster.local import CommandSocketClient, StateFileFollower
 from app.adapters.kms.local import Sealer, SessionTokens
 from app.adapters.shared_counters import FileReadTracker
@@ -19,7 +17,7 @@ from app.api.s3.app import Middleware, MinioApis, S3Application, S3UseCases, ope
 from app.api.s3.request import Handler, HandlerTable, RequestRecord
 from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
-from app.core import checksums, limits
+from app.core import limits
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.operations import LISTEN
 from app.ports.cluster import Cluster
@@ -70,8 +68,6 @@ from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
 from roles.storage import declared_buckets, server_disks, stores
 
 RemotesOf = Callable[[], Remotes]
-
-checksums.hasher("CRC64NVME")  # loads its library, before the fork: all workers share it, and no upload waits for it
 
 
 class S3Deps(NamedTuple):
@@ -132,10 +128,8 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
             _minio_apis(running, deps, sealer, callers),
         ),
     )
-    # gunicorn serves a Flask application, but S3 does not use Flask's routing: it would cost more than S3's own work.
-    flask = Flask("zapfs", static_folder=None)
-    flask.wsgi_app = door  # type: ignore[assignment, method-assign]
-    return Application(flask.wsgi_app, running, credentials.viewer_seal(sealer))
+    # Flask's routing would cost more than S3's own work.
+    return Application(door, running, credentials.viewer_seal(sealer))
 
 
 def _minio_apis(running: WorkerProcess, deps: S3Deps, sealer: Sealer, callers: CredentialStore) -> MinioApis | None:

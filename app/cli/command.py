@@ -150,6 +150,7 @@ def _serve(role: str, settings: Settings) -> int:
 
         kind = cluster_node.GATEWAY_KIND if role == GATEWAY else cluster_node.FILE_HOST_KIND
         run = partial(cluster_node.run, kind=kind)
+    gc.freeze()
     gc.enable()
     open_files = process.raise_open_file_limit()
     if (connections := process.connections_max(open_files)) < CONNECTIONS_MAX:

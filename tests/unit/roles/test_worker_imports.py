@@ -9,7 +9,7 @@ from tests.tidy.source import ROOT
 
 pytestmark = pytest.mark.system
 
-UNUSED = ("app.api.admin", "app.services.cluster", "boto3", "grpc", "jwt", "ldap3", "pydantic", "pymysql")
+UNUSED = ("app.api.admin", "app.services.cluster", "boto3", "flask", "grpc", "jwt", "ldap3", "pydantic", "pymysql")
 
 BROKERS = ("amqp", "confluent_kafka", "nats", "redis")
 
@@ -27,13 +27,11 @@ def test_an_s3_worker_does_without_the_packages_of_other_processes():
     assert done.stdout == "[]\n"
 
 
-@pytest.mark.parametrize(
-    ("role", "is_there"), [("roles.s3", True), ("roles.server_agent", False), ("roles.file", False)]
-)
-def test_the_library_for_crcs_is_loaded_by_what_stores_objects(role, is_there):
+@pytest.mark.parametrize("role", ["roles.s3", "roles.server_agent", "roles.file"])
+def test_the_library_for_crcs_does_not_delay_the_start(role):
     code = f"import sys, {role}; print('_awscrt' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert done.stdout == f"{is_there}\n"
+    assert done.stdout == "False\n"
 
 
 READER_OF_A_REMOTE = """
