@@ -332,7 +332,8 @@ def test_a_project_with_one_database_server_keeps_it_until_it_is_converted(engin
     settings.write_text("DATABASE=replicated\n")
     project.compose("up", "--detach", "--no-deps", "database")
     project.wait_for_log("database", "contains the database of a single MariaDB server")
-    engine.podman("rm", "--force", "--time=0", project.container("database"))
+    remove = ("rm", "--force", "--time=0", project.container("database"))
+    until(lambda: "Error" not in engine.podman(*remove, check=False), "removed")  # podman fails between two restarts
 
     settings.write_text("DATABASE=replicated\nCONVERT_DATABASE=true\n")
     url.write_text(members_url)
