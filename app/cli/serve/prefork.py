@@ -120,6 +120,8 @@ def _leave_front_process(role: str, parent: int, channel: int) -> None:
 
 
 def _run(role: str, channel: socket.socket) -> NoReturn:
+    if role == inherited_config.MANAGER:  # S3 does not need it to serve, and would share the cores with its imports
+        channel.recv(1, socket.MSG_PEEK)
     gc.disable()
     for module in inherited_config.modules_of(role):
         import_module(module)
