@@ -62,6 +62,7 @@ lint: $(TEST) ## run ruff, mypy, the import contracts and ansible-lint
 
 bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and nginx; writes tables into build/
 	$(BIN)/python -m tests.bench.versions
+	$(BIN)/python -m tests.bench.start
 	$(BIN)/python -m tests.bench.peers
 	$(BIN)/python -m tests.bench
 
