@@ -456,6 +456,12 @@ def _environment(command: str, config: Path | None) -> dict[str, str]:
         credentials = Path(file).parent / "credentials"
         if any(os.access(credentials / name, os.R_OK) for name in ("iam_master_key", "database_password")):
             environment.setdefault(CREDENTIALS_VARIABLE, str(credentials))
+            key_file, key = (
+                variable_of("iam_master_key_file"),
+                Path(environment[CREDENTIALS_VARIABLE], "iam_master_key"),
+            )
+            if key_file in environment and os.path.realpath(environment[key_file]) == os.path.realpath(key):
+                del environment[key_file]  # one key that is named twice is no contradiction
     return environment
 
 

@@ -6,15 +6,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.admin_api import ask
 from tests.support.chunk_stores import payload_of
 from tests.support.console_user import Person
 from tests.support.server import Server
 from tests.support.waiting import wait_until
-
-pytestmark = pytest.mark.system
 
 SIZE = 600_000
 OLD, TEXT, SECRET = (payload_of(number, SIZE) for number in range(3))
