@@ -25,6 +25,7 @@ def deploy(run: Run) -> Inventory:
         run, everywhere(*run.boot(3, disks=1)), zapfs_virtual_address=VIRTUAL_ADDRESS, zapfs_redundancy=3
     )
     inventory.play("site.yml")
+    inventory.aws("s3", "mb", "s3://load", endpoint=ENDPOINT)
     return inventory
 
 
