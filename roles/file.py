@@ -9,11 +9,11 @@ from collections.abc import Callable
 import gevent
 
 from app.adapters.cluster.local import StateFileFollower
+from app.adapters.storage.device import IsolatedDevice
 from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
 from app.core import limits
 from app.core.errors import Missing
 from app.core.placement.cluster_map import OUT, Placement
-from app.ports.storage import LocalDevice
 from app.runtime.buffers import BufferPool
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
@@ -28,7 +28,7 @@ def build(config: InheritedConfig) -> Application:
     """The application of this process; it answers 503 until the control state is known."""
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     settings = config.settings
-    opened: dict[str, LocalDevice] = {}
+    opened: dict[str, IsolatedDevice] = {}
     state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(stores.open_devices(running, cluster_id)))
     state.step()
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
