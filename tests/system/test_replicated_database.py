@@ -90,6 +90,12 @@ def test_a_transaction_on_another_member_than_the_writer_is_refused(galera):
     assert not galera.sql(0, "SELECT 1 FROM note WHERE name = 'fenced'")
 
 
+def test_no_member_takes_over_from_a_healthy_writer(galera):
+    for number, name in enumerate(galera.names):
+        galera.sql(number, f"UPDATE writer_fence SET writer = '{name}'")
+        assert [galera.writer() for _ in range(5)] == [number] * 5
+
+
 def test_a_takeover_aborts_the_open_transactions_of_the_former_writer(galera, store):
     former = galera.writer()
     session = session_on(galera, former)

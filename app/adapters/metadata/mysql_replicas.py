@@ -17,6 +17,7 @@ from app.adapters.metadata.mysql_address import MysqlAddress
 from app.adapters.metadata.mysql_connection import Replication, connect_error, connect_server, drop_connection
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
+from app.adapters.metadata.mysql_writer import lists_all_members
 from app.core.errors import Unavailable
 from app.core.limits import DATABASE_MEMBERS_MAX, DATABASE_PROBE_SECONDS_MAX, NODE_NAME_CHARS_MAX
 from app.core.placement import database_report as states
@@ -25,7 +26,7 @@ from app.core.placement.database_report import DatabaseMember, host_failures_sur
 _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_status', 'wsrep_cluster_state_uuid', 'wsrep_ready', "
     "'wsrep_local_state', 'wsrep_incoming_addresses', 'wsrep_local_recv_queue', 'wsrep_last_committed', "
-    "'Rpl_semi_sync_master_status', 'Rpl_semi_sync_master_clients', "
+    "'wsrep_cluster_size', 'Rpl_semi_sync_master_status', 'Rpl_semi_sync_master_clients', "
     "'Rpl_semi_sync_source_status', 'Rpl_semi_sync_source_clients')"
 )
 _GROUP: Final = (
@@ -89,7 +90,8 @@ def observation_of(views: Sequence[ServerView]) -> Observation:
 def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
     """The membership and the fence are those of the member that has applied the most transactions."""
     majority = [view for view in views if view.is_in_galera_majority]
-    newest = max(majority, key=lambda view: int(view.status["wsrep_last_committed"]), default=None)
+    informed = [view for view in majority if lists_all_members(view.status)] or majority
+    newest = max(informed, key=lambda view: int(view.status["wsrep_last_committed"]), default=None)
     voters = newest.status["wsrep_incoming_addresses"].split(",") if newest else []
     members: dict[str, DatabaseMember] = {}
     for view in views:

@@ -9,7 +9,7 @@ rules for when to take over affect only availability.
 Manual: docs/internals/replicated-database.md.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
 from typing import Final, NamedTuple
 
@@ -29,7 +29,9 @@ FENCE: Final = (
 )
 """The first statement of a transaction on Galera. The column is NOT NULL, so it fails on all members but the writer."""
 
-_GALERA_STATUS: Final = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_incoming_addresses')"
+_GALERA_STATUS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_incoming_addresses', 'wsrep_cluster_size')"
+)
 _GROUP_STATUS: Final = (
     "SELECT count(*), sum(member_state = 'ONLINE'), "
     "sum(member_id = @@server_uuid AND member_state = 'ONLINE' AND member_role = 'PRIMARY') "
@@ -174,6 +176,12 @@ class WriterLocator:
         return _Candidate(server, connection)
 
 
+def lists_all_members(status: Mapping[str, str]) -> bool:
+    """A Galera member's `wsrep_incoming_addresses` can lack another member that joined during its state transfer,
+    until the membership changes again."""
+    return len(status["wsrep_incoming_addresses"].split(",")) == int(status["wsrep_cluster_size"])
+
+
 def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
     cursor = connection.cursor()
     cursor.execute("SELECT @@wsrep_node_incoming_address")
@@ -193,7 +201,8 @@ def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
         raise UnsupportedServer(f"{server}: wsrep_node_incoming_address must be this member's own HOST:PORT")
     if writer is None:  # before the schema migration, and without the table no transaction can begin
         return _Candidate(server, connection)
-    return _Candidate(server, connection, writer == name, name, writer, not writer or writer not in members)
+    has_left = writer not in members and lists_all_members(status)
+    return _Candidate(server, connection, writer == name, name, writer, not writer or has_left)
 
 
 def _named_writer(connection: Connection, locking: str) -> str:
