@@ -62,7 +62,9 @@
     - name: Fail if there are no scheduled backups
       ansible.builtin.fail:
         msg: database_backup needs zapfs_database_backup_to in the inventory, at least for the first gateway
-      when: database_backup is defined and inventory_hostname == groups.gateways[0] and not (zapfs_database_backup_to or 'database_backup_to' in zapfs_gateway_settings)
+      when:
+        - database_backup is defined and inventory_hostname == groups.gateways[0]
+        - not (zapfs_database_backup_to or 'database_backup_to' in zapfs_gateway_settings)
     - name: Check the secrets
       ansible.builtin.include_role:
         name: zapfs
