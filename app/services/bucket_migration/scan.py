@@ -1,7 +1,7 @@
 """One pass of a bucket migration: compares the source's listing with the local bucket, and copies the missing
 versions.
 
-Keys are copied while further pages are read. The position is saved behind pages that are done, so that a pass goes on
+Keys are copied while further pages are read. The position is saved behind pages that are done, so that a pass resumes
 there after a crash; versions that were copied twice as far are found to be here. Copies that the source no longer
 has are deleted at the end, when their number is known.
 """
@@ -100,7 +100,7 @@ class BucketPass:
         self._down: Unavailable | Full | None = None
 
     def run(self, now_ms: int) -> None:
-        """Go on from the progress to the end of the listing. Raises Unavailable, Full, RemoteRefusal, and what `save`
+        """Continue from the saved position to the end. Raises Unavailable, Full, RemoteRefusal, and what `save`
         raises."""
         progress = self._progress
         if progress.marker == SourceMarker():

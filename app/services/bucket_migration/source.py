@@ -144,7 +144,7 @@ class SourceBucket:
             marker = page.following
             rest = {}
             if marker is not None and len(groups) > 1:
-                last = page.versions[-1].key  # it may go on in the next page
+                last = page.versions[-1].key  # it may continue on the next page
                 rest = {last: groups.pop(last)}
             elif marker is not None:
                 continue
@@ -377,7 +377,7 @@ def _is_replaced(version: SourceVersion, answer: Mapping[str, Any]) -> bool:
 
 
 class SourceBody:
-    """The bytes of an object as a request body. When the connection breaks, reading goes on where it ended."""
+    """The bytes of an object as a request body. When the connection breaks, reading resumes where it ended."""
 
     def __init__(self, source: SourceBucket, version: SourceVersion, start: int, length: int) -> None:
         self.length = length

@@ -133,7 +133,7 @@ class MigrationJob:
         return now_ms >= self._next_ms.get(visit, 0) and not self._backoff.is_waiting(visit)
 
     def _visit(self, migration: Migration, visit: _Visit, requests: Pool) -> None:
-        """A pass over a bucket, if it is due; the last one begins after nobody writes to the source any more. Whether
+        """A pass over a bucket, if it is due; the last one begins after writes to the source have stopped. Whether
         it has begun is known without the clocks of nodes."""
         name = visit[1]
         try:
