@@ -86,6 +86,7 @@ class Application:
         self._dice = random.Random(f"{seed}/{name}")
         self._there: dict[str, set[str]] = {}  # key -> digests it may have, ABSENT among them
         self._count = 0
+        self._tolerates_cut = True
         self._succeeded = time.monotonic()
         client.meta.events.register("needs-retry.s3", self._attempted)
 
@@ -209,8 +210,17 @@ class Application:
         finally:
             self.figures.longest_s = max(self.figures.longest_s, time.monotonic() - begun)
 
-    def _attempted(self, attempts: int, **_: object) -> None:
+    def _attempted(self, attempts: int, response: Any, **_: object) -> int | None:
+        """Count retries. Returns the delay of a retry that boto3 would not make itself.
+
+        A stopping 0.1.0 server can reject a request on an idle connection with IncompleteBody (docs/upgrading.md). One
+        such response is retried for each client; a second one is a failure.
+        """
         self.figures.retried += attempts > 1
+        if self._tolerates_cut and response and response[1].get("Error", {}).get("Code") == "IncompleteBody":
+            self._tolerates_cut = False
+            return 0
+        return None
 
     def _key(self) -> str:
         return f"{self._name}/{self._dice.randrange(KEYS):02}"
