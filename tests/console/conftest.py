@@ -3,11 +3,12 @@
 import os
 import shutil
 from collections.abc import Callable, Iterator
+from functools import wraps
 from typing import Any
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from tests.console.browsing import ROLES, sign_in
 from tests.console.http_client import FORM, Client
@@ -15,6 +16,25 @@ from tests.support.oidc_issuer import Issuer
 from tests.support.server import Server
 
 expect.set_options(timeout=20_000)
+
+ACTIONS = ("click", "fill", "press", "check", "uncheck", "select_option", "set_input_files", "hover", "focus")
+
+
+@pytest.fixture(autouse=True)
+def actions_wait_for_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Playwright acts on an element as soon as it is parsed. A user sees it only after the page's scripts have run."""
+
+    def patient(action: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(action)
+        def act(locator: Locator, *args: Any, **options: Any) -> Any:
+            locator.wait_for(state="attached", timeout=options.get("timeout"))
+            locator.page.wait_for_load_state("domcontentloaded")
+            return action(locator, *args, **options)
+
+        return act
+
+    for name in ACTIONS:
+        monkeypatch.setattr(Locator, name, patient(getattr(Locator, name)))
 
 
 @pytest.fixture(scope="package")
