@@ -29,6 +29,7 @@ from app.api.admin.endpoints import (
 from app.core.auth import sigv4
 from app.core.errors import CommandRefused, Conflict, Full, Missing, S3Error, StoreError
 from app.core.limits import ADMIN_BODY_BYTES_MAX
+from app.core.policy.evaluation import Effect
 from app.core.typed_text import decode_text, parse_json
 from app.ports.cluster import Cluster
 from app.services.auth.authentication import BEARER_PREFIX, BearerTokens, CredentialStore, LoginThrottle
@@ -226,7 +227,8 @@ class AdminAuthenticator:
         resource = (
             "*" if endpoint.resource is not None and not path_parameters else endpoint.arn(account_id, named, None)
         )
-        return evaluate(context, AuthorizationRequest(f"admin:{endpoint.action}", resource, account_id)).allowed
+        decision = evaluate(context, AuthorizationRequest(f"admin:{endpoint.action}", resource, account_id))
+        return decision.effect is not Effect.EXPLICIT_DENY if endpoint.s3_permissions else decision.allowed
 
     def _throttle_guesses(self, access_key: str, verify: Callable[[], Caller]) -> Caller:
         """What `verify` returns. Failed logins are counted by address and key; above a limit `verify` is not called."""
@@ -278,7 +280,9 @@ def require_permissions(
     """Raises AccessDenied unless the caller's policies allow this call. `account_id`: "" for the whole system."""
     target = AuthorizationRequest("", endpoint.arn(account_id, path_parameters, body), account_id)
     for permission in _authorization_requests(endpoint, target, path_parameters, body):
-        require_allowed(context, permission)
+        is_optional = endpoint.s3_permissions and permission.action == f"admin:{endpoint.action}"
+        if not is_optional or evaluate(context, permission).effect is Effect.EXPLICIT_DENY:
+            require_allowed(context, permission)
 
 
 def _authorization_requests(

@@ -92,6 +92,8 @@ class Endpoint:
     `query`: description by parameter.
     `resource`: None for "arn:aws:zapfs:::" followed by the path.
     `operation`: operationId in the OpenAPI document, needed where several endpoints share an action.
+    `s3_permissions`: the S3 permissions that the handler itself requires. If set, a call needs no Allow for the admin
+    action, but a Deny of it still applies.
     """
 
     method: str
@@ -110,6 +112,7 @@ class Endpoint:
     extra_permissions: ExtraPermissionsOf | None = None
     body_bytes_max: int = 1 << 20
     operation: str = ""
+    s3_permissions: str = ""
 
     @property
     def rule(self) -> str:
@@ -255,10 +258,13 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
         if endpoint.scope == SYSTEM_SCOPE
         else "Any account may call this for itself. The operator's account may call it for any account."
     )
+    permission = f"The permission in policies is admin:{endpoint.action}."
+    if endpoint.s3_permissions:
+        permission = f"It needs {endpoint.s3_permissions}. A policy can deny it as admin:{endpoint.action}."
     operation: dict[str, Any] = {
         "operationId": endpoint.operation or endpoint.action,
         "summary": endpoint.summary,
-        "description": f"{callers} The permission in policies is admin:{endpoint.action}.",
+        "description": f"{callers} {permission}",
         "parameters": [
             {"name": name, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1}}
             for name in re.findall(r"\{(\w+)\*?\}", endpoint.path)

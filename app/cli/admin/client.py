@@ -242,6 +242,9 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
     OutputFailed."""
     chosen = vars(given)
     command.check(chosen)
+    if command.runs is not None:
+        command.runs(client.request, chosen)
+        return
     target = command.request_target(chosen)
     if command.saves:
         _save_answer(client.request_bytes, command, target, Path(chosen[command.saves]))

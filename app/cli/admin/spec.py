@@ -11,6 +11,8 @@ from app.core.typed_text import parse_json
 
 RequestBody = Mapping[str, Any]
 Arguments = Mapping[str, Any]
+SendRequest = Callable[[str, str, RequestBody | None], Any]
+"""(method, path, body) -> the JSON of the response: `AdminClient.request`."""
 _Content = TypeVar("_Content")
 
 
@@ -40,6 +42,7 @@ class AdminCommand:
     - `bucket`: the bucket that is configured, if it need not exist yet; a warning is printed if it does not.
     - `failure`: why the answer, which is printed all the same, means exit code 1; "" for success.
     - `pending`: for an answer that is not final, the path to poll for the final one; otherwise "".
+    - `runs`: sends the requests and prints the output itself, for a command whose results arrive piece by piece.
     """
 
     text: str
@@ -59,6 +62,7 @@ class AdminCommand:
     bucket: Callable[[Arguments], str] = lambda _: ""
     failure: Callable[[Any], str] = lambda _: ""
     pending: Callable[[Any], str] = lambda _: ""
+    runs: Callable[[SendRequest, Arguments], None] | None = None
 
     def request_target(self, given: Arguments) -> str:
         """The path of the request with its query string."""
