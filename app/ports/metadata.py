@@ -537,6 +537,11 @@ class MetadataStore(Protocol):
     def tasks_finish(self, queue: str, tasks: Sequence[Task]) -> None:
         """As `tasks_done`, but a task that was queued again with another body stays."""
 
+    def task_amend(self, queue: str, task_id: bytes, amend: Callable[[Task], Task]) -> Task:
+        """Read, change and write a task in one transaction; returns the changed task, which may have an unused id.
+        Raises Missing, and what `amend` (pure) raises."""
+        ...
+
     def tasks_count(self, queue: str, most: int = EVERY_ROW) -> int:
         """Queued tasks, due or not, counted up to `most`."""
         ...

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import gevent
 import pytest
 
 from app.core.errors import Conflict, Missing, S3Error
@@ -112,6 +113,18 @@ class TestQueues:
         store.tasks_put("q", [again])
         store.tasks_finish("q", [first, other])
         assert store.tasks_due("q", 50, 10) == [again]
+
+    def test_a_task_is_amended_atomically_and_may_change_its_id(self, store: MetadataStore) -> None:
+        store.tasks_put("q", [Task(b"1", 10, b"")])
+        growing = [
+            gevent.spawn(store.task_amend, "q", b"1", lambda task: task._replace(body=task.body + b"x"))
+            for _ in range(8)
+        ]
+        gevent.joinall(growing, raise_error=True)
+        moved = store.task_amend("q", b"1", lambda task: task._replace(task_id=b"2", due_ms=20))
+        assert store.tasks_scan("q", b"", 10) == [moved] == [Task(b"2", 20, b"x" * 8)]
+        with pytest.raises(Missing):
+            store.task_amend("q", b"1", lambda task: task)
 
 
 class TestNotes:

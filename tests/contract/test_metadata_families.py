@@ -162,6 +162,9 @@ def everything(store: SqlStore) -> Iterator[str]:
     yield "tasks_put"
     store.tasks_done("q", [b"t"])
     yield "tasks_done"
+    store.tasks_put("q", [Task(b"amended", 1, b"")])
+    store.task_amend("q", b"amended", lambda task: task._replace(due_ms=2))
+    yield "task_amend"
     store.tasks_finish("q", [Task(b"t", 1, b"")])
     yield "tasks_finish"
     store.note_put("n", b"")

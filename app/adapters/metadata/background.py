@@ -6,7 +6,7 @@
 Manual: docs/internals/storage.md (Garbage collection) and docs/internals/background.md.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from app.adapters.metadata import references
@@ -283,6 +283,21 @@ def tasks_finish(db: SqlSession, queue: str, tasks: Sequence[Task]) -> None:
     """Remove tasks from a queue, except those that were put again with another body."""
     rows = [(queue, task.task_id, task.body) for task in tasks]
     db.executemany("DELETE FROM task WHERE queue = ? AND task_id = ? AND body = ?", rows)
+
+
+def task_amend(db: SqlSession, queue: str, task_id: bytes, amend: Callable[[Task], Task]) -> Task:
+    """See MetadataStore.task_amend."""
+    where = "WHERE queue = ? AND task_id = ?"
+    row = db.execute(f"SELECT task_id, due_ms, body FROM task {where}{FOR_UPDATE}", (queue, task_id)).fetchone()
+    if row is None:
+        raise Missing("the task is not queued")
+    amended = amend(Task(*row))
+    if amended.task_id == task_id:
+        db.execute(f"UPDATE task SET due_ms = ?, body = ? {where}", (amended.due_ms, amended.body, queue, task_id))
+    else:
+        tasks_done(db, queue, [task_id])
+        tasks_put(db, queue, [amended])
+    return amended
 
 
 def note_get(db: SqlSession, name: str) -> bytes:

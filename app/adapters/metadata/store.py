@@ -354,6 +354,9 @@ class SqlStore:
     def tasks_finish(self, queue: str, tasks: Sequence[Task]) -> None:
         self._database.change(background.tasks_finish, queue, tasks)
 
+    def task_amend(self, queue: str, task_id: bytes, amend: Callable[[Task], Task]) -> Task:
+        return self._database.change(background.task_amend, queue, task_id, amend)
+
     def tasks_count(self, queue: str, most: int = EVERY_ROW) -> int:
         return self._database.read(background.tasks_count, queue, most)
 

@@ -20,7 +20,7 @@ PASSED_THROUGH = {
     "only background jobs call it, on the store itself": """delete_many references_scrub_step gc_counts count_step
         content_bytes_step shrink_step versions_walk chunks_walk""",
     "does not concern objects": """tasks_put tasks_add tasks_due tasks_get tasks_scan tasks_done tasks_finish
-        tasks_count note_get note_put notes_scan lease_take close""",
+        task_amend tasks_count note_get note_put notes_scan lease_take close""",
 }
 """Why the source is not consulted -> the methods."""
 
