@@ -5,13 +5,11 @@ it asks for, so that repeating one is harmless. The state changes in one transac
 one whose bytes were sent. See docs/internals/background.md.
 """
 
-import hashlib
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Final, NamedTuple
 
 import gevent
@@ -30,7 +28,7 @@ from app.core.errors import (
     Unavailable,
     describe_error,
 )
-from app.core.model import FOR_GOOD, BodyPiece, Bucket, BucketId, Checksum, Task, TierState, Version
+from app.core.model import FOR_GOOD, Bucket, BucketId, Task, TierState, Version
 from app.core.s3.headers import STANDARD
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.tiers import (
@@ -50,12 +48,12 @@ from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
 from app.services.context import SYSTEM, ClockAndIds, RequestContext, RequestTrace
 from app.services.replication.resync import awaits_replication
-from app.services.s3.copy import SpanBody
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.outgoing import SourceUnavailable, md5_of
-from app.services.storage.reader import ByteStream, FrameDecryptor, ObjectReader, StoredContent
+from app.services.storage.outgoing import SourceUnavailable
+from app.services.storage.reader import ObjectReader, StoredContent
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
+from app.services.tiering.fetching import TierFetcher
 from app.services.tiering.remote_objects import TierObjects
 from app.services.tiering.trial import TrialFailed
 
@@ -65,7 +63,6 @@ _SOON_MS: Final = 5_000  # the next attempt after a change of the version
 _AWAY_MS: Final = 10_000  # without attempts, after a remote did not answer
 _NOTED_MS: Final = 2_000  # between two writes of a tier's last error
 _HELD_MS: Final = 60_000  # between two checks of a version that waits for its replication
-_WHOLE: Final = "FULL_OBJECT"
 _Work = Callable[[Task], Task | None]
 """Does a task; returns it when it has to be done later."""
 
@@ -421,39 +418,17 @@ class TierWorker:
 
     def _fetch(self, bucket: Bucket, version: Version, content: StoredContent) -> None:
         """Store one content of a version here again, as it was."""
-        stores, encrypted = self._stores, version.attributes.encryption is not None
-        call = RequestContext(SYSTEM, "", self._now_ms(), RequestTrace())
+        stores = self._stores
         options = stores.profiles.options_for(bucket, version.attributes.storage_class)
-        write = stores.writer.write_frames if encrypted else stores.writer.write
-        read = partial(stores.reader.read_stored, version, content.stored_start, content.stored_size)
-        pieces = self._verified_frames(call, version, content, read) if encrypted else read()
-        known = None if encrypted or content.checksum is None or content.checksum.kind != _WHOLE else content.checksum
-        algorithms = () if known is None else (known.algorithm,)
-        with closing(SpanBody(pieces, content.stored_size)) as body, write(call, body, algorithms, options) as pending:
-            if known is not None and known != Checksum.of(known.algorithm, pending.digests[known.algorithm]):
-                raise Corrupt("checksum mismatch in the data that the remote returned")
+        call = RequestContext(SYSTEM, "", self._now_ms(), RequestTrace())
+        with TierFetcher(stores.reader, stores.writer, stores.sealing).fetch(
+            call, version, content, options
+        ) as pending:
             pending.commit(
                 lambda written, uploaded, pinned: self._store.content_return(
                     ReturnedContent(version, content.ref_id, written, uploaded, pinned)
                 )
             )
-
-    def _verified_frames(
-        self, call: RequestContext, version: Version, content: StoredContent, read: Callable[[], ByteStream]
-    ) -> ByteStream:
-        """The stored bytes of an encrypted content. Raises Corrupt, also while iterating, unless they can be decrypted.
-        Without the key, as with SSE-C, they must be the same in two reads."""
-        try:
-            data_key = self._stores.sealing.open_data_key(call, version)
-        except S3Error as error:
-            if error.status == 503:
-                raise
-            data_key = None
-        if data_key is None or not content.size:
-            expected, stream = md5_of(read), read()
-            return ByteStream(_with_md5(stream, expected), stream.close)
-        decryptor, stream = FrameDecryptor(data_key, content.ref_id, content.size, 0, content.size), read()
-        return ByteStream(_decryptable(stream, decryptor), stream.close)
 
     # --- objects that no version needs
 
@@ -510,28 +485,6 @@ class TierWorker:
 
     def _event(self, bucket: Bucket, name: str) -> Announce | None:
         return self._settings.announce(bucket, name, self._now_ms()) if name else None
-
-
-def _decryptable(stream: ByteStream, decryptor: FrameDecryptor) -> Iterator[BodyPiece]:
-    with closing(stream):
-        for piece in stream:
-            decryptor.open(piece)
-            yield piece
-
-
-def _with_md5(stream: ByteStream, expected: bytes) -> Iterator[BodyPiece]:
-    """Raises Corrupt in place of the last piece."""
-    digest, last = hashlib.md5(usedforsecurity=False), None
-    with closing(stream):
-        for piece in stream:
-            if last is not None:
-                yield last
-            last = bytes(memoryview(piece))  # type: ignore[arg-type] # never a file span
-            digest.update(last)
-    if digest.digest() != expected:
-        raise Corrupt("the remote returned different data in two reads")
-    if last is not None:
-        yield last
 
 
 def _next_attempt(task: Task, now_ms: int) -> Task:

@@ -1,0 +1,83 @@
+"""Fetches the stored bytes of a content from its tier, verifies them, and writes them as a new local content."""
+
+import hashlib
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Final
+
+from app.core.errors import Corrupt, S3Error
+from app.core.model import BodyPiece, Checksum, Version
+from app.services.context import SYSTEM, RequestContext, RequestFacts
+from app.services.s3.copy import SpanBody
+from app.services.storage.encryption import ObjectEncryption
+from app.services.storage.outgoing import md5_of
+from app.services.storage.reader import ByteStream, FrameDecryptor, ObjectReader, StoredContent
+from app.services.storage.storage_classes import StorageOptions
+from app.services.storage.writer import ObjectWriter, PendingContent
+
+_WHOLE: Final = "FULL_OBJECT"
+
+
+class TierFetcher:
+    """`sealing`: opens the keys that verify encrypted data."""
+
+    def __init__(self, reader: ObjectReader, writer: ObjectWriter, sealing: ObjectEncryption) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._sealing = sealing
+
+    @contextmanager
+    def fetch(
+        self, call: RequestContext, version: Version, content: StoredContent, options: StorageOptions
+    ) -> Iterator[PendingContent]:
+        """One content of a version, durable and ready to be committed. Raises Corrupt if it fails verification."""
+        encrypted = version.attributes.encryption is not None
+        write = self._writer.write_frames if encrypted else self._writer.write
+        read = partial(self._reader.read_stored, version, content.stored_start, content.stored_size)
+        pieces = self._verified_frames(call, version, content, read) if encrypted else read()
+        known = None if encrypted or content.checksum is None or content.checksum.kind != _WHOLE else content.checksum
+        algorithms = () if known is None else (known.algorithm,)
+        with closing(SpanBody(pieces, content.stored_size)) as body, write(call, body, algorithms, options) as pending:
+            if known is not None and known != Checksum.of(known.algorithm, pending.digests[known.algorithm]):
+                raise Corrupt("checksum mismatch in the data that the remote returned")
+            yield pending
+
+    def _verified_frames(
+        self, call: RequestContext, version: Version, content: StoredContent, read: Callable[[], ByteStream]
+    ) -> ByteStream:
+        """The stored bytes of an encrypted content. Raises Corrupt, also while iterating, unless they can be decrypted.
+        Without the key, as with SSE-C, they must be the same in two reads."""
+        try:
+            data_key = self._sealing.open_data_key(call._replace(caller=SYSTEM, facts=RequestFacts()), version)
+        except S3Error as error:
+            if error.status == 503:
+                raise
+            data_key = None
+        if data_key is None or not content.size:
+            expected, stream = md5_of(read), read()
+            return ByteStream(_with_md5(stream, expected), stream.close)
+        decryptor, stream = FrameDecryptor(data_key, content.ref_id, content.size, 0, content.size), read()
+        return ByteStream(_decryptable(stream, decryptor), stream.close)
+
+
+def _decryptable(stream: ByteStream, decryptor: FrameDecryptor) -> Iterator[BodyPiece]:
+    with closing(stream):
+        for piece in stream:
+            decryptor.open(piece)
+            yield piece
+
+
+def _with_md5(stream: ByteStream, expected: bytes) -> Iterator[BodyPiece]:
+    """Raises Corrupt in place of the last piece."""
+    digest, last = hashlib.md5(usedforsecurity=False), None
+    with closing(stream):
+        for piece in stream:
+            if last is not None:
+                yield last
+            last = bytes(memoryview(piece))  # type: ignore[arg-type] # never a file span
+            digest.update(last)
+    if digest.digest() != expected:
+        raise Corrupt("the remote returned different data in two reads")
+    if last is not None:
+        yield last
