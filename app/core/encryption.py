@@ -5,7 +5,8 @@ plaintext and a 16-byte tag. Only the last frame is shorter; that of an empty co
 
 The key of a content is HKDF-SHA256 of the data key over (bucket id, ref id). Ref ids are never reused, so no two
 contents share a key and a frame's index can be its nonce. The associated data marks the last frame. A frame therefore
-opens only at its own position of its own content, and a truncated or extended content fails at its end.
+opens only at its own position of its own content, and a truncated or extended content fails at its end. A
+restored or cloned version shares the frames of its source, and records the ids that they were sealed under.
 
 NIST SP 800-38D, RFC 5869; docs/internals/encryption.md
 """
@@ -20,7 +21,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from app.core.errors import Corrupt
 from app.core.limits import KIB
-from app.core.model import BucketId, RefId
+from app.core.model import BucketId, RefId, SealOrigin
 
 FRAME_BYTES: Final = 64 * KIB
 """Plaintext of a frame, and the least that a ranged read decrypts. Part of the stored format: never change it."""
@@ -105,19 +106,28 @@ class FrameCipher:
 class DataKey:
     """The unwrapped key of one version or upload. The keys of its contents are derived from it; no repr shows it."""
 
-    __slots__ = ("_bucket_id", "_key")
+    __slots__ = ("_bucket_id", "_key", "_ref_mask")
 
-    def __init__(self, key: bytes, bucket_id: BucketId) -> None:
+    def __init__(self, key: bytes, bucket_id: BucketId, origin: SealOrigin | None = None) -> None:
         self._key = key
-        self._bucket_id = bucket_id
+        self._bucket_id = bucket_id if origin is None else origin.bucket_id
+        self._ref_mask = None if origin is None else origin.ref_mask
 
     def frame_cipher(self, ref_id: RefId, size: int) -> FrameCipher:
         """The cipher of the content `ref_id` with `size` bytes of plaintext."""
-        return FrameCipher(derive_key(self._key, _CONTENT + self._bucket_id + ref_id), size)
+        sealed_id = ref_id if self._ref_mask is None else xor_ids(ref_id, self._ref_mask)
+        return FrameCipher(derive_key(self._key, _CONTENT + self._bucket_id + sealed_id), size)
 
     def etag(self, md5: bytes) -> str:
         """32 hex digits that reveal nothing about the plaintext, not even that two contents are equal."""
         return hmac.digest(derive_key(self._key, _ETAG), md5, "sha256")[:16].hex()
+
+
+def xor_ids(first: bytes, second: bytes) -> bytes:
+    """The bitwise XOR of two ids or masks. Raises Corrupt unless they have the same length."""
+    if len(first) != len(second):
+        raise Corrupt("the origin of an encrypted content has an unknown format")
+    return (int.from_bytes(first, "big") ^ int.from_bytes(second, "big")).to_bytes(len(first), "big")
 
 
 def derive_key(key: bytes, purpose: bytes) -> bytes:

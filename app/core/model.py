@@ -142,12 +142,26 @@ class ObjectLock(NamedTuple):
 NO_LOCK: ObjectLock = ObjectLock()
 
 
+class SealOrigin(NamedTuple):
+    """What the frames of a version were sealed under, if it shares them with another version.
+
+    `bucket_id`: of the bucket in which they were sealed. `ref_mask`: 16 bytes; the id of each content XOR this is the
+    id that it was sealed under. `key`: the object key to which, with `bucket_id`, the wrapped data key is still bound;
+    b"" if it is bound to the version itself. Only SSE-C has one, because the server cannot wrap its data keys again.
+    """
+
+    bucket_id: BucketId
+    ref_mask: bytes
+    key: bytes = b""
+
+
 class Encryption(NamedTuple):
     """How a version is encrypted (docs/internals/encryption.md).
 
     `scheme`: AES256 (SSE-S3), aws:kms, aws:kms:dsse or SSE-C. `wrapped`: the data key, encrypted under the KMS key
     `key_id`, the server's own key or the customer's key, and bound to the version. `key_md5`: base64, SSE-C only.
-    `context`: the encryption context as JSON, KMS only. `bucket_key`: as requested, for responses.
+    `context`: the encryption context as JSON, KMS only. `bucket_key`: as requested, for responses. `origin`: None
+    unless the frames were sealed for another version.
     """
 
     scheme: str
@@ -156,6 +170,7 @@ class Encryption(NamedTuple):
     key_md5: str = ""
     context: str = ""
     bucket_key: bool = False
+    origin: SealOrigin | None = None
 
 
 class Replication(NamedTuple):

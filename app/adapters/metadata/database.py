@@ -31,6 +31,7 @@ from app.core.model import (
     RefId,
     RemoteObject,
     Replication,
+    SealOrigin,
     TierState,
     Upload,
     Version,
@@ -314,9 +315,16 @@ def _decoded(storage_class: str, text: str) -> Attributes:
         tags,
         more.get("acl", ""),
         lock._replace(hold_off=True) if "hold_off" in more else lock,
-        None if encryption is None else Encryption(encryption[0], b64decode(encryption[1]), *encryption[2:]),
+        None if encryption is None else _encryption(encryption),
         _replication(more["replication"]) if "replication" in more else NOT_REPLICATED,
         _tier(more["tier"]) if "tier" in more else None,
+    )
+
+
+def _encryption(stored: Sequence[Any]) -> Encryption:
+    encryption = Encryption(stored[0], b64decode(stored[1]), *stored[2:])
+    return (
+        encryption if encryption.origin is None else encryption._replace(origin=SealOrigin(*map(b64decode, stored[-1])))
     )
 
 
@@ -364,8 +372,10 @@ def _extra_attributes(attributes: Attributes) -> dict[str, Any]:
     if attributes.lock.hold_off:
         more["hold_off"] = True  # not a field of the lock: gateways of release 0.1.0 could not read that
     if attributes.encryption is not None:
-        scheme, wrapped, *rest = attributes.encryption
-        more["encryption"] = [scheme, b64encode(wrapped).decode(), *rest]
+        scheme, wrapped, *rest, origin = attributes.encryption
+        # Within the array, so that earlier releases reject the row instead of dropping the origin when they change it.
+        encoded_origin = [] if origin is None else [[b64encode(field).decode() for field in origin]]
+        more["encryption"] = [scheme, b64encode(wrapped).decode(), *rest, *encoded_origin]
     if attributes.replication != NOT_REPLICATED:
         replica, sent, changed_ms = attributes.replication
         more["replication"] = [replica, dict(sent), changed_ms]

@@ -237,7 +237,7 @@ def parse_tagging_header(header: str) -> dict[str, str]:
         found[name] = _decoded(value)
     if len(found) > limits.OBJECT_TAGS_MAX:
         raise S3Error("BadRequest", f"Object tags cannot be greater than {limits.OBJECT_TAGS_MAX}")
-    _check_tags(found.items())
+    check_tags(found.items())
     return found
 
 
@@ -292,7 +292,7 @@ def stored_tags(stored: bytes | None) -> Tags:
 
 def _tags(tag_list: Node | None) -> dict[str, str]:
     pairs = _pairs(tag_list)
-    _check_tags(pairs)
+    check_tags(pairs)
     tags = dict(pairs)
     if len(tags) != len(pairs):
         raise S3Error("InvalidTag", "Cannot provide multiple Tags with the same key")
@@ -303,7 +303,8 @@ def _pairs(tag_list: Node | None) -> list[tuple[str, str]]:
     return [] if tag_list is None else [(tag.text("Key"), tag.text("Value")) for tag in tag_list.nodes("Tag")]
 
 
-def _check_tags(tags: Iterable[tuple[str, str]]) -> None:
+def check_tags(tags: Iterable[tuple[str, str]]) -> None:
+    """Raises InvalidTag for a key or value that S3 does not allow."""
     for key, value in tags:
         if not 1 <= len(key) <= limits.TAG_KEY_CHARS_MAX or not _ALLOWED.fullmatch(key):
             raise S3Error("InvalidTag", "The TagKey you have provided is invalid", fields={"TagKey": key})

@@ -111,7 +111,7 @@ class CredentialStore:
         state = self._state_at_least(session.version, self._tokens)
         cached = self._cache.get(token)
         if cached is None:
-            caller = _caller_of_session(state, session)
+            caller = caller_of_session(state, session)
             if caller is None:
                 raise S3Error("InvalidToken", reason="the session's user or role was deleted or disabled")
             cached = self._add_to_cache(token, _CachedCaller(caller, None))
@@ -166,7 +166,8 @@ def _caller_of_key(state: ClusterState, access_key: str) -> _CachedCaller | None
     return _CachedCaller(caller_of(account, user, access_key), sealed if enabled else None)
 
 
-def _caller_of_session(state: ClusterState, session: Session) -> Caller | None:
+def caller_of_session(state: ClusterState, session: Session) -> Caller | None:
+    """The caller of a session, expired or not; None if an identity that it depends on was deleted or disabled."""
     found = resolve_session(state, session)
     if found is None:
         return None

@@ -17,9 +17,10 @@ from app.core.encryption import (
     unwrap_data_key,
     wrap_data_key,
     wrapping_version,
+    xor_ids,
 )
 from app.core.errors import S3Error
-from app.core.model import Bucket, BucketId, Encryption, Upload, Version
+from app.core.model import Bucket, BucketId, Encryption, SealOrigin, Upload, Version
 from app.core.policy.document import ANONYMOUS
 from app.core.s3.encryption import (
     COPY_SOURCE_KEY_PREFIX,
@@ -118,7 +119,7 @@ class ObjectEncryption:
     def _seal(self, wrapping: WrappingKey, binding: KeyBinding, encryption: Encryption) -> OpenedEncryption:
         data_key = self._random(KEY_BYTES)
         wrapped = wrap_data_key(wrapping.material, wrapping.version, binding, self._random(SEAL_ID_BYTES), data_key)
-        return OpenedEncryption(encryption._replace(wrapped=wrapped), DataKey(data_key, binding.bucket_id))
+        return OpenedEncryption(encryption._replace(wrapped=wrapped, origin=None), DataKey(data_key, binding.bucket_id))
 
     # --- reading
 
@@ -148,7 +149,8 @@ class ObjectEncryption:
                 raise S3Error("AccessDenied", text + "correct secret key.")
         if encryption.scheme in KMS_SCHEMES:
             _refuse_anonymous(call)
-        return DataKey(self._data_key(encryption, version.bucket_id, version.key, customer), version.bucket_id)
+        data_key = self._data_key(encryption, version.bucket_id, version.key, customer)
+        return DataKey(data_key, version.bucket_id, encryption.origin)
 
     def check_customer_key(self, call: RequestContext, version: Version, copy_source: bool = False) -> None:
         """Check the SSE-C headers of a request for metadata only. Raises as `open_data_key`, but needs no KMS key."""
@@ -175,6 +177,25 @@ class ObjectEncryption:
             wrapping, KeyBinding(encryption.scheme, version.bucket_id, key, encryption.context), encryption
         )
 
+    def for_shared_frames(self, source: Version, bucket_id: BucketId, key: bytes, ref_mask: bytes) -> Encryption | None:
+        """The encryption of a version of `key` that has the stored bytes of `source`, None for plaintext. The id of
+        each of its contents is that of the source's XOR `ref_mask`. Raises KMS.*, Corrupt."""
+        encryption = source.attributes.encryption
+        if encryption is None:
+            return None
+        origin = encryption.origin or SealOrigin(source.bucket_id, bytes(len(ref_mask)))
+        origin = origin._replace(ref_mask=xor_ids(origin.ref_mask, ref_mask))
+        if (bucket_id, key) == (source.bucket_id, source.key):
+            return encryption._replace(origin=origin)
+        if encryption.scheme == SSE_C:
+            return encryption._replace(origin=origin._replace(key=origin.key or source.key))
+        data_key = self._data_key(encryption, source.bucket_id, source.key, None)
+        is_sse_s3 = encryption.scheme == SSE_S3
+        wrapping = self._keyring.server_key() if is_sse_s3 else self._keyring.kms_key(encryption.key_id)
+        binding = KeyBinding(encryption.scheme, bucket_id, key, encryption.context)
+        wrapped = wrap_data_key(wrapping.material, wrapping.version, binding, self._random(SEAL_ID_BYTES), data_key)
+        return encryption._replace(wrapped=wrapped, origin=origin)
+
     # --- uploads
 
     def for_part(self, call: RequestContext, upload: Upload) -> OpenedEncryption | None:
@@ -196,7 +217,7 @@ class ObjectEncryption:
                 text = "The provided encryption parameters did not match the ones used originally."
                 raise S3Error("InvalidRequest", text)
         data_key = self._data_key(encryption, upload.bucket_id, upload.key, customer)
-        return OpenedEncryption(encryption, DataKey(data_key, upload.bucket_id))
+        return OpenedEncryption(encryption, DataKey(data_key, upload.bucket_id, encryption.origin))
 
     def check_completion(self, call: RequestContext, upload: Upload) -> None:
         """Check that the upload's key can be used, so that an unreadable object replaces no other. An SSE-C key is
@@ -215,6 +236,8 @@ class ObjectEncryption:
     # --- unwrapping data keys
 
     def _data_key(self, encryption: Encryption, bucket_id: BucketId, key: bytes, customer: CustomerKey | None) -> bytes:
+        if encryption.origin is not None and encryption.origin.key:
+            bucket_id, key = encryption.origin.bucket_id, encryption.origin.key
         binding = KeyBinding(encryption.scheme, bucket_id, key, encryption.context)
         if customer is not None:
             # The key's MD5 was checked, so a failure here means damaged metadata.

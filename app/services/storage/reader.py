@@ -272,11 +272,19 @@ class ObjectReader:
             yield StoredContent(version.ref_id, 0, version.size, 0, size, version.checksum, version.etag)
             return
         stored_start = 0
-        for part in self._all_parts(version):
+        for part in self.all_parts(version):
             size = size_of(part.size)
             checksum = part.checksum or (Checksum("CRC64NVME", part.crc64nvme) if part.crc64nvme else None)
             yield StoredContent(part.ref_id, part.start, part.size, stored_start, size, checksum, part.etag)
             stored_start += size
+
+    def stored_entries(self, version: Version, content: StoredContent) -> list[ChunkEntry | bytes]:
+        """The chunks of one local content of a version, or its inline bytes, encrypted or not. Raises as `read`."""
+        digests = (content.checksum, content.etag) if version.attributes.encryption is None else (None, "")
+        ranges = self._content_ranges(
+            _Content(content.ref_id, content.stored_size, None, *digests), None, 0, content.stored_size
+        )
+        return [each.data if isinstance(each, InlineRange) else each.entry for each in ranges]
 
     def _stored_ranges(self, version: Version, start: int, end: int) -> Iterator[StoredRange]:
         tier = version.attributes.tier
@@ -331,7 +339,7 @@ class ObjectReader:
     def _verify_empty(self, version: Version, page: ContentPage | None) -> None:
         """Raises Corrupt when a version of size 0 has stored bytes: then its size is damaged."""
         if version.part_count:
-            deque(self._all_parts(version), 0)
+            deque(self.all_parts(version), 0)
             return
         page = page or self._store.content_page(version.ref_id, 0)
         size = 0 if version.attributes.encryption is None else stored_size(0)
@@ -340,7 +348,7 @@ class ObjectReader:
         else:
             verify_inline(page.inline, size, None, "")
 
-    def _all_parts(self, version: Version) -> Iterator[Part]:
+    def all_parts(self, version: Version) -> Iterator[Part]:
         """The parts of a version, without those appended since it was read. Raises Corrupt unless they are contiguous
         and add up to its size."""
         offset = number = 0
@@ -363,7 +371,7 @@ class ObjectReader:
         """The parts that overlap bytes [start, end). The position of each is verified against the next one, or against
         the version's size."""
         if start == 0 and end == version.size:
-            yield from self._all_parts(version)
+            yield from self.all_parts(version)
             return
         part = self._store.part_at(version.ref_id, start)
         while True:
@@ -377,7 +385,7 @@ class ObjectReader:
                 if following is not None and following.start != stop:
                     raise self._parts_error(version, f"part {following.number} does not start at byte {stop}")
                 if stop > version.size or (stop == version.size and following is not None):
-                    deque(self._all_parts(version), 0)  # tells a concurrent append from a damaged size
+                    deque(self.all_parts(version), 0)  # tells a concurrent append from a damaged size
                 yield part
                 if following is None or stop >= end:
                     return
@@ -390,7 +398,7 @@ class ObjectReader:
 
     def _content_ranges(
         self, content: "_Content", page: ContentPage | None, start: int, end: int
-    ) -> Iterator[StoredRange]:
+    ) -> Iterator[ChunkRange | InlineRange]:
         decryptor, size = None, content.size
         if content.data_key is not None:
             decryptor = FrameDecryptor(content.data_key, content.ref_id, content.size, start, end)

@@ -696,9 +696,9 @@ class ObjectWriter:
     ) -> PendingContent:
         """A content of `size` bytes made of stored chunks, without reading or writing them.
 
-        Not for encrypted contents, whose frames can be decrypted only under their own content id. Chunks keep their
-        redundancy profiles; `storage_options` apply to chunks made of inline bytes. Raises Conflict, here or from the
-        commit, when a chunk was released meanwhile.
+        Encrypted frames can be decrypted only under their own content id, unless a SealOrigin names it. Chunks keep
+        their redundancy profiles; `storage_options` apply to chunks made of inline bytes. Raises Conflict, here or from
+        the commit, when a chunk was released meanwhile.
         """
         pending = PendingContent(self, call, self.sources.new_id(), size, storage_options.profile)
         try:
