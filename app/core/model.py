@@ -384,11 +384,17 @@ BodyPiece = bytes | memoryview | FileSpan
 
 class Usage(NamedTuple):
     """`objects`: versions, delete markers included. `bytes`: of all versions. `part_bytes`: of the parts of uploads
-    in progress."""
+    in progress. `snapshot_bytes`: of removed versions that are kept for snapshots, each counted once."""
 
     objects: int
     bytes: int
     part_bytes: int = 0
+    snapshot_bytes: int = 0
+
+    @property
+    def total_bytes(self) -> int:
+        """The bytes that count towards a quota."""
+        return self.bytes + self.part_bytes + self.snapshot_bytes
 
 
 @dataclass(frozen=True, slots=True)

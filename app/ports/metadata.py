@@ -6,6 +6,7 @@ Rules for every implementation (the suites in tests/contract check them):
 - A call blocks only its own greenlet. Methods raise subclasses of StoreError, and what a check passed in raises.
 - Callers pass the time; no method reads a clock.
 - Callers pass the `limit` of every page.
+- Data that a snapshot needs is released only with the last such snapshot (app/ports/snapshots.py).
 
 docs/internals/storage.md describes the protocol of references and garbage collection.
 """
@@ -38,6 +39,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
+from app.ports.snapshots import SnapshotStore
 
 VersionCheck = Callable[[Version | None], None]
 """Called inside the transaction with a version (None = there is none). Pure; raises to refuse the change."""
@@ -208,7 +210,7 @@ class Deletion(NamedTuple):
     marker: Version | None = None
 
 
-class MetadataStore(Protocol):
+class MetadataStore(SnapshotStore, Protocol):
     """The metadata of a cluster. The module docstring has the rules of every method."""
 
     # --- buckets
@@ -239,7 +241,8 @@ class MetadataStore(Protocol):
         """Raises Missing."""
 
     def bucket_delete(self, bucket_id: BucketId) -> None:
-        """Raises Conflict while the bucket has a version or an upload, Missing when there is no such bucket."""
+        """Raises BucketHasSnapshots, Conflict while the bucket has a version or an upload, Missing when there is no
+        such bucket."""
 
     def buckets_count(self, owner: str) -> int:
         """The number of buckets of an account (canonical id). Counts index entries: about 4 ms for 10,000."""

@@ -283,7 +283,7 @@ class Quotas:
         return known
 
     def _require(self, scope: Scope, limits: Limits, known: _KnownUsage, size: int, objects: int) -> None:
-        held = known.usage.bytes + known.usage.part_bytes + known.bytes
+        held = known.usage.total_bytes + known.bytes
         if limits.bytes and size and held + size > limits.bytes:
             raise self._refusal(scope, "bytes", limits.bytes)
         if limits.objects and objects and known.usage.objects + known.objects + objects > limits.objects:

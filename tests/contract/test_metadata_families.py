@@ -29,13 +29,15 @@ from tests.support.metadata_values import (
     marker,
     new_id,
     part,
+    snapshot,
     upload,
     version,
 )
 
 BUCKETS = {"bucket", "bucket_config", "bucket_usage", "obj_head", "obj_version", "obj_stack", "upload"}  # by bucket id
 ATTEMPTS = {"content", "part", "intent", "release_outbox"}  # by the bucket's shard, carried along
-OBJECTS = BUCKETS | ATTEMPTS
+SNAPSHOTS = {"snapshot", "obj_past", "obj_held"}  # by bucket id
+OBJECTS = BUCKETS | ATTEMPTS | SNAPSHOTS
 CHUNKS = {"chunk", "chunk_ref", "blob_gc", "blob_quarantine"}  # by chunk id
 BACKGROUND = {"task", "note", "lease"}  # unsharded, but for events: they go with their bucket
 SHARE = {
@@ -103,6 +105,10 @@ def everything(store: SqlStore) -> Iterator[str]:
     store.commit(chunked(b"k", entry("x")))
     store.commit(inline(b"moved")._replace(moved_from=(b"a", None)))
     yield "commit"
+    taken = store.snapshot_take(snapshot("one"))
+    yield "snapshot_take"
+    store.snapshot_lock(taken, 1)
+    yield "snapshot_lock"
     grown = inline(b"grown")
     piece = part(b"", 1, entry("z"))
     store.append(Append(BUCKET, b"grown", piece.part, piece.content, lambda _: grown.version, piece.uploaded))
@@ -118,6 +124,10 @@ def everything(store: SqlStore) -> Iterator[str]:
     store.delete_version(BUCKET, b"k", NULL_VERSION_REF, None, told, noncurrent=True)
     assert on_top is not None
     yield "delete_version"
+    store.snapshot_delete(taken, 1)
+    yield "snapshot_delete"
+    store.snapshot_sweep_step(10)
+    yield "snapshot_sweep_step"
     store.config_put(BUCKET, "metrics", "one", b"x", 10)
     yield "config_put"
     store.config_delete(BUCKET, "metrics", "one")

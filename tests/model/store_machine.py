@@ -247,7 +247,9 @@ class StoreMachine(RuleBasedStateMachine):
         everything = [one.version for one in self.model.everything()]
         parts = sum(sent.size for numbered in self.uploads.values() for sent, _ in numbered.values())
         counted = Usage(len(everything), sum(one.size for one in everything), parts)
-        assert self.store.bucket_usage(BUCKET) == self.store.bucket_recount(BUCKET) == counted
+        usage = self.store.bucket_usage(BUCKET)
+        assert usage == self.store.bucket_recount(BUCKET)
+        assert usage._replace(snapshot_bytes=0) == counted
 
     @invariant()
     def every_version_reads_back_and_its_chunks_are_on_the_device(self) -> None:
@@ -264,7 +266,8 @@ class StoreMachine(RuleBasedStateMachine):
             return []
         if page is not None:
             return self._held_by(page)
-        pages = [self.store.content_page(one.ref_id, 0) for one in self.store.parts_scan(found.ref_id, 0, 1_000)]
+        parts = self.store.parts_scan(found.ref_id, 0, found.part_count)
+        pages = [self.store.content_page(one.ref_id, 0) for one in parts]
         assert len(pages) == found.part_count
         return [each for one in pages for each in self._held_by(one)]
 
@@ -359,7 +362,7 @@ class SweptMachine(StoreMachine):
         self.remove()
         counts = self.store.gc_counts()
         left = (counts.intents, counts.outbox, counts.blobs_waiting, counts.chunks, counts.chunk_references)
-        marks = count(self.store, "obj_stack")
+        marks = sum(count(self.store, table) for table in ("obj_stack", "obj_past", "obj_held", "content", "part"))
         self.store.bucket_delete(BUCKET)
         super().teardown()
         assert left == (0, 0, 0, 0, 0)

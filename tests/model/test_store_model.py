@@ -4,6 +4,7 @@ import os
 
 from hypothesis import HealthCheck, settings
 
+from tests.model.snapshot_machine import SnapshotMachine
 from tests.model.store_machine import SweptMachine
 
 STEPS_PER_EXAMPLE = 50
@@ -18,3 +19,6 @@ TestStoreMachine.settings = settings(
     database=None,
     suppress_health_check=list(HealthCheck),
 )
+
+TestSnapshotMachine = SnapshotMachine.TestCase
+TestSnapshotMachine.settings = settings(TestStoreMachine.settings, max_examples=MORE // STEPS_PER_EXAMPLE or 25)

@@ -4,6 +4,7 @@ import itertools
 import os
 
 from app.core.model import Attributes, Bucket, ChunkEntry, ChunkId, Content, Part, RefId, Upload, Version
+from app.core.snapshot_model import Snapshot
 from app.ports.metadata import Commit, MetadataStore, PartCommit
 
 BUCKET = b"B" * 16
@@ -61,6 +62,15 @@ def part(upload_id: RefId, number: int, *entries: ChunkEntry, data: bytes = b"pa
         content = Content(ref_id, sum(one.length for one in entries), None, entries)
     value = Part(upload_id, number, ref_id, content.size, f"{number:032x}", 4)
     return PartCommit(value, content, frozenset(one.chunk_id for one in entries))
+
+
+def snapshot(name: str, bucket_id: bytes = BUCKET) -> Snapshot:
+    return Snapshot(bucket_id, "", new_id(), name, 7)
+
+
+def sweep(store: MetadataStore, limit: int = 256) -> None:
+    """Finish the sweeps of deleted snapshots."""
+    assert any(not store.snapshot_sweep_step(limit) for _ in range(10_000))
 
 
 def drain(store: MetadataStore, now_ms: int = 1_000, grace_ms: int = 10, limit: int = 256) -> int:

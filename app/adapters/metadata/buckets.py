@@ -19,6 +19,7 @@ from app.core.errors import Conflict, Missing
 from app.core.limits import BUCKETS_REMEMBERED_MAX, BUCKETS_REMEMBERED_SECONDS
 from app.core.model import Bucket, BucketId, RefId, Usage, Versioning
 from app.core.s3.versions import MIGRATION_CONFIG
+from app.core.snapshot_model import BucketHasSnapshots
 
 _COLUMNS = ", ".join(f"b.{name}" for name in BUCKET_COLUMNS.split(", "))
 _WIDTH = BUCKET_COLUMNS.count(",") + 1
@@ -64,6 +65,8 @@ def amend(db: SqlSession, bucket_id: BucketId, change: Callable[[Bucket], Bucket
     after = change(before)
     if after.versioning is Versioning.OFF is not before.versioning and not _has_moved_in(db, before, after):
         raise Conflict("versioning cannot be disabled, only suspended")
+    if MIGRATION_CONFIG in after.configs and MIGRATION_CONFIG not in before.configs:
+        _require_no_snapshots(db, bucket_id)
     locked = before.object_lock or after.object_lock
     if (after.versioning, locked) != (before.versioning, before.object_lock):
         db.execute(
@@ -82,13 +85,19 @@ def _has_moved_in(db: SqlSession, before: Bucket, after: Bucket) -> bool:
 
 
 def delete(db: SqlSession, bucket_id: BucketId) -> None:
-    """Delete an empty bucket. Raises Missing, and Conflict while it has a version or an upload."""
+    """Delete an empty bucket. Raises Missing, BucketHasSnapshots, and Conflict while it has a version or an upload."""
     require(db, bucket_id)
+    _require_no_snapshots(db, bucket_id)
     for table in ("obj_version", "upload"):
         if db.execute(f"SELECT 1 FROM {table} WHERE bucket_id = ? LIMIT 1", (bucket_id,)).fetchone() is not None:
             raise Conflict(f"the bucket is not empty: {table}")
     for table in ("bucket_usage", "bucket_config", "bucket"):
         db.execute(f"DELETE FROM {table} WHERE bucket_id = ?", (bucket_id,))
+
+
+def _require_no_snapshots(db: SqlSession, bucket_id: BucketId) -> None:
+    if db.execute("SELECT 1 FROM snapshot WHERE bucket_id = ? LIMIT 1", (bucket_id,)).fetchone() is not None:
+        raise BucketHasSnapshots("the bucket has snapshots; delete them first")
 
 
 def scan(db: SqlSession, owner: str, prefix: str, after: str, limit: int) -> list[Bucket]:
@@ -181,11 +190,16 @@ _COUNT = (
     "ON CONFLICT (bucket_id, slot) DO UPDATE SET objects = objects + excluded.objects, bytes = bytes + excluded.bytes, "
     "part_bytes = part_bytes + excluded.part_bytes"
 )
-_SUMS = "SELECT coalesce(sum(u.objects), 0), coalesce(sum(u.bytes), 0), coalesce(sum(u.part_bytes), 0) FROM "
+_COUNT_HELD = (
+    "INSERT INTO bucket_usage (bucket_id, slot, objects, bytes, part_bytes, snapshot_bytes) VALUES (?, ?, 0, 0, 0, ?) "
+    "ON CONFLICT (bucket_id, slot) DO UPDATE SET snapshot_bytes = snapshot_bytes + excluded.snapshot_bytes"
+)
+_SUMS = f"SELECT {', '.join(f'coalesce(sum(u.{name}), 0)' for name in Usage._fields)} FROM "
 _OF_BUCKET = f"{_SUMS}bucket_usage u WHERE u.bucket_id = ?"
 _OF_OWNER = f"{_SUMS}bucket b JOIN bucket_usage u ON u.bucket_id = b.bucket_id WHERE b.owner = ?"
 _VERSIONS = "SELECT count(*), coalesce(sum(size), 0) FROM obj_version WHERE bucket_id = ?"
 _PARTS = "SELECT coalesce(sum(p.size), 0) FROM upload u JOIN part p ON p.upload_id = u.upload_id WHERE u.bucket_id = ?"
+_HELD = "SELECT coalesce(sum(size), 0) FROM obj_held WHERE bucket_id = ?"
 _PARTS_OF_ONE = "SELECT coalesce(sum(size), 0) FROM part WHERE upload_id = ?"
 
 
@@ -199,6 +213,12 @@ def add_part_usage(db: SqlSession, bucket_id: BucketId, size: int) -> None:
     """Add to the bytes of a bucket's parts in uploads. May be negative."""
     if size:
         db.execute(_COUNT, (bucket_id, db.usage_slot, 0, 0, size))
+
+
+def add_snapshot_usage(db: SqlSession, bucket_id: BucketId, size: int) -> None:
+    """Add to the bytes that only a bucket's snapshots hold. May be negative."""
+    if size:
+        db.execute(_COUNT_HELD, (bucket_id, db.usage_slot, size))
 
 
 def remove_upload_usage(db: SqlSession, bucket_id: BucketId, upload_id: RefId) -> None:
@@ -219,14 +239,12 @@ def owner_usage(db: SqlSession, owner: str) -> Usage:
 
 def recount_usage(db: SqlSession, bucket_id: BucketId) -> Usage:
     """The usage of a bucket, counted anew from every version and part. For checks, not for requests."""
-    versions, parts = db.execute(_VERSIONS, (bucket_id,)), db.execute(_PARTS, (bucket_id,))
-    objects, size = versions.fetchall()[0]
-    return Usage(int(objects), int(size), int(parts.fetchall()[0][0]))
+    results = [db.execute(statement, (bucket_id,)) for statement in (_VERSIONS, _PARTS, _HELD)]
+    return Usage(*(int(value) for result in results for value in result.fetchall()[0]))
 
 
 def _usage(db: SqlSession, statement: str, value: object) -> Usage:
-    objects, size, part_bytes = db.execute(statement, (value,)).fetchall()[0]
-    return Usage(int(objects), int(size), int(part_bytes))
+    return Usage(*map(int, db.execute(statement, (value,)).fetchall()[0]))
 
 
 class BucketCache:

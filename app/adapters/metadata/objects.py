@@ -4,6 +4,7 @@
   without a transaction.
 - A change first locks its keys (`lock_keys`), then reads, then decides, then writes. What refuses has written nothing.
 - `obj_head` has the newest version of a key if that is an object, and no row if it is a delete marker.
+- A head that a snapshot has is copied before it changes, and data that snapshots need is not released (past.py).
 
 The rules for versions are in docs/internals/metadata.md, section Versions.
 """
@@ -14,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from app.adapters.metadata import background, buckets, references, tiers
+from app.adapters.metadata import background, buckets, past, references, tiers
 from app.adapters.metadata.database import (
     FOR_SHARE,
     FOR_UPDATE,
@@ -57,6 +58,7 @@ from app.core.model import (
     VersionRef,
 )
 from app.core.s3.replication import with_tasks
+from app.core.snapshot_model import Holder, is_same_in_snapshots
 from app.ports.metadata import (
     AbortUpload,
     Amend,
@@ -112,7 +114,7 @@ _SCANS = {
 }
 
 
-_listed_object: Callable[[Row], ListedObject] = partial(tuple.__new__, ListedObject)
+listed_object: Callable[[Row], ListedObject] = partial(tuple.__new__, ListedObject)
 """As `_make`, which takes twice as long: it counts the columns."""
 
 
@@ -130,7 +132,7 @@ def current_with_content(db: SqlSession, bucket_id: BucketId, key: bytes) -> tup
     if row is None:
         raise Missing("no current version")
     version = version_of(bucket_id, key, row[0], row[5:])
-    return version, _first_page(version.ref_id, row[1:5])
+    return version, first_page(version.ref_id, row[1:5])
 
 
 def version_at(db: SqlSession, bucket_id: BucketId, key: bytes, place: VersionRef) -> Version:
@@ -160,7 +162,20 @@ def version_at_with_content(
     if row is None:
         raise Missing("no such version")
     version = version_of(bucket_id, key, SEQ_MAX - row[0], row[6:], bool(row[1]))
-    return version, _first_page(version.ref_id, row[2:6])
+    return version, first_page(version.ref_id, row[2:6])
+
+
+def holder(db: SqlSession, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> Holder:
+    """See SnapshotStore.holder. `obj_version` is read first, because a version moves from there to `obj_held`."""
+    ids = ref_id, _parts_id(ref_id)
+    live = version_at_or_none(db, bucket_id, key, place)
+    if live is not None and live.ref_id in ids:
+        return Holder(live, is_live=True)
+    results = [past.held_query(db, bucket_id, key, each) for each in ids]
+    for held in [past.held_from_result(bucket_id, key, result) for result in results]:
+        if held is not None:
+            return Holder(held, is_live=False)
+    raise Missing("no such version")
 
 
 def _numbered(db: SqlSession, bucket_id: BucketId, key: bytes, place: VersionRef) -> VersionRef:
@@ -191,7 +206,7 @@ def scan_current(
     """Current versions in the order of keys, from `start` on and below `stop`."""
     bounds = (start, limit) if stop is None else (start, stop, limit)
     rows = db.execute(_SCANS[inclusive, stop is not None], (bucket_id, *bounds)).fetchall()
-    return list(map(_listed_object, rows))
+    return list(map(listed_object, rows))
 
 
 def scan_versions(
@@ -230,7 +245,7 @@ def _at_values(bucket_id: BucketId, key: bytes, place: VersionRef) -> dict[str, 
     return {"bucket": bucket_id, "key": key, "id": place.version_id, "seq_down": SEQ_MAX - place.seq}
 
 
-def _first_page(ref_id: RefId, row: Row) -> ContentPage | None:
+def first_page(ref_id: RefId, row: Row) -> ContentPage | None:
     """From the joined columns start, more, inline, entries. None when the content has no page 0."""
     start, more, inline, entries = row
     if start is None:
@@ -246,10 +261,10 @@ _ENABLED = Versioning.ENABLED.value
 
 _MARKS = ", ?" * (VALUE_COLUMNS.count(",") + 1)
 _LOOK = (
-    f"SELECT b.versioning, h.seq, {_HEAD_VALUES} FROM bucket b "
+    f"SELECT b.versioning, b.epoch, b.newest_snapshot, h.born, h.seq, {_HEAD_VALUES} FROM bucket b "
     f"LEFT JOIN obj_head h ON h.bucket_id = b.bucket_id AND h.key = ? WHERE b.bucket_id = ?{FOR_SHARE}"
 )
-_PUT_HEAD = f"REPLACE INTO obj_head (bucket_id, key, seq, {VALUE_COLUMNS}) VALUES (?, ?, ?{_MARKS})"
+_PUT_HEAD = f"REPLACE INTO obj_head (bucket_id, key, born, seq, {VALUE_COLUMNS}) VALUES (?, ?, ?, ?{_MARKS})"
 _PUT_VERSION = (
     f"INSERT INTO obj_version (bucket_id, key, seq_down, {VALUE_COLUMNS}, delete_marker) VALUES (?, ?, ?{_MARKS}, ?)"
 )
@@ -258,12 +273,18 @@ _NEWEST_SEQ = "SELECT seq_down FROM obj_version WHERE bucket_id = ? AND key = ? 
 
 
 class VersionStack(NamedTuple):
-    """A key at the start of a change. `head`: its current version, None when there is none or a delete marker."""
+    """A key at the start of a change. `head`: its current version, None when there is none or a delete marker.
+
+    `epoch`: the number of snapshots ever taken of the bucket. `born`: the epoch of the head, None unless a snapshot has
+    it.
+    """
 
     bucket_id: BucketId
     key: bytes
     versioning: str
     head: Version | None
+    epoch: int
+    born: int | None
 
 
 class StackMarks(NamedTuple):
@@ -298,6 +319,7 @@ class VersionInsert(NamedTuple):
 class CurrentDelete(NamedTuple):
     """A planned deletion without a version id: `removed` is removed permanently, or `marker` is inserted."""
 
+    stack: VersionStack
     removed: Version | None
     marker: VersionInsert | None
 
@@ -317,8 +339,11 @@ def stack_from_result(bucket_id: BucketId, key: bytes, result: Result) -> Versio
     row = result.fetchone()
     if row is None:
         raise Missing("the bucket does not exist")
-    head = None if row[1] is None else version_of(bucket_id, key, row[1], row[2:])
-    return VersionStack(bucket_id, key, row[0], head)
+    versioning, epoch, newest_snapshot, born, seq = row[:5]
+    if seq is None:
+        return VersionStack(bucket_id, key, versioning, None, epoch, None)
+    head = version_of(bucket_id, key, seq, row[5:])
+    return VersionStack(bucket_id, key, versioning, head, epoch, born if born < newest_snapshot else None)
 
 
 def plan_insert(
@@ -344,15 +369,16 @@ def insert_version(db: SqlSession, insert: VersionInsert) -> Version:
     version = insert.version
     key = (version.bucket_id, version.key)
     values = version_values(version)
+    kept = _keep_head(db, insert.stack) if insert.newest else None
     if insert.newest and not version.delete_marker:
-        db.execute(_PUT_HEAD, (*key, version.seq, *values))
+        db.execute(_PUT_HEAD, (*key, insert.stack.epoch, version.seq, *values))
     elif insert.newest and insert.stack.head is not None:
         _delete_head(db, *key)
     db.execute(_PUT_VERSION, (*key, SEQ_MAX - version.seq, *values, version.delete_marker))
     replaced = insert.replaced
     buckets.add_usage(db, version.bucket_id, 0 if replaced else 1, version.size - (replaced.size if replaced else 0))
     if replaced is not None:
-        _delete_version_row(db, replaced)
+        _delete_version_row(db, insert.stack, replaced, kept)
     if insert.after is not insert.before:
         _marks_write(db, key, insert.before, insert.after)
     tiers.queue_move(db, version)
@@ -365,10 +391,10 @@ def plan_current_delete(
     """Plan a deletion without a version id. Calls `replaced_check` with the version it removes permanently, if any."""
     if stack.versioning != _OFF:
         marker = marker._replace(ref_id=b"", size=0, part_count=0, delete_marker=True)
-        return CurrentDelete(None, plan_insert(db, stack, marker, replaced_check))
+        return CurrentDelete(stack, None, plan_insert(db, stack, marker, replaced_check))
     if replaced_check is not None and stack.head is not None:
         replaced_check(stack.head)
-    return CurrentDelete(stack.head, None)
+    return CurrentDelete(stack, stack.head, None)
 
 
 def apply_current_delete(db: SqlSession, delete: CurrentDelete, announce: Announce | None) -> Deletion:
@@ -376,9 +402,10 @@ def apply_current_delete(db: SqlSession, delete: CurrentDelete, announce: Announ
     if delete.marker is not None:
         return Deletion(delete.marker.replaced, _insert_announced(db, delete.marker, announce))
     if delete.removed is not None:
+        kept = _keep_head(db, delete.stack)
         _delete_head(db, delete.removed.bucket_id, delete.removed.key)
         buckets.add_usage(db, delete.removed.bucket_id, -1, -delete.removed.size)
-        _delete_version_row(db, delete.removed)
+        _delete_version_row(db, delete.stack, delete.removed, kept)
         queue_tasks(db, announce, delete.removed)
     return Deletion(delete.removed)
 
@@ -387,7 +414,7 @@ def remove_version(db: SqlSession, stack: VersionStack, version: Version) -> Non
     """Remove one version or delete marker permanently. If it was the newest, the next newest becomes current."""
     key = (stack.bucket_id, stack.key)
     buckets.add_usage(db, stack.bucket_id, -1, -version.size)
-    _delete_version_row(db, version)
+    _delete_version_row(db, stack, version, _keep_head(db, stack) if _is_head(stack, version) else None)
     before = after = NO_MARKS if stack.versioning == _OFF else _marks_read(db, key)
     if version.version_id == NULL_VERSION:
         after = after._replace(null_seq=0)
@@ -401,16 +428,21 @@ def remove_version(db: SqlSession, stack: VersionStack, version: Version) -> Non
             if stack.head is not None:
                 _delete_head(db, *key)
         elif newest.seq < version.seq:
-            db.execute(_PUT_HEAD, (*key, newest.seq, *version_values(newest)))
+            db.execute(_PUT_HEAD, (*key, stack.epoch, newest.seq, *version_values(newest)))
             if newest.version_id == NULL_VERSION:
                 after = after._replace(null_seq=0)
     _marks_write(db, key, before, after)
 
 
-def update_version(db: SqlSession, version: Version, added_bytes: int = 0) -> None:
-    """Write the columns of an existing version, also in `obj_head` when it is current."""
-    buckets.add_usage(db, version.bucket_id, 0, added_bytes)
+def update_version(db: SqlSession, stack: VersionStack, old: Version, version: Version) -> None:
+    """Write the columns of the existing version `old`, also in `obj_head` when it is current."""
+    buckets.add_usage(db, version.bucket_id, 0, version.size - old.size)
     where = (version.bucket_id, version.key)
+    if stack.born is not None and _is_head(stack, old) and not is_same_in_snapshots(old, version):
+        _keep_head(db, stack)
+        db.execute("UPDATE obj_head SET born = ? WHERE bucket_id = ? AND key = ?", (stack.epoch, *where))
+    if stack.epoch:
+        past.follow(db, old, version)
     assignments = VALUE_COLUMNS.replace(",", " = ?,") + " = ?"
     values = version_values(version)
     db.execute(
@@ -423,19 +455,32 @@ def update_version(db: SqlSession, version: Version, added_bytes: int = 0) -> No
     )
 
 
-def _delete_version_row(db: SqlSession, version: Version) -> None:
-    """Delete a version's row, and release its content or parts."""
+def _is_head(stack: VersionStack, version: Version) -> bool:
+    return stack.head is not None and stack.head.seq == version.seq
+
+
+def _keep_head(db: SqlSession, stack: VersionStack) -> RefId | None:
+    """Copy the head, which is about to change, if a snapshot has it. Its `ref_id` in that case."""
+    if stack.head is None or stack.born is None:
+        return None
+    past.keep(db, stack.head, stack.born, stack.epoch)
+    return stack.head.ref_id
+
+
+def _delete_version_row(db: SqlSession, stack: VersionStack, version: Version, kept: RefId | None) -> None:
+    """Delete a version's row, and release its data unless snapshots need it. `kept`: from `_keep_head`."""
     db.execute(
         "DELETE FROM obj_version WHERE bucket_id = ? AND key = ? AND seq_down = ?",
         (version.bucket_id, version.key, SEQ_MAX - version.seq),
     )
     if version.delete_marker:
         return
-    tiers.free_object(db, version)
-    if version.part_count > 0:
-        references.queue_release(db, version.ref_id, RELEASED_PARTS)
+    if kept == version.ref_id or (
+        stack.epoch and past.holding_query(db, version.bucket_id, version.key, version.ref_id).fetchall()
+    ):
+        past.hold(db, version)
     else:
-        references.content_release(db, version.ref_id)
+        past.release(db, version)
 
 
 def _plan_versioned_insert(db: SqlSession, stack: VersionStack, version: Version) -> VersionInsert:
@@ -557,7 +602,12 @@ def version_amend(
     Raises Missing when there is none or it is a delete marker.
     """
     db.lock_keys(bucket_id, key)
-    version = current(db, bucket_id, key) if place is None else version_at(db, bucket_id, key, place)
+    look = stack_query(db, bucket_id, key)
+    named = None if place is None else version_at(db, bucket_id, key, place)
+    stack = stack_from_result(bucket_id, key, look)
+    version = named or stack.head
+    if version is None:
+        raise Missing("no current version")
     if version.delete_marker:
         raise Missing("a delete marker has no attributes")
     amended = version._replace(attributes=amend(version))
@@ -565,7 +615,7 @@ def version_amend(
         tasks = announce(amended)
         _put_tasks(db, tasks)
         amended = with_tasks(amended, tasks, version.attributes)
-    update_version(db, amended)
+    update_version(db, stack, version, amended)
     return amended
 
 
@@ -574,7 +624,9 @@ def replication_amend(
 ) -> None:
     """Change the replication state of a version or delete marker. Raises Missing."""
     db.lock_keys(version.bucket_id, version.key)
+    look = stack_query(db, version.bucket_id, version.key)
     found = version_at(db, version.bucket_id, version.key, VersionRef(version.seq, version.version_id))
+    stack = stack_from_result(version.bucket_id, version.key, look)
     if found.seq != version.seq:
         raise Missing("the null version was replaced")
     amended = found._replace(attributes=replace(found.attributes, replication=amend(found.attributes.replication)))
@@ -582,7 +634,7 @@ def replication_amend(
         tasks = announce(amended)
         _put_tasks(db, tasks)
         amended = with_tasks(amended, tasks)
-    update_version(db, amended)
+    update_version(db, stack, found, amended)
 
 
 def queue_tasks(db: SqlSession, announce: Announce | None, version: Version | None) -> None:
@@ -705,19 +757,21 @@ def append(db: SqlSession, appending: Append) -> Version:
         first = grown._replace(ref_id=content.ref_id, part_count=0)
         version = insert_version(db, plan_insert(db, stack, first, None))
     else:
-        version = _append_part(db, stack.head, grown, appending.part, content)
+        version = _append_part(db, stack, stack.head, grown, appending.part, content)
     queue_tasks(db, appending.announce, version)
     return version
 
 
-def _append_part(db: SqlSession, old: Version, grown: Version, part: Part, content: Content) -> Version:
+def _append_part(
+    db: SqlSession, stack: VersionStack, old: Version, grown: Version, part: Part, content: Content
+) -> Version:
     """Replace a version by `grown`, which has one more part."""
     upload_id, number = (old.ref_id, _last_number(db, old.ref_id)) if old.part_count else _convert_to_part(db, old)
     _part_insert(db, upload_id, number + 1, content.ref_id, part, old.size)
     version = grown._replace(
         version_id=old.version_id, seq=old.seq, ref_id=upload_id, part_count=max(old.part_count, 1) + 1
     )
-    update_version(db, version, version.size - old.size)
+    update_version(db, stack, old, version)
     return version
 
 

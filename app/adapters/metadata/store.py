@@ -7,7 +7,18 @@ mysql.py. The port, app/ports/metadata.py, says what each operation promises. Ma
 import os
 from collections.abc import Callable, Sequence
 
-from app.adapters.metadata import background, buckets, objects, quarantine, references, tier_moves, tiers
+from app.adapters.metadata import (
+    background,
+    buckets,
+    objects,
+    past,
+    quarantine,
+    references,
+    snapshot_reads,
+    snapshots,
+    tier_moves,
+    tiers,
+)
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import BucketResolver, Database
 from app.adapters.metadata.sqlite import SqliteDatabase
@@ -35,6 +46,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
+from app.core.snapshot_model import DiffPage, Holder, Snapshot
 from app.ports.metadata import (
     EVERY_ROW,
     AbortUpload,
@@ -53,6 +65,7 @@ from app.ports.metadata import (
     TierChange,
     VersionCheck,
 )
+from app.ports.snapshots import HeldCursor
 
 
 class SqlStore:
@@ -216,6 +229,59 @@ class SqlStore:
         self, bucket_id: BucketId, several: Sequence[DeleteCurrent | DeleteVersion | AbortUpload]
     ) -> list[StoreError | S3Error | None]:
         return self._database.change(objects.delete_many, bucket_id, several)
+
+    # --- snapshots
+    def snapshot_take(self, snapshot: Snapshot) -> Snapshot:
+        return self._database.change(snapshots.take, snapshot)
+
+    def snapshots_list(self, bucket_id: BucketId) -> list[Snapshot]:
+        return self._database.read(snapshots.of_bucket, bucket_id)
+
+    def snapshot_get(self, bucket_id: BucketId, name: str) -> Snapshot:
+        return self._database.read(snapshots.get, bucket_id, name)
+
+    def snapshot_by_id(self, snapshot_id: bytes) -> Snapshot:
+        return self._database.read(snapshots.by_id, snapshot_id)
+
+    def snapshots_expired(self, now_ms: int, limit: int) -> list[Snapshot]:
+        return self._database.read(snapshots.expired, now_ms, limit)
+
+    def snapshot_lock(self, snapshot: Snapshot, until_ms: int) -> Snapshot:
+        return self._database.change(snapshots.lock, snapshot, until_ms)
+
+    def snapshot_delete(self, snapshot: Snapshot, now_ms: int) -> None:
+        self._database.change(snapshots.delete, snapshot, now_ms)
+
+    def snapshot_object(self, snapshot: Snapshot, key: bytes) -> tuple[Version, ContentPage | None]:
+        return self._database.read(snapshot_reads.get_object, snapshot, key)
+
+    def snapshot_scan(
+        self, snapshot: Snapshot, start: bytes, inclusive: bool, stop: bytes | None, limit: int
+    ) -> list[ListedObject]:
+        return snapshot_reads.scan(self._database, snapshot, start if inclusive else start + b"\0", stop, limit)
+
+    def snapshot_versions(self, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int) -> list[Version]:
+        return snapshot_reads.versions(self._database, snapshot, start, stop, limit)
+
+    def snapshot_diff(
+        self, old: Snapshot, new: Snapshot | None, start: bytes, stop: bytes | None, limit: int
+    ) -> DiffPage:
+        return snapshot_reads.diff(self._database, old, new, start, stop, limit)
+
+    def holder(self, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> Holder:
+        return self._database.read(objects.holder, bucket_id, key, place, ref_id)
+
+    def tier_amend(self, version: Version, amend: Amend, announce: Announce | None = None) -> Version:
+        return self._database.change(tier_moves.tier_amend, version, amend, announce)
+
+    def held_walk(self, after: HeldCursor | None, limit: int) -> list[Version]:
+        return self._database.read(past.walk_held, after, limit)
+
+    def snapshot_sweep_step(self, limit: int) -> bool:
+        tasks = self.tasks_scan(snapshots.SWEEP_QUEUE, b"", 1)
+        for task in tasks:
+            self._database.change(snapshots.sweep, task, limit)
+        return bool(tasks)
 
     # --- multipart uploads
     def upload_create(self, upload: Upload) -> None:

@@ -2,18 +2,20 @@
 
 from dataclasses import replace
 
-from app.adapters.metadata import objects, tiers
+from app.adapters.metadata import objects, past, tiers
 from app.adapters.metadata.database import SqlSession
-from app.core.errors import Conflict
+from app.core.errors import Conflict, Missing
 from app.core.model import Version
 from app.core.s3.versions import version_ref_of
-from app.ports.metadata import ReturnedContent, TierChange
+from app.core.snapshot_model import Holder
+from app.ports.metadata import Amend, Announce, ReturnedContent, TierChange
 
 
 def tier_change(db: SqlSession, change: TierChange) -> Version:
     """See TierChange. Raises Conflict, Missing."""
     before = change.version.attributes
-    found = _locked(db, change.version)
+    stack, holder = _locked_exactly(db, change.version)
+    found = holder.version
     attributes = found.attributes
     if (found.size, attributes.storage_class, attributes.tier) != (
         change.version.size,
@@ -27,24 +29,53 @@ def tier_change(db: SqlSession, change: TierChange) -> Version:
         tiers.keep_object(db, new, change)
     if old is not None and new != old:
         tiers.free_object(db, found)
-    objects.update_version(db, changed)
+    _write(db, stack, holder, changed)
     if attributes.is_here and not changed.attributes.is_here:
         tiers.release_bytes(db, changed)
-    objects.queue_tasks(db, change.announce, changed)
+    if holder.is_live:  # clients were told that a held version is gone
+        objects.queue_tasks(db, change.announce, changed)
+    return changed
+
+
+def tier_amend(db: SqlSession, version: Version, amend: Amend, announce: Announce | None) -> Version:
+    """See SnapshotStore.tier_amend."""
+    stack, holder = _locked(db, version)
+    found, wanted = holder.version, amend(holder.version)
+    changed = found._replace(attributes=replace(found.attributes, storage_class=wanted.storage_class, tier=wanted.tier))
+    _write(db, stack, holder, changed)
+    objects.queue_tasks(db, announce, changed)
     return changed
 
 
 def content_return(db: SqlSession, returned: ReturnedContent) -> None:
     """See ReturnedContent. Raises Conflict, Missing."""
-    if _locked(db, returned.version).attributes.is_here:
+    if _locked_exactly(db, returned.version)[1].version.attributes.is_here:
         raise Conflict("the version's data is already stored locally")
     tiers.insert_returned(db, returned)
 
 
-def _locked(db: SqlSession, version: Version) -> Version:
-    """The version as it is now, locked. Raises Missing, Conflict when another one has its place."""
-    db.lock_keys(version.bucket_id, version.key)
-    found = objects.version_at(db, version.bucket_id, version.key, version_ref_of(version))
-    if found.ref_id != version.ref_id:
-        raise Conflict("the version was replaced")
-    return found
+def _write(db: SqlSession, stack: objects.VersionStack, holder: Holder, changed: Version) -> None:
+    if holder.is_live:
+        objects.update_version(db, stack, holder.version, changed)
+    else:
+        past.write_held(db, changed)
+        past.follow(db, holder.version, changed)
+
+
+def _locked(db: SqlSession, version: Version) -> tuple[objects.VersionStack, Holder]:
+    """The owner of the version's data as it is now, locked. Raises Missing, Conflict when another one has its place."""
+    key, place = (version.bucket_id, version.key), version_ref_of(version)
+    db.lock_keys(*key)
+    stack = objects.read_stack(db, *key)
+    try:
+        return stack, objects.holder(db, *key, place, version.ref_id)
+    except Missing:
+        objects.version_at(db, *key, place)
+        raise Conflict("the version was replaced") from None
+
+
+def _locked_exactly(db: SqlSession, version: Version) -> tuple[objects.VersionStack, Holder]:
+    stack, holder = _locked(db, version)
+    if holder.version.ref_id != version.ref_id:
+        raise Conflict("the version was appended to")
+    return stack, holder

@@ -152,7 +152,7 @@ def history_endpoints(node: str, activity: ReadHistory, usage: ReadUsage, bucket
     def get_bucket_usage(request: AdminRequest) -> UsageShape:
         found = buckets.bucket(account_filter(request), request.path_parameters["bucket"])
         step_s, steps = usage(found.bucket.bucket_id, _parse_span(request, 86_400))
-        held = found.usage.objects, found.usage.bytes + found.usage.part_bytes
+        held = found.usage.objects, found.usage.total_bytes
         now = Step(request.call.now_ms // 1000 // step_s * step_s, held)
         return _usage_shape(step_s, [*(step for step in steps if step.at_s < now.at_s), now])
 

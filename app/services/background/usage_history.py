@@ -65,7 +65,7 @@ class UsageHistory:
         while page := self._store.buckets_scan("", "", after, BUCKETS_PAGE):
             for bucket in page:
                 usage = self._store.bucket_usage(bucket.bucket_id)
-                yield _BucketSize(usage.bytes + usage.part_bytes, usage.objects, bucket.bucket_id)
+                yield _BucketSize(usage.total_bytes, usage.objects, bucket.bucket_id)
             after = page[-1].name
             self._pause()
 
