@@ -10,6 +10,10 @@ from app.core import limits
 from app.core.model import BlobId, FoundBlob
 
 PAUSE_NOTE: Final = "gc/pause"
+READS_NOTE_PREFIX: Final = "reads/"
+"""Followed by a gateway's node id: its oldest read in progress. Gateways of every release write it."""
+FORMATS_NOTE_PREFIX: Final = "formats/"
+"""Followed by a gateway's node id: the newest format level that it reads. Written from the level SNAPSHOTS on."""
 
 
 class Pause(NamedTuple):

@@ -403,7 +403,9 @@ MINIO_IDENTITIES: Final = 4
 """Level of formats: service accounts, disabled groups, translated policies, and the commands that change them."""
 MINIO_EXTENSIONS: Final = 4
 """Level of formats: lifecycle and notification rules may have MinIO's extensions, and buckets may have watchers."""
-FORMATS: Final = MINIO_IDENTITIES
+SNAPSHOTS: Final = 5
+"""Level of formats: buckets may have snapshots and schedules for them."""
+FORMATS: Final = SNAPSHOTS
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
 

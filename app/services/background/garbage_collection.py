@@ -13,8 +13,9 @@ from time import monotonic
 from typing import Final
 
 from app.core import limits
+from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, StoreError
-from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.core.garbage_collection import FORMATS_NOTE_PREFIX, PAUSE_NOTE, READS_NOTE_PREFIX, Pause
 from app.core.model import BlobId, ChunkId, FoundBlob, GcCounts, RefId, id_time_ms
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore, ChunkStoreStats, ReadTracker
@@ -343,7 +344,6 @@ class GarbageCollector:
         return total
 
 
-_READS_NOTE_PREFIX: Final = "reads/"
 _NOBODY_MS: Final = 2**62
 _NOTES_PER_PAGE: Final = 1_000
 _GONE_MS: Final = 24 * limits.SHARED_READS_DEAD_MS
@@ -357,7 +357,9 @@ class ClusterReadTracker:
     def __init__(self, store: MetadataStore, own: ReadTracker, node_id: str, sources: ClockAndIds) -> None:
         self._store = store
         self._own = own
-        self._note = _READS_NOTE_PREFIX + node_id
+        self._note = READS_NOTE_PREFIX + node_id
+        self._formats_note = FORMATS_NOTE_PREFIX + node_id
+        self._formats_ms: int | None = None  # when that note was written
         self._sources = sources
         self._published = (0, 0)  # oldest read, and when it was published
 
@@ -370,7 +372,11 @@ class ClusterReadTracker:
 
         Writes only when it changed, and before the last entry is too old to count."""
         oldest, now_ms = min(self._own.oldest_ms(), _NOBODY_MS), self._sources.now_ms()
-        if oldest != self._published[0] or now_ms - self._published[1] > limits.SHARED_READS_DEAD_MS // 4:
+        refresh_ms = limits.SHARED_READS_DEAD_MS // 4
+        if self._formats_ms is None or abs(now_ms - self._formats_ms) > refresh_ms:
+            self._store.note_put(self._formats_note, b"%d" % FORMATS)
+            self._formats_ms = now_ms
+        if oldest != self._published[0] or now_ms - self._published[1] > refresh_ms:
             self._store.note_put(self._note, b"%d %d" % (oldest, now_ms))
             self._published = oldest, now_ms
 
@@ -381,7 +387,7 @@ class ClusterReadTracker:
         now_ms = self._sources.now_ms()
         oldest = min(self._own.oldest_ms(), now_ms - limits.SHARED_READS_LAG_MS)
         name = ""
-        while page := self._store.notes_scan(_READS_NOTE_PREFIX, name, _NOTES_PER_PAGE):
+        while page := self._store.notes_scan(READS_NOTE_PREFIX, name, _NOTES_PER_PAGE):
             for name, document in page:
                 read_ms, published_ms = map(int, document.split())
                 silent_ms = now_ms - published_ms
@@ -389,4 +395,5 @@ class ClusterReadTracker:
                     oldest = min(oldest, read_ms)
                 elif silent_ms > _GONE_MS:
                     self._store.note_put(name, None)
+                    self._store.note_put(FORMATS_NOTE_PREFIX + name.removeprefix(READS_NOTE_PREFIX), None)
         return oldest

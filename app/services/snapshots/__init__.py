@@ -1,0 +1,1 @@
+"""Bucket snapshots: taking, locking, scheduling and comparing them."""
