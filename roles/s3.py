@@ -3,7 +3,7 @@
 import os
 import time
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import NamedTuple
 
 from app.adapters.cluster.local import CommandSocketClient, StateFileFollower
@@ -39,6 +39,7 @@ from app.services.auth.authentication import (
 )
 from app.services.auth.authorization import Authorizer
 from app.services.auth.principals import PrincipalTranslator
+from app.services.auth.snapshot_view import bucket_of_alias
 from app.services.background.access_logs import AccessLogWriter
 from app.services.iam.iam import Accounts, Iam
 from app.services.iam.sts import DirectoryLogin, DirectoryRole, SecurityTokenService, SessionIssuer, WebIdentityLogin
@@ -126,6 +127,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
             rate_limits.build_rate_limiter(running, cluster),
             cluster.follow,
             _minio_apis(running, deps, sealer, callers),
+            partial(bucket_of_alias, store),
         ),
     )
     # Flask's routing would cost more than S3's own work.
@@ -147,7 +149,7 @@ def _handler_table(
     settings = running.config.settings
     cluster, store, chunks = deps
     directory = AccountDirectory(cluster)
-    guard, ownership = Authorizer(store, directory), AclResolver(directory)
+    guard, ownership = Authorizer(store, directory, store), AclResolver(directory)
     defaults = declared_buckets.bucket_defaults(settings)
     profiles = _profiles(cluster)
     quotas = Quotas(store, cluster.state, metrics.count_limited)

@@ -19,6 +19,7 @@ from app.core.model import Body, Bucket, VersionRef
 from app.core.policy.document import ANONYMOUS, SERVICE, Principal, account_root
 from app.core.policy.evaluation import Decision, Effect
 from app.ports.cluster import Cluster
+from app.ports.version_reader import VersionReader
 
 
 class ObjectRef(NamedTuple):
@@ -119,9 +120,10 @@ class RequestTrace:
     `charged`: the requester pays, which the response must say. `decision`: the last authorization decision, None
     without one. `action`: the one refused, such as "s3:GetObject". `resource`: of an administrative action. `chunks`:
     number of chunks read or written. `bucket`: the last one on which an action was authorized or refused.
+    `snapshot`: the one that the request reads, None for the live bucket.
     """
 
-    __slots__ = ("action", "bucket", "charged", "chunks", "decision", "resource", "seconds")
+    __slots__ = ("action", "bucket", "charged", "chunks", "decision", "resource", "seconds", "snapshot")
 
     def __init__(self) -> None:
         self.seconds: dict[str, float] = {}
@@ -131,6 +133,7 @@ class RequestTrace:
         self.resource = ""
         self.chunks = 0
         self.bucket: Bucket | None = None
+        self.snapshot: VersionReader | None = None
 
     def add(self, name: str, seconds: float) -> None:
         self.seconds[name] = self.seconds.get(name, 0.0) + seconds

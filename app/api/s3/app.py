@@ -52,9 +52,10 @@ from app.core.s3.compatibility import Extensions
 from app.core.s3.operations import PREFLIGHTS, TAKES_CONTENT, Operation
 from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.xml import control_error_document, error_document
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
 from app.services.auth.authentication import ANONYMOUS_CALLER, AccountDirectory, Authenticator, VerifiedCaller
-from app.services.auth.authorization import Authorizer
+from app.services.auth.authorization import Authorizer, read_only_error
 from app.services.context import ClockAndIds, RequestContext, RequestFacts, RequestTrace
 from app.services.limits import RateCharge, RateLimiter
 from app.services.replication.config import ReplicationSettings
@@ -90,7 +91,7 @@ class Middleware:
     """What handles requests before the S3 operations.
 
     `domains`: in lower case; their sub-domains are buckets. `query`: IAM and STS. `follow_state`: brings the control
-    state up to date. None leaves a part out.
+    state up to date. `bucket_of_alias`: the name of a snapshot's bucket, "" if unknown. None leaves a part out.
     """
 
     domains: Sequence[str] = ()
@@ -99,6 +100,7 @@ class Middleware:
     rates: RateLimiter | None = None
     follow_state: Callable[[], None] | None = None
     minio: MinioApis | None = None
+    bucket_of_alias: Callable[[str], str] | None = None
 
 
 NO_MIDDLEWARE: Final = Middleware()
@@ -106,6 +108,15 @@ NO_MIDDLEWARE: Final = Middleware()
 
 RETRY_AFTER_SECONDS: Final = "1"
 _CHARGED: Final = ("x-amz-request-charged", "requester")
+SNAPSHOT_OPERATIONS: Final = frozenset(
+    {
+        *("GetObject", "GetObjectAttributes", "GetObjectTagging", "HeadObject", "ListObjectAnnotations"),
+        *("GetBucketLocation", "HeadBucket", "ListObjects", "ListObjectsV2", "ListObjectVersions"),
+        *PREFLIGHTS,
+        "CreateBucket",  # which rejects the name
+    }
+)
+"""The only operations whose handlers get a request with the alias of a snapshot in its URL."""
 _UNKNOWN: Final = Operation("Unknown", "", b"", {})
 
 
@@ -225,7 +236,10 @@ class S3Application:
         operation = state.operation
         if operation.name not in PREFLIGHTS:
             state.identity = self._access.authenticate(self._signed_request(request), state.now_ms)
-        self._check_rates(state, operation.bucket)
+        if operation.bucket.endswith(ALIAS_SUFFIX):
+            self._admit_to_snapshot(state)
+        else:
+            self._check_rates(state, operation.bucket)
         if parse_error is not None:
             raise parse_error
         effective = _with_checked_headers(effective)
@@ -238,6 +252,14 @@ class S3Application:
         if state.stages.charged:
             response.headers.append(_CHARGED)
         return response
+
+    def _admit_to_snapshot(self, state: _RequestState) -> None:
+        """Raises for an operation that snapshots do not support. The rate limits are those of the snapshot's bucket."""
+        alias, bucket_of = state.operation.bucket, self._middleware.bucket_of_alias
+        is_signed = bool(state.identity.caller.account_id)  # others are refused without a look at the database
+        self._check_rates(state, bucket_of(alias) if bucket_of is not None and is_signed else "")
+        if state.operation.name not in SNAPSHOT_OPERATIONS:
+            raise read_only_error(alias)
 
     def _other_api(self, request: Request) -> QueryApplication | MinioApis | None:
         """The API that a request is for, None for S3."""

@@ -14,6 +14,7 @@ from app.api.wsgi import Response
 from app.core.errors import Missing, S3Error
 from app.core.s3.operations import not_implemented
 from app.core.s3.replication import REPLICA_HEADER
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import MetadataStore
 
 _EXACT_KEY_NOTES: Final = "exact-key/"
@@ -71,7 +72,7 @@ class MinioDialect:
         two keys distinct.
         """
         stripped = key.lstrip(b"/")
-        if stripped in (key, b""):
+        if stripped in (key, b"") or bucket.endswith(ALIAS_SUFFIX):  # a snapshot's keys are named as they are listed
             return key
         try:
             bucket_id = self._store.bucket_get(bucket).bucket_id

@@ -17,6 +17,7 @@ from app.core.s3.lifecycle import abort_headers, expiration_headers
 from app.core.s3.operations import Operation
 from app.core.s3.versions import NULL_VERSION_ID, parse_version_id, version_text
 from app.core.s3.xml import DECLARATION, Writer
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.runtime.tasks import take_turn
 from app.services.auth.acls import BucketRef
 from app.services.auth.authentication import Authenticator, VerifiedCaller
@@ -225,6 +226,8 @@ def version_expiration_headers(guard: Authorizer, request: S3Request, version: V
     """`x-amz-expiration` of a version just written or read as the current one."""
     bucket = request.call.stages.bucket
     if bucket is None or bucket.name != request.operation.bucket:  # that of a copy's source, for example
+        if request.operation.bucket.endswith(ALIAS_SUFFIX):
+            return []  # lifecycle rules do not apply to snapshots
         bucket = guard.bucket_get_cached(request.operation.bucket)
     if "lifecycle" not in bucket.configs or "versionId" in request.operation.parameters:
         return []

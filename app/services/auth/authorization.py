@@ -4,6 +4,9 @@ Every S3 operation begins with Authorizer.authorize, which checks in this order:
 expected one, policies, ACLs and the public access block allow the action. An object's own owner, ACL and tags, and
 whether its absence may be revealed, are checked by Authorization.check_object once the version has been read.
 
+A snapshot is addressed by an alias in place of the bucket's name. It permits only reading, and only to callers who have
+admin:ReadSnapshot as well as the permission for the same request on the bucket.
+
 The owner's root user is allowed without evaluation on a bucket without a policy. See docs/internals/identity.md.
 """
 
@@ -35,8 +38,11 @@ from app.core.s3.acl import HEADERS as ACL_HEADERS
 from app.core.s3.buckets import is_abac_enabled
 from app.core.s3.headers import stored_tags
 from app.core.s3.versions import version_ref_text
+from app.core.snapshot_rules import ALIAS_SUFFIX, snapshot_arn, split_alias
 from app.ports.metadata import MetadataStore
+from app.ports.snapshots import SnapshotStore
 from app.services.auth.authentication import AccountDirectory
+from app.services.auth.snapshot_view import SnapshotView, no_such_snapshot, snapshot_with_id
 from app.services.context import ALLOWED_AS_OWNER, RequestContext, RequestFacts
 
 
@@ -285,16 +291,24 @@ _ALWAYS_ALLOWED_TO_ROOT: Final = frozenset({"s3:GetBucketPolicy", "s3:PutBucketP
 """Actions that no bucket policy can deny to the root user of the bucket's account, so that a policy can be repaired.
 https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketPolicy.html"""
 
+_SNAPSHOT_ACTIONS: Final = frozenset(
+    {
+        *(f"s3:GetObject{version}{what}" for version in ("", "Version") for what in ("", "Attributes", "Tagging")),
+        *("s3:GetBucketLocation", "s3:ListBucket", "s3:ListBucketVersions", "s3:ListObjectAnnotations"),
+    }
+)
+
 _CANONICAL_ROOT_ACTIONS: Final = {name.lower(): name for name in _ALWAYS_ALLOWED_TO_ROOT}
 
 
 class Authorization(NamedTuple):
     """An authorized action on `bucket`. `judge`: what remains to be checked with the object itself (its ACL, its
     tags, whether its absence may be revealed). Call `check_object` before anything of a version is returned or
-    changed."""
+    changed. `snapshot`: if the request names one, versions must be read from it instead of the store."""
 
     bucket: Bucket
     judge: Judge | None = None
+    snapshot: SnapshotView | None = None
 
     def check_object(self, version: Version | None) -> None:
         """Raises AccessDenied. `version`: None for an absent object."""
@@ -319,10 +333,13 @@ class BucketLookup(Protocol):
 
 class Authorizer:
     """Decides every request on buckets and objects. One per worker process. The decision is recorded in the call's
-    trace. Raises S3Error; StoreError from the store passes through."""
+    trace. Raises S3Error; StoreError from the store passes through. Without `snapshots`, no alias exists."""
 
-    def __init__(self, store: BucketLookup, directory: AccountDirectory) -> None:
+    def __init__(
+        self, store: BucketLookup, directory: AccountDirectory, snapshots: SnapshotStore | None = None
+    ) -> None:
         self._store = store
+        self._snapshots = snapshots
         self._directory = directory
         self._evaluator = AccessEvaluator(directory)
 
@@ -334,6 +351,13 @@ class Authorizer:
         `expected_owner`: x-amz-expected-bucket-owner, a 12-digit account id. Raises NoSuchBucket, AccessDenied,
         InvalidBucketOwnerAWSAccountID.
         """
+        if name.endswith(ALIAS_SUFFIX) and self._snapshots is not None:
+            view = self._open_snapshot(call, self._snapshots, name, action)
+            found = self.authorize(call, view.snapshot.bucket, action, key, expected_owner)
+            if found.bucket.bucket_id != view.snapshot.bucket_id:  # deleted and created again meanwhile
+                raise no_such_snapshot(name)
+            call.stages.snapshot = view
+            return found._replace(snapshot=view)
         bucket = call.stages.bucket = self._bucket_of_owner(name, expected_owner)
         if _is_always_allowed(call, bucket):
             if action not in OBJECT_PERMISSION or call.caller.root or ownership_of(bucket) == BUCKET_OWNER_ENFORCED:
@@ -356,6 +380,21 @@ class Authorizer:
                 call, RequestedAction(bucket, "s3:PutObjectAcl", key, owner=new_object_owner(call, bucket))
             )
         return Authorization(bucket)
+
+    def _open_snapshot(self, call: RequestContext, snapshots: SnapshotStore, alias: str, action: str) -> SnapshotView:
+        """Callers without the permission do not learn which names exist."""
+        if not call.caller.canonical_id and not call.caller.root:
+            raise S3Error("AccessDenied", reason="anonymous callers cannot read snapshots")
+        if action not in _SNAPSHOT_ACTIONS:
+            raise read_only_error(alias)
+        bucket_name, name = split_alias(alias)
+        try:
+            found = None if bucket_name else snapshot_with_id(snapshots, name)
+            bucket = call.stages.bucket = self._store.bucket_get(found.bucket if found else bucket_name)
+            require_snapshot_read(call, bucket, found.name if found else name)
+            return SnapshotView(snapshots, found or snapshots.snapshot_get(bucket.bucket_id, name))
+        except Missing:
+            raise no_such_snapshot(alias) from None
 
     def authorize_bulk_delete(self, call: RequestContext, name: str, action: str, expected_owner: str = "") -> None:
         """Before the document with the keys is read, refuse callers who could not be allowed any key. Each key is
@@ -468,6 +507,26 @@ class Authorizer:
         return S3Error("AccessDenied", decision.message(arn, requested.action, requested.arn), reason=decision.reason)
 
 
+def require_snapshot_read(call: RequestContext, bucket: Bucket, name: str) -> None:
+    """Raises AccessDenied unless the caller's own policies allow admin:ReadSnapshot, and its account owns the bucket.
+    Bucket policies and ACLs are not evaluated, because a key with `s3:*` can write them."""
+    caller = call.caller
+    if not caller.root and caller.canonical_id != bucket.owner:
+        raise S3Error("AccessDenied", reason="only the bucket owner's account can read its snapshots")
+    require_allowed(
+        call, AuthorizationRequest("admin:ReadSnapshot", snapshot_arn(bucket.name, name), caller.account_id)
+    )
+
+
+def read_only_error(alias: str) -> S3Error:
+    """The error for any request to a snapshot other than reading or listing objects."""
+    text = (
+        f"{alias[:128]} names a snapshot, which is read-only and has no configuration. It supports only reading and "
+        "listing objects. Send other requests to the bucket itself."
+    )
+    return S3Error("MethodNotAllowed", text, headers={"Allow": "GET, HEAD"})
+
+
 def _is_root(call: RequestContext) -> bool:
     """Whether the caller is the root user of an account."""
     principal = call.caller.principal
@@ -492,7 +551,7 @@ def missing_version_error(
     """The error for an absent version, the current one if `version_ref` is None. `method`: of the request. Raises
     AccessDenied for a caller who may not learn that it is absent."""
     authorization.check_object(None)
-    if _is_marker(store, authorization.bucket.bucket_id, key, version_ref):
+    if authorization.snapshot is None and _is_marker(store, authorization.bucket.bucket_id, key, version_ref):
         return delete_marker_error(method)
     fields = {"Key": key.decode("utf-8", "replace")}
     if version_ref is None:

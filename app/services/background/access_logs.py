@@ -20,6 +20,7 @@ from app.core.s3.access_log import AccessLogEntry, LogRule
 from app.core.s3.acl import FULL_CONTROL, AclRequest, RequestedGrant, acl_text_of
 from app.core.s3.buckets import canonical_region
 from app.core.s3.headers import NO_WRITE_OPTIONS, WriteOptions
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import MetadataStore
 from app.services.auth.authentication import AccountDirectory
 from app.services.context import NO_FACTS, Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
@@ -79,7 +80,7 @@ class AccessLogWriter:
         """The bucket, when its requests are logged; else None. Called for every request, so the bucket is the one that
         the request has `seen`, or comes from a cache and may be a second old."""
         bucket = seen
-        if bucket is None or bucket.name != bucket_name:
+        if bucket is None or (bucket.name != bucket_name and not bucket_name.endswith(ALIAS_SUFFIX)):
             try:
                 bucket = self._store.bucket_get_cached(bucket_name)
             except StoreError:

@@ -48,6 +48,7 @@ from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import MIGRATION_CONFIG, parse_version_id, version_ref_of
 from app.core.s3.xml import Node
 from app.ports.metadata import MetadataStore
+from app.ports.version_reader import VersionReader
 from app.runtime.tasks import take_turn
 from app.services.auth.acls import ACL_HINT, AclResolver, BucketRef, amend_bucket
 from app.services.auth.authorization import Authorizer, ignores_acl
@@ -538,10 +539,10 @@ class Listing:
         self, call: RequestContext, bucket: str, expected_owner: str, query: ListingQuery
     ) -> ListingPage[ListedObject]:
         """Current versions in binary order of key."""
-        bucket_id = self._bucket_id(call, bucket, expected_owner, "s3:ListBucket")
+        bucket_id, source = self._authorize(call, bucket, expected_owner, "s3:ListBucket")
 
         def scan(start: bytes, inclusive: bool, stop: bytes | None, limit: int) -> list[ListedObject]:
-            return self._store.currents_scan(bucket_id, start, inclusive, stop, limit)
+            return source.currents_scan(bucket_id, start, inclusive, stop, limit)
 
         take_turn(query.keys_max)
         with call.stages.timed("list"):
@@ -552,21 +553,22 @@ class Listing:
         object outside the class STANDARD."""
         bucket = call.stages.bucket
         assert bucket is not None
-        return [None if each.storage_class == STANDARD else self._tier_state(bucket, each) for each in objects]
+        source = call.stages.snapshot or self._store
+        return [None if each.storage_class == STANDARD else _tier_state(source, bucket, each) for each in objects]
 
     def details_of_objects(self, call: RequestContext, objects: Sequence[ListedObject]) -> list[ListedDetails]:
         """For each object of the page that `call` has just listed, the metadata and tags that the caller may read.
         Empty for an object that was replaced since."""
         bucket = call.stages.bucket
         assert bucket is not None
-        newest: dict[bytes, Version] = {}
+        source, newest = call.stages.snapshot or self._store, dict[bytes, Version]()
         if objects and MIGRATION_CONFIG not in bucket.configs:  # the listing of a source has no metadata
             stop = objects[-1].key + b"\0"
-            for version in self._store.versions_scan(bucket.bucket_id, objects[0].key, None, stop, 2 * len(objects)):
+            for version in source.versions_scan(bucket.bucket_id, objects[0].key, None, stop, 2 * len(objects)):
                 newest.setdefault(version.key, version)
         details = []
         for listed in objects:
-            found = newest.get(listed.key) or self._find(bucket, listed.key, None)
+            found = newest.get(listed.key) or _find(source, bucket, listed.key, None)
             is_listed = found is not None and (found.etag, found.size) == (listed.etag, listed.size)
             details.append(self._details(call, bucket, found if is_listed else None, ""))
         return details
@@ -577,16 +579,8 @@ class Listing:
         assert bucket is not None
         found: Iterable[Version | None] = versions
         if MIGRATION_CONFIG in bucket.configs:
-            found = (self._find(bucket, version.key, version_ref_of(version)) for version in versions)
+            found = (_find(self._store, bucket, version.key, version_ref_of(version)) for version in versions)
         return [self._details(call, bucket, version, "Version") for version in found]
-
-    def _find(self, bucket: Bucket, key: bytes, place: VersionRef | None) -> Version | None:
-        try:
-            if place is None:
-                return self._store.current(bucket.bucket_id, key)
-            return self._store.version(bucket.bucket_id, key, place)
-        except Missing:
-            return None
 
     def _details(self, call: RequestContext, bucket: Bucket, version: Version | None, by: str) -> ListedDetails:
         """`by`: "Version" if the caller would have to name the version to read it."""
@@ -598,46 +592,45 @@ class Listing:
         has_tags = attributes.tags and allows(f"s3:GetObject{by}Tagging", version.key, version)
         return ListedDetails(metadata, attributes.tags if has_tags else {})
 
-    def _tier_state(self, bucket: Bucket, listed: ListedObject) -> TierState | None:
-        newest = self._store.versions_scan(bucket.bucket_id, listed.key, None, listed.key + b"\0", 1)
-        return newest[0].attributes.tier if newest and newest[0].modified_ms == listed.modified_ms else None
-
     def versions(
         self, call: RequestContext, bucket: str, expected_owner: str, query: ListingQuery, after_version: str = ""
     ) -> VersionPage:
         """Versions and delete markers in order of key, the newest of a key first. `after_version`, a version id that
         need not exist any more, continues after that version of the key `query.after`; without it the page begins
         after that key."""
-        bucket_id = self._bucket_id(call, bucket, expected_owner, "s3:ListBucketVersions")
-        scan = _VersionScan(self._store, bucket_id)
+        bucket_id, source = self._authorize(call, bucket, expected_owner, "s3:ListBucketVersions")
+        scan = _VersionScan(source, bucket_id)
         newest_seq = None
         take_turn(query.keys_max)
         if after_version:
-            scan.resume(query.after, self._seq_of(bucket_id, query.after, after_version))
-            newest_seq = self._newest_seq(bucket_id, query.after)
+            scan.resume(query.after, self._seq_of(source, bucket_id, query.after, after_version))
+            newest_seq = self._newest_seq(source, bucket_id, query.after)
         with call.stages.timed("list"):
             page = list_page(scan.rows, query)
         return VersionPage(page, _latest(page.items, query.after if after_version else None, newest_seq))
 
-    def _seq_of(self, bucket_id: BucketId, key: bytes, text: str) -> int:
+    def _seq_of(self, source: VersionReader, bucket_id: BucketId, key: bytes, text: str) -> int:
         """The sequence number of a version id. That of the null version is looked up; when it is gone, 0 skips the
         rest of the key's versions."""
         place = parse_version_id(text)
         if place != NULL_VERSION_REF:
             return place.seq
         try:
-            return self._store.version(bucket_id, key, place).seq
+            return source.version(bucket_id, key, place).seq
         except Missing:
             return 0
 
-    def _newest_seq(self, bucket_id: BucketId, key: bytes) -> int | None:
+    def _newest_seq(self, source: VersionReader, bucket_id: BucketId, key: bytes) -> int | None:
         try:
-            return self._store.newest(bucket_id, key).seq
+            return source.newest(bucket_id, key).seq
         except Missing:
             return None
 
-    def _bucket_id(self, call: RequestContext, bucket: str, expected_owner: str, action: str) -> BucketId:
-        return self._guard.authorize(call, bucket, action, expected_owner=expected_owner).bucket.bucket_id
+    def _authorize(
+        self, call: RequestContext, bucket: str, expected_owner: str, action: str
+    ) -> tuple[BucketId, VersionReader]:
+        authorization = self._guard.authorize(call, bucket, action, expected_owner=expected_owner)
+        return authorization.bucket.bucket_id, authorization.snapshot or self._store
 
     def uploads(
         self,
@@ -649,11 +642,24 @@ class Listing:
     ) -> ListingPage[Upload]:
         """Uploads in progress in order of key and upload id. `after_upload` continues after that upload of the key
         `query.after`; without it the page begins after that key."""
-        scan = _UploadScan(self._store, self._bucket_id(call, bucket, expected_owner, "s3:ListBucketMultipartUploads"))
+        bucket_id, _ = self._authorize(call, bucket, expected_owner, "s3:ListBucketMultipartUploads")
+        scan = _UploadScan(self._store, bucket_id)
         if after_upload is not None:
             scan.resume(query.after, after_upload)
         take_turn(query.keys_max)
         return list_page(scan.rows, query)
+
+
+def _find(source: VersionReader, bucket: Bucket, key: bytes, place: VersionRef | None) -> Version | None:
+    try:
+        return source.current(bucket.bucket_id, key) if place is None else source.version(bucket.bucket_id, key, place)
+    except Missing:
+        return None
+
+
+def _tier_state(source: VersionReader, bucket: Bucket, listed: ListedObject) -> TierState | None:
+    newest = source.versions_scan(bucket.bucket_id, listed.key, None, listed.key + b"\0", 1)
+    return newest[0].attributes.tier if newest and newest[0].modified_ms == listed.modified_ms else None
 
 
 def _latest(items: list[Version], resumed: bytes | None, newest_seq: int | None) -> list[bool]:
@@ -673,7 +679,7 @@ class _VersionScan:
     """Scans versions from where the last batch ended. list_page continues by key alone, but a key has several
     versions, so the position kept here is (key, sequence number)."""
 
-    def __init__(self, store: MetadataStore, bucket_id: BucketId) -> None:
+    def __init__(self, store: VersionReader, bucket_id: BucketId) -> None:
         self._store = store
         self._bucket_id = bucket_id
         self._position: tuple[bytes, int] = (b"", 0)

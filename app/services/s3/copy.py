@@ -37,6 +37,7 @@ from app.core.s3.headers import TAGGING_HEADER as TAGGING
 from app.core.s3.inheritance import APPEND, COPY, RENAME, inherit
 from app.core.s3.object_lock import lock_of_new_version
 from app.core.s3.versions import least_seq, written_version_id
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import Append, MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ObjectRef, RequestContext, UploadBody
@@ -219,6 +220,9 @@ class ObjectCopier:
         """Copying tags requires permission to read them.
         https://docs.aws.amazon.com/AmazonS3/latest/API/API_CopyObject.html"""
         action = "s3:GetObjectTagging" if source.version is None else "s3:GetObjectVersionTagging"
+        if source.bucket.endswith(ALIAS_SUFFIX):
+            self._guard.authorize(call, source.bucket, action, source.key).check_object(version)
+            return
         self._guard.require_permission(call, self._guard.bucket_get(source.bucket), action, source.key, version)
 
     def copy_by_reference(self, call: RequestContext, bucket: Bucket, source: Version, copy: CopyPlan) -> PutResult:

@@ -298,7 +298,7 @@ class Objects:
 
     def announce_read(self, call: RequestContext, event: str, version: Version) -> None:
         """Queue MinIO's event for the version that `call` has just read. `event`: Get or Head."""
-        if call.stages.bucket is not None:
+        if call.stages.bucket is not None and call.stages.snapshot is None:
             announce_read(self._store, call, call.stages.bucket, f"ObjectAccessed:{event}", version)
 
     def storage_options(self, bucket: Bucket, storage_class: str) -> StorageOptions:
@@ -367,11 +367,12 @@ class Objects:
         MethodNotAllowed (delete marker named by version id), AccessDenied."""
         authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
         bucket_id, version_ref = authorization.bucket.bucket_id, target.version
+        source = authorization.snapshot or self._store
         try:
             if version_ref is None:
-                version = self._store.current(bucket_id, target.key)
+                version = source.current(bucket_id, target.key)
             else:
-                version = self._store.version(bucket_id, target.key, version_ref)
+                version = source.version(bucket_id, target.key, version_ref)
         except Missing:
             raise self._not_found_error(authorization, target) from None
         authorization.check_object(version)
@@ -383,11 +384,12 @@ class Objects:
         self, authorization: Authorization, target: ObjectRef
     ) -> tuple[Version, ContentPage | None]:
         bucket_id, version_ref = authorization.bucket.bucket_id, target.version
+        source = authorization.snapshot or self._store
         try:
             if version_ref is None:
-                version, page = self._store.current_with_content(bucket_id, target.key)
+                version, page = source.current_with_content(bucket_id, target.key)
             else:
-                version, page = self._store.version_with_content(bucket_id, target.key, version_ref)
+                version, page = source.version_with_content(bucket_id, target.key, version_ref)
         except Missing:
             raise self._not_found_error(authorization, target) from None
         authorization.check_object(version)
@@ -403,7 +405,7 @@ class Objects:
         if target.version is not None:
             return S3Error("NoSuchVersion", fields=fields | {"VersionId": version_ref_text(target.version)})
         headers = {"x-amz-delete-marker": "false"}  # AWS omits the header; the conformance suite expects it
-        if authorization.bucket.versioning is not Versioning.OFF:
+        if authorization.bucket.versioning is not Versioning.OFF and authorization.snapshot is None:
             try:
                 newest = self._store.newest(authorization.bucket.bucket_id, target.key)
             except Missing:
@@ -458,7 +460,7 @@ class Objects:
             if number != 1:
                 raise S3Error("InvalidPartNumber")
             return ObjectRead(version, 0, version.size, partial=True)
-        found = self._store.parts_scan(version.ref_id, number - 1, 1)
+        found = self.parts(version, number - 1, 1)
         if not found or found[0].number != number:
             raise S3Error("InvalidPartNumber")
         part = found[0]
@@ -475,8 +477,9 @@ class Objects:
 
     def parts(self, version: Version, after_number: int, limit: int) -> list[Part]:
         """Parts of a multipart object with numbers above `after_number`, for GetObjectAttributes; [] for any other
-        object."""
-        return self._store.parts_scan(version.ref_id, after_number, limit) if version.part_count else []
+        object. Parts that were appended later, as after a snapshot, are stored under the same id and left out."""
+        found = self._store.parts_scan(version.ref_id, after_number, limit) if version.part_count else []
+        return [part for part in found if part.start + part.size <= version.size]
 
 
 def exhausted_attempts_error(tried: Sequence[Version], doing: str) -> Exception:

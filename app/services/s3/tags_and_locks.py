@@ -190,9 +190,9 @@ def _find_readable(
 ) -> Version:
     """The version of an object, the current one for None. Raises NoSuchKey, NoSuchVersion, MethodNotAllowed (delete
     marker), AccessDenied."""
-    bucket_id = authorization.bucket.bucket_id
+    bucket_id, source = authorization.bucket.bucket_id, authorization.snapshot or store
     try:
-        version = store.current(bucket_id, key) if version_ref is None else store.version(bucket_id, key, version_ref)
+        version = source.current(bucket_id, key) if version_ref is None else source.version(bucket_id, key, version_ref)
     except Missing:
         raise missing_version_error(store, authorization, key, version_ref, "GET") from None
     authorization.check_object(version)
