@@ -35,7 +35,7 @@ from roles.control import cluster_client, control_plane, credentials, rate_limit
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.database import gateway_database
-from roles.jobs import background, declared_endpoints
+from roles.jobs import background, declared_endpoints, snapshots
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.data_dir import DataDir
@@ -72,7 +72,7 @@ def build(config: InheritedConfig) -> Application:
     rate_limits.count_gateways(running, cluster)
     sealer = credentials.build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
-    work = background.start(running, deps)
+    work = snapshots.start_beside(background.start(running, deps), running, deps, sealer)
     _start_database_backups(running, deps, sealer, heartbeat)
 
     unready = _readiness(running, deps, sealer, database.unbound_reason).reason
@@ -80,7 +80,7 @@ def build(config: InheritedConfig) -> Application:
     heartbeat.watch(unready)
     meter = savings.start(running, store, opened.chunks)
     preparations = cluster.read_barrier, database.require_bound
-    heartbeat.savings = lambda: meter.last
+    heartbeat.savings, heartbeat.snapshot_warning = lambda: meter.last, work.snapshot_warning
     parts: list[Callable[[], Readings]] = [*_gauges(gc, cluster), work.gauges, partial(savings.gauges, meter)]
     view = lambda: ClusterView(cluster.state().placement, frozenset(), cluster.health())  # noqa: E731 -- asked each time
     api = AdminApi(

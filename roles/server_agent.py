@@ -38,7 +38,7 @@ from roles.backup.source import MetadataSource
 from roles.control import control_plane, credentials
 from roles.control.key_services import background_encryption, build_key_services
 from roles.database import gateway_database
-from roles.jobs import background, declared_endpoints
+from roles.jobs import background, declared_endpoints, snapshots
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.data_dir import DataDir
@@ -65,7 +65,7 @@ def build(config: InheritedConfig) -> Application:
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
     deps = BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles)
-    work = background.start(running, deps, is_muted=partial(is_isolated, store))
+    work = snapshots.start_beside(background.start(running, deps, partial(is_isolated, store)), running, deps, sealer)
     copies = schedules.start(MetadataSource(running, store, cluster, sealer), storage, reads, remotes)
 
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
@@ -73,7 +73,7 @@ def build(config: InheritedConfig) -> Application:
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
     backups = _start_backups(running, submitter, sealer, store)
     readiness, meter = _readiness(running, store, cluster, binding), savings.start(running, store, chunks)
-    notices = _notices(readiness, cluster, meter, gc.warning, copies.warning)
+    notices = _notices(readiness, cluster, meter, gc.warning, copies.warning, work.snapshot_warning)
     disks = manager_disks.start(running, submitter, store, storage, notices)
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
     warning = lambda: "; ".join(filter(None, (disks.warning(), *notices.warnings())))  # noqa: E731

@@ -92,6 +92,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         message.database,
         message.database_replicas,
         node_tls=message.node_tls,
+        snapshot_warning=message.snapshot_warning,
         database_report=_database_value(message.database_report) if message.HasField("database_report") else None,
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
     )

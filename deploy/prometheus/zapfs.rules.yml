@@ -234,6 +234,16 @@ groups:
             Lifecycle rules are paused. Correct the clock, or confirm it with `zapfs admin gc resume --clock`.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
+      - alert: ZapfsSnapshotOverdue
+        expr: max by (job) (zapfs_snapshot_schedules_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} snapshot schedules are overdue"
+          description: >-
+            Recent changes to these buckets cannot be undone. `zapfs admin status` names a bucket and the reason.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
       - alert: ZapfsCollectionPaused
         expr: max by (job) (zapfs_gc_paused) > 0
         for: 6h

@@ -50,6 +50,7 @@ from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
 
 if TYPE_CHECKING:
     from app.api.admin.endpoints import Endpoint
+    from app.services.snapshots.admin import Snapshots
 
 Gauges = Callable[[], Readings]
 _DELIVERY_SECONDS: Final = 0.5
@@ -64,6 +65,7 @@ class BackgroundWork:
     deliveries: EventDelivery
     endpoints: Sequence["Endpoint"]
     more_gauges: Sequence[Gauges] = ()
+    snapshot_warning: Callable[[], str] = str
 
     def gauges(self) -> Readings:
         """Name -> (help, value)."""
@@ -146,7 +148,7 @@ def _start_key_deletion(running: WorkerProcess, deps: BackgroundDeps) -> None:
     def log(key_id: str) -> None:
         running.log.write("warning", "KMS key destroyed", reason=f"the waiting period of {key_id} has ended")
 
-    guard = _clock_guard(running.config.settings, deps.store)
+    guard = clock_guard(running.config.settings, deps.store)
     destroyer = KeyDestroyer(deps.store, deps.cluster, guard, CLOCK_AND_IDS.new_id, log)
     running.run_job("key deletion", limits.KMS_DELETION_CHECK_SECONDS, destroyer.run)
 
@@ -161,17 +163,25 @@ def garbage_collector(
         running.log.write("warning", event, count=count, reason=reason)
 
     grace_ms, quarantine_ms = settings.gc_grace_s * 1000, settings.gc_quarantine_days * DAY_MS
-    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, _clock_guard(settings, store), warn)
+    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, clock_guard(settings, store), warn)
     return GarbageCollector(store, chunks, reads, CLOCK_AND_IDS, chosen)
 
 
-def _clock_guard(settings: Settings, store: MetadataStore) -> ClockGuard:
+def clock_guard(settings: Settings, store: MetadataStore) -> ClockGuard:
+    """A guard for one kind of work on this node."""
     boot = boot_id()
 
     def read_clock() -> ClockReading:
         return ClockReading(now_ms(), boot, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000)
 
     return ClockGuard(store, lease_holder(settings), read_clock)
+
+
+def snapshot_service(settings: Settings, deps: BackgroundDeps) -> "Snapshots":
+    """Takes and deletes snapshots."""
+    from app.services.snapshots.admin import Snapshots  # here, because S3 workers need this module without it
+
+    return Snapshots(deps.store, deps.cluster.state, CLOCK_AND_IDS, clock_guard(settings, deps.store).jump_ms)
 
 
 def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, float]]:
@@ -272,7 +282,7 @@ def _lifecycle(running: WorkerProcess, deps: BackgroundDeps, transitions: Storag
     settings, store = running.config.settings, deps.store
     expiring = LifecycleActions(store, CLOCK_AND_IDS, transitions, events.system_event_tasks)
     clock = LifecycleClock(settings.lifecycle_day_s * 1000)
-    jump_ms = _clock_guard(settings, store).jump_ms
+    jump_ms = clock_guard(settings, store).jump_ms
     failed = running.failure_reporter("lifecycle", "lifecycle failed")
     bytes_min = settings.lifecycle_transition_bytes_min
     pace = LifecycleSettings(lease_holder(settings), clock, bytes_min, _pause, jump_ms, failed)

@@ -11,6 +11,7 @@ from app.api.admin.declared.applier import Applier
 from app.api.admin.declared.session import Target
 from app.api.admin.iam import identity_endpoints
 from app.api.admin.permissions import permission_endpoints
+from app.api.admin.snapshots import schedule_endpoints
 from app.api.s3.buckets import (
     BucketHandlers,
     PolicyHandlers,
@@ -35,6 +36,8 @@ from app.services.limits import BucketSummaries, LimitSettings
 from app.services.s3.buckets import BucketConfigs, Buckets
 from app.services.s3.rehearsed_buckets import RehearsedBuckets
 from app.services.s3.tags_and_locks import ObjectLocks
+from app.services.snapshots.gate import require_upgraded
+from app.services.snapshots.schedules import Schedules
 from app.services.storage.storage_classes import ProfileSelector
 from roles.control import credentials
 from roles.jobs import background
@@ -52,18 +55,24 @@ def build_applier(
 ) -> Applier:
     """`preparations`: see declared_endpoints.py."""
 
+    def gate() -> None:
+        require_upgraded(store, cluster.state())
+
     def real() -> Target:
         for prepare in preparations:
             prepare()
-        return _target(settings, store, cluster, sealer)
+        return _target(settings, store, cluster, sealer, gate)
 
     def rehearsal() -> Target:
-        return _target(settings, cast(MetadataStore, RehearsedBuckets(store)), DryRunCluster(cluster.state()), sealer)
+        copy = cast(MetadataStore, RehearsedBuckets(store))
+        return _target(settings, copy, DryRunCluster(cluster.state()), sealer, gate)
 
     return Applier(real, rehearsal, sealer.unseal, authenticator.record)
 
 
-def _target(settings: Settings, store: MetadataStore, cluster: Cluster, sealer: Sealer) -> Target:
+def _target(
+    settings: Settings, store: MetadataStore, cluster: Cluster, sealer: Sealer, gate: Callable[[], None]
+) -> Target:
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     iam = Iam(submitter)
     endpoints = [
@@ -71,6 +80,7 @@ def _target(settings: Settings, store: MetadataStore, cluster: Cluster, sealer: 
         *permission_endpoints(iam),
         *limit_endpoints(LimitSettings(submitter)),
         *bucket_endpoints(BucketSummaries(store, cluster)),
+        *schedule_endpoints(Schedules(store, gate), BucketSummaries(store, cluster), bool),
     ]
     return Target(
         {endpoint.operation or endpoint.action: endpoint for endpoint in endpoints},

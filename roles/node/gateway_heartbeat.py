@@ -30,6 +30,7 @@ class GatewayHeartbeat:
         self._observed_s = float("-inf")
         self._backup = _configured_backup(running.config.settings)
         self.savings: Callable[[], Savings | None] = lambda: None
+        self.snapshot_warning: Callable[[], str] = str
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
 
     def watch(self, unready: Callable[[], str]) -> None:
@@ -88,6 +89,7 @@ class GatewayHeartbeat:
                 database_replicas=self._replicas if is_recent else 0,
                 database_report=observed,
                 savings=self.savings(),
+                snapshot_warning=self.snapshot_warning()[: limits.NODE_NAME_CHARS_MAX],
             )
         )
 

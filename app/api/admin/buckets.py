@@ -202,9 +202,10 @@ def _limit_endpoints_of_kind(settings: LimitSettings, kind: str) -> list[Endpoin
 
 class BucketShape(Shape):
     """A bucket with its usage and limits. `owner`: the account's name. `objects`: number of versions, including delete
-    markers. `bytes`: size of all versions. `part_bytes`: size of the parts of incomplete multipart uploads. `limits`:
-    the bucket's own limits, without its account's. `versioning`: "Enabled", "Suspended" or "". `public`: the policy or
-    the ACL allows public access. `configurations`: the configurations that the bucket has, such as "cors"."""
+    markers. `bytes`: size of all versions. `part_bytes`: size of the parts of incomplete multipart uploads.
+    `snapshot_bytes`: size of the data that only snapshots hold. `limits`: the bucket's own limits, without its
+    account's. `versioning`: "Enabled", "Suspended" or "". `public`: the policy or the ACL allows public access.
+    `configurations`: the configurations that the bucket has, such as "cors"."""
 
     name: str
     owner: str
@@ -212,6 +213,7 @@ class BucketShape(Shape):
     objects: int
     bytes: int
     part_bytes: int
+    snapshot_bytes: int
     limits: LimitsShape
     versioning: str
     public: bool
@@ -277,6 +279,7 @@ def _bucket_shape(summary: BucketSummary) -> BucketShape:
         objects=usage.objects,
         bytes=usage.bytes,
         part_bytes=usage.part_bytes,
+        snapshot_bytes=usage.snapshot_bytes,
         limits=limits_shape(summary.limits),
         versioning="" if bucket.versioning is Versioning.OFF else bucket.versioning.value,
         public=is_public(bucket),

@@ -15,6 +15,7 @@ from app.cli.admin.migration_commands import MIGRATION_COMMANDS
 from app.cli.admin.previews import format_access, format_effects, lifecycle_rules
 from app.cli.admin.remote_commands import REMOTE_COMMANDS
 from app.cli.admin.replication_commands import REPLICATION_COMMANDS
+from app.cli.admin.snapshot_commands import SNAPSHOT_COMMANDS
 from app.cli.admin.spec import (
     AdminCommand,
     Arguments,
@@ -45,6 +46,7 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "key": "access keys of users; for an account's own keys, use `account key`",
     "kms": "encryption keys for SSE-KMS",
     "bucket": "buckets, their usage and access; in a cluster, use a gateway (--endpoint)",
+    "snapshot": "snapshots of buckets and their schedules; in a cluster, use a gateway (--endpoint)",
     "limit": "quotas and rate limits of accounts and buckets",
     "cluster": "nodes, devices, storage classes and repair of a cluster",
     "disk": "disks of a single server",
@@ -77,6 +79,14 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "bucket": (
         "name of the bucket; for a tier, the remote bucket, in which {bucket} is replaced by the local bucket name"
     ),
+    "snapshot": "name of the snapshot: lower-case letters, digits and hyphens",
+    "other": "name of the snapshot to compare with (default: the live bucket)",
+    "keep": "delete the snapshot after this time, such as 12h or 30d",
+    "lock": "lock the snapshot for this time, such as 30d; this cannot be undone",
+    "duration": "time from now, such as 12h or 30d; this cannot be undone",
+    "every": "interval of the schedule, such as 15m, 1h or 1d",
+    "locked": "lock each snapshot until it expires",
+    "gateway": "node_id of the gateway",
     "service": "name of a key service, such as Vault, from the server's kms_services setting",
     "service_key": "name of the key in the key service",
     "url": "http://HOST:PORT or https://HOST:PORT of an S3 server",
@@ -194,6 +204,7 @@ _OLD_OPTIONS: Final = {"resume": "--go-on"}
 METAVARS: Final[Mapping[str, str]] = {
     "tag": "KEY=VALUE",
     "to": "NAME",
+    **dict.fromkeys(("every", "keep", "lock"), "DURATION"),
     "context": "KEY=VALUE",
     "secret_key_file": "FILE",
     "authorities": "FILE",
@@ -565,7 +576,7 @@ BUCKET_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "list buckets with the number and size of their objects",
         "GET",
         "/v1/buckets",
-        columns=("name", "owner", "objects", "bytes", "part_bytes", "created"),
+        columns=("name", "owner", "objects", "bytes", "part_bytes", "snapshot_bytes", "created"),
     ),
     "show": AdminCommand("show a bucket with its usage and limits", "GET", "/v1/buckets/{bucket}", ("bucket",)),
     "access": AdminCommand(
@@ -795,6 +806,7 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
     "key": KEY_COMMANDS,
     "kms": KMS_COMMANDS,
     "bucket": BUCKET_COMMANDS,
+    "snapshot": SNAPSHOT_COMMANDS,
     "limit": LIMIT_COMMANDS,
     "cluster": {**CLUSTER_COMMANDS, **MANAGER_COMMANDS},
     "disk": DISK_COMMANDS,
@@ -825,6 +837,11 @@ SINGLE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "usage": USAGE,
     "work": WORK,
 }
+_GROUPS: Final = {
+    "key": "access keys of the account itself",
+    "manager": "managers of the cluster",
+    "schedule": "schedules that take and delete snapshots",
+}
 _FORM: Final = argparse.RawDescriptionHelpFormatter
 
 
@@ -844,10 +861,7 @@ def add_commands(
         for verb, command in commands.items():
             group, _, last = verb.rpartition(" ")
             if group and group not in groups:
-                found = verbs.add_parser(
-                    group,
-                    help="managers of the cluster" if subject == "cluster" else "access keys of the account itself",
-                )
+                found = verbs.add_parser(group, help=_GROUPS[group])
                 groups[group] = found.add_subparsers(required=True, metavar="VERB")
             names = [last, *filter(None, [OLD_VERBS.get(subject, {}).get(verb)])]
             _add_command(groups.get(group, verbs), names, command, common).set_defaults(verb=verb)

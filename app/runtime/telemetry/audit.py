@@ -148,7 +148,7 @@ def _rfc3339(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-_READING: Final = re.compile(r"(\w+:)?(Get|List|Head|Search|Simulate|DryRun|Options|Preview|Generate|SignIn)")
+_READING: Final = re.compile(r"(\w+:)?(Get|List|Head|Search|Simulate|Diff|DryRun|Options|Preview|Generate|SignIn)")
 """Beginnings of actions that change nothing, with or without the service's name."""
 
 

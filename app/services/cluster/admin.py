@@ -114,7 +114,7 @@ class ClusterStatus:
                 *metadata.problems,
                 *metadata.warnings,
                 *self.warnings(),
-                *filter(None, (mixed, deletions, node_tls_warning(node_tls))),
+                *filter(None, (mixed, deletions, node_tls_warning(node_tls), _snapshot_warning(health))),
             ],
             "metadata": metadata.as_json(),
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
@@ -499,6 +499,11 @@ def _device_counts(placement: Placement, health: Mapping[str, NodeHealth]) -> di
     reports = _device_reports(health)
     counts = Counter((d.state, _device_status(d, health, reports.get(n))) for n, d in placement.devices.items())
     return {(("state", state), ("status", status)): float(count) for (state, status), count in counts.items()}
+
+
+def _snapshot_warning(health: Mapping[str, NodeHealth]) -> str:
+    """Every gateway checks all schedules, so one report is enough."""
+    return max((one.report.snapshot_warning for one in health.values() if one.up and one.report), default="")
 
 
 def _newest_savings(health: Mapping[str, NodeHealth]) -> JsonObject | None:

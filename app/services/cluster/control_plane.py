@@ -242,7 +242,7 @@ class HeartbeatRegistry:
 def _check_report_size(report: NodeReport) -> None:
     """Every node receives the reports of all others, so a report without limits would break them all."""
     names = [report.node_id, report.role, report.address, report.s3_url, report.admin_url, *report.ledger]
-    names += [report.unready, report.database, report.node_tls]
+    names += [report.unready, report.database, report.node_tls, report.snapshot_warning]
     names += [one.status for one in report.devices] + [one.kind for one in report.work]
     database = report.database_report or DatabaseReport()
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]

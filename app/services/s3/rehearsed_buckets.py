@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from app.core.errors import Conflict, Missing
-from app.core.model import Bucket, BucketId
+from app.core.model import Bucket, BucketId, Usage
 from app.ports.metadata import MetadataStore
 
 
@@ -39,6 +39,10 @@ class RehearsedBuckets:
     def buckets_count(self, owner: str) -> int:
         """See MetadataStore. A rehearsal creates buckets for only one owner."""
         return self._store.buckets_count(owner) + self._created
+
+    def bucket_usage(self, bucket_id: BucketId) -> Usage:
+        """See MetadataStore."""
+        return self._store.bucket_usage(bucket_id)
 
     def _keep(self, bucket: Bucket) -> Bucket:
         self._by_name[bucket.name], self._names[bucket.bucket_id] = bucket, bucket.name

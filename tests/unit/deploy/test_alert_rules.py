@@ -115,6 +115,9 @@ CASES: Mapping[str, Case] = {
     ),
     "ZapfsServerIsolated": Case(60, {"zapfs_server_isolated": "1+0x70"}, {"zapfs_server_isolated": "1+0x50 0+0x20"}),
     "ZapfsDatabaseSuspect": Case(1, {"zapfs_gc_too_many_orphans": "1+0x9"}, {"zapfs_gc_too_many_orphans": "0+0x9"}),
+    "ZapfsSnapshotOverdue": Case(
+        5, {"zapfs_snapshot_schedules_overdue": "1+0x20"}, {"zapfs_snapshot_schedules_overdue": "1 1 0+0x20"}
+    ),
     "ZapfsClockJumped": Case(1, {"zapfs_clock_jump_seconds": "400000+0x9"}, {"zapfs_clock_jump_seconds": "0+0x9"}),
     "ZapfsCollectionPaused": Case(360, {"zapfs_gc_paused": "1+0x400"}, {"zapfs_gc_paused": "1+0x350 0"}),
     "ZapfsNodeDown": Case(5, {'zapfs_ready{role="file"}': "0+0x9"}, {'up{job="other"}': "0+0x9"}),

@@ -19,6 +19,7 @@ from app.api.admin.declared.values import (
     typed,
 )
 from app.core.cluster.state import SCOPE_BUCKET, Scope
+from app.core.durations import duration_text, parse_duration
 from app.core.errors import S3Error
 from app.core.s3 import acl, headers
 from app.core.s3.access_log import LOGGING_GRAMMAR
@@ -29,6 +30,7 @@ from app.core.s3.object_lock import OBJECT_LOCK_GRAMMAR
 from app.core.s3.website import CORS_GRAMMAR, WEBSITE_GRAMMAR
 from app.core.s3.xml import Grammar, Node, escape
 from app.core.sizes import exact_size, parse_size
+from app.core.snapshot_rules import SCHEDULES_CONFIG
 
 NAME_RULE: Final = "a bucket name has 3 to 63 lower-case letters, digits, dots and hyphens"
 _MINIMUM_SIZE: Final = "x-amz-transition-default-minimum-object-size"
@@ -354,6 +356,43 @@ def _write_notifications(session: Session, name: str, _: Any, declared: Any) -> 
     session.write_s3("PutBucketNotificationConfiguration", name, document.encode("utf-8", "replace"))
 
 
+def _read_schedules(session: Session, name: str) -> list[Table]:
+    """The permission is needed only for a bucket that has schedules, so that exports without it keep working."""
+    if SCHEDULES_CONFIG not in session.admin("GetBucket", bucket=name)["configurations"]:
+        return []
+    found = session.admin("GetSnapshotSchedules", bucket=name)["schedules"]
+    return [{key: value for key, value in each.items() if value} for each in found]
+
+
+def _schedule(rule: Table) -> Table:
+    """The rule as `_read_schedules` returns it."""
+    given = table(rule, every=str, keep=str, locked=bool)
+    found: dict[str, Any] = {}
+    for key in ("every", "keep"):
+        try:
+            found[key] = duration_text(parse_duration(given.get(key, "")))
+        except ValueError as error:
+            raise InvalidDeclaration(f"{key} {error}") from None
+    return found | ({"locked": True} if given.get("locked") else {})
+
+
+def _write_schedules(session: Session, name: str, present: list[Table], declared: Any) -> None:
+    wanted = [_schedule(rule) for rule in _rules(declared)]
+    intervals, keeps = {each["every"] for each in wanted}, {each["every"]: each["keep"] for each in present}
+    if len(intervals) < len(wanted):
+        raise InvalidDeclaration("two schedules have the same interval; keep one of them")
+
+    def growth_ms(rule: Table) -> int:
+        return parse_duration(rule["keep"]) - (parse_duration(keeps[rule["every"]]) if rule["every"] in keeps else 0)
+
+    # Reductions come first, so that no step exceeds the limit on the snapshots that all schedules keep.
+    for every in sorted(keeps.keys() - intervals):
+        session.admin("DeleteSnapshotSchedule", bucket=name, every=every)
+    for rule in sorted((each for each in wanted if each not in present), key=growth_ms):
+        body = {key: value for key, value in rule.items() if key != "every"}
+        session.admin("PutSnapshotSchedule", body, bucket=name, every=rule["every"])
+
+
 def _reader(operation: str, grammar: Grammar, key: str, absent: Any) -> Callable[[Session, str], Any]:
     return lambda session, name: _stored(session, operation, name, grammar).get(key, absent)
 
@@ -372,6 +411,7 @@ BUCKETS: Final = Section(
         single("public_access_block", _read_block, _write_block, explicit=True),
         Setting(("policy", "public_prefixes"), _read_policy, _write_policy),
         single("lifecycle", _read_lifecycle, _write_lifecycle),
+        single("snapshots", _read_schedules, _write_schedules),
         single("cors", _reader("GetBucketCors", CORS_GRAMMAR, "cors_rules", []), _write_cors),
         single("website", lambda *at: _stored(at[0], "GetBucketWebsite", at[1], WEBSITE_GRAMMAR), _write_website),
         single("notifications", _read_notifications, _write_notifications),
