@@ -81,7 +81,7 @@ def build(config: InheritedConfig) -> Application:
     api = AdminApi(
         Probes(readiness.reason, metrics, warning),
         [
-            *_identity_endpoints(submitter, sealer, kms_keys),
+            *_identity_endpoints(submitter, sealer, kms_keys, store),
             *garbage_collection_endpoints(gc, gc.run),
             *([] if binding is None else cluster_database_endpoints(binding)),
             *work.endpoints,
@@ -156,8 +156,10 @@ def _notices(
     return ServerNotices(readiness.reason, (readiness.space_warning, *warnings, deletions), meter.current)
 
 
-def _identity_endpoints(submitter: CommandSubmitter, sealer: Sealer, kms_keys: KmsKeys) -> list[Endpoint]:
-    accounts, iam = Accounts(submitter, sealer.seal), Iam(submitter)
+def _identity_endpoints(
+    submitter: CommandSubmitter, sealer: Sealer, kms_keys: KmsKeys, store: MetadataStore
+) -> list[Endpoint]:
+    accounts, iam = Accounts(submitter, sealer.seal, store), Iam(submitter)
     return [
         *account_endpoints(accounts, iam),
         *identity_endpoints(iam, accounts),

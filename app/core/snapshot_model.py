@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from app.core.errors import Conflict
-from app.core.model import NOT_REPLICATED, Attributes, BucketId, Version
+from app.core.model import NOT_REPLICATED, Attributes, BucketId, RefId, Version
 
 SNAPSHOTS_MAX: Final = 1_000  # of one bucket; also bounds the past rows of one key
 
@@ -67,11 +67,21 @@ class DiffPage(NamedTuple):
     next_start: bytes | None
 
 
+HolderCursor = tuple[BucketId, bytes, int | RefId]
+"""Bucket id and key, with the `seq` of a live version or the `ref_id` of a held one."""
+
+
 class Holder(NamedTuple):
     """The version that owns some data. `is_live`: False when it was removed, and is kept only for snapshots."""
 
     version: Version
     is_live: bool
+
+    @property
+    def cursor(self) -> HolderCursor:
+        """Its position in a walk."""
+        version = self.version
+        return version.bucket_id, version.key, version.seq if self.is_live else version.ref_id
 
 
 def is_same_in_snapshots(one: Version, other: Version) -> bool:
@@ -86,7 +96,7 @@ def _preserved(version: Version) -> Attributes:
 
 def _chosen(version: Version) -> tuple[object, ...]:
     encryption = version.attributes.encryption
-    kind = encryption and encryption._replace(wrapped=b"")
+    kind = encryption and encryption._replace(wrapped=b"", origin=None)
     return version.owner, kind, replace(_preserved(version), encryption=None)
 
 

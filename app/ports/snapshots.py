@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from app.core.model import Attributes, BucketId, ContentPage, ListedObject, RefId, Task, Version, VersionRef
-from app.core.snapshot_model import DiffPage, Holder, Snapshot
+from app.core.snapshot_model import DiffPage, Holder, HolderCursor, Snapshot
 
-HeldCursor = tuple[BucketId, bytes, RefId]
-"""The position of a walk: bucket id, key and `ref_id` of the last version."""
+PastCursor = tuple[BucketId, bytes, int]
+"""The position of a walk over the objects of snapshots."""
 
 
 class SnapshotStore(Protocol):
@@ -35,6 +35,10 @@ class SnapshotStore(Protocol):
 
     def snapshot_by_id(self, snapshot_id: bytes) -> Snapshot:
         """Raises Missing."""
+        ...
+
+    def buckets_with_snapshots(self, owner: str, limit: int) -> list[str]:
+        """The names of an account's buckets that have snapshots, in order. `owner`: its canonical id."""
         ...
 
     def snapshots_expired(self, now_ms: int, limit: int) -> list[Snapshot]:
@@ -89,9 +93,18 @@ class SnapshotStore(Protocol):
         """As `version_amend` of the version's holder, of which only storage class and tier change. Raises Missing."""
         ...
 
-    def held_walk(self, after: HeldCursor | None, limit: int) -> list[Version]:
-        """Every removed version that is kept for snapshots. A walk over all stored data reads these after
-        `versions_walk`, because versions move only in that direction."""
+    def holders_walk(self, after: HolderCursor | None, limit: int) -> list[Holder]:
+        """The owners of all stored data: the versions of `versions_walk`, then those that are kept only for snapshots.
+        Versions move only in that direction, so none is missed. `after`: the `cursor` of the last one."""
+        ...
+
+    def held_versions(self, bucket_id: BucketId, key: bytes) -> list[Version]:
+        """The removed versions of a key that are kept for snapshots."""
+        ...
+
+    def snapshot_check_step(self, after: PastCursor | None, limit: int) -> tuple[list[Version], PastCursor | None]:
+        """Check `limit` former objects of snapshots. Returns those whose data has no owner, which only damage causes,
+        and the next `after` (None = the end)."""
         ...
 
     def snapshot_sweep_step(self, limit: int) -> bool:

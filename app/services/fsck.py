@@ -2,8 +2,9 @@
 nothing.
 
 Every chunk must be readable, its id must be the hash of its bytes, and each of its fragments must be intact.
-Every version must have its size; inline bytes must match their checksum or ETag. Encrypted objects are checked without
-their keys: length and hash of the encrypted bytes. See docs/internals/storage.md.
+Every version, also one that only snapshots hold, must have its size; inline bytes must match their checksum or ETag.
+Encrypted objects are checked without their keys: length and hash of the encrypted bytes.
+See docs/internals/storage.md.
 """
 
 from collections.abc import Callable, Container, Iterator
@@ -17,6 +18,7 @@ from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.model import BlobId, Bucket, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
 from app.core.placement.cluster_map import chunk_id_for, profile_number_of
 from app.core.s3.versions import version_ref_of, version_text
+from app.core.snapshot_model import Holder, HolderCursor
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.fragment_check import FragmentCheck
@@ -93,6 +95,7 @@ class ConsistencyCheck:
             after = page[-1].chunk_id
         self._progress(f"{self._report.chunks} chunks read")
         self._check_versions()
+        self._check_snapshots()
         self._progress(f"{self._report.objects} objects checked")
         self._report.unreadable += self._tiers.run(self._add_finding)
         for row in self._degraded:
@@ -153,12 +156,23 @@ class ConsistencyCheck:
         return "" if is_intact else "corrupt: checksum mismatch"
 
     def _check_versions(self) -> None:
-        after: tuple[bytes, bytes, int] | None = None
-        while page := self._store.versions_walk(after, limits.SWEEP_ROWS):
-            for version in page:
-                self._check_version(version)
-            last = page[-1]
-            after = (last.bucket_id, last.key, last.seq)
+        after: HolderCursor | None = None
+        while page := self._store.holders_walk(after, limits.SWEEP_ROWS):
+            for holder in page:
+                self._check_version(holder)
+            after = page[-1].cursor
+
+    def _check_snapshots(self) -> None:
+        """The data of their objects was checked with the versions that own it."""
+        after = None
+        while True:
+            ownerless, after = self._store.snapshot_check_step(after, limits.SWEEP_ROWS)
+            for version in ownerless:
+                self._report.unreadable += 1
+                name = self._name_of(Holder(version, is_live=False))
+                self._add_finding("missing", name, "the version that owns its data does not exist")
+            if after is None:
+                return
 
     def _check_usage(self) -> None:
         """Compare the counted usage of each bucket with the sum of its versions. Writes on a running server may
@@ -172,7 +186,8 @@ class ConsistencyCheck:
     def _usage_fits(self, bucket_id: BucketId) -> bool:
         return self._store.bucket_usage(bucket_id) == self._store.bucket_recount(bucket_id)
 
-    def _check_version(self, version: Version) -> None:
+    def _check_version(self, holder: Holder) -> None:
+        version = holder.version
         if version.delete_marker:
             return
         self._report.objects += 1
@@ -184,15 +199,16 @@ class ConsistencyCheck:
         if problem and not self._is_gone(version):
             self._report.unreadable += 1
             kind, _, why = problem.partition(": ")
-            self._add_finding(kind, self._name_of(version), why)
+            self._add_finding(kind, self._name_of(holder), why)
 
-    def _name_of(self, version: Version) -> str:
+    def _name_of(self, holder: Holder) -> str:
         """As a client would name it. The key is quoted, since it may contain any character."""
+        version, place = holder.version, "bucket" if holder.is_live else "a snapshot of bucket"
         if version.bucket_id not in self._bucket_names:
             self._bucket_names = {version.bucket_id: version.bucket_id.hex(), **self._bucket_names}
             self._bucket_names |= {bucket.bucket_id: bucket.name for bucket in self._buckets()}
         key = version.key.decode("utf-8", "backslashreplace")
-        return f"object {key!r} in bucket {self._bucket_names[version.bucket_id]}, version {version_text(version)}"
+        return f"object {key!r} in {place} {self._bucket_names[version.bucket_id]}, version {version_text(version)}"
 
     def _buckets(self) -> Iterator[Bucket]:
         after = ""
@@ -201,9 +217,9 @@ class ConsistencyCheck:
             after = page[-1].name
 
     def _is_gone(self, version: Version) -> bool:
-        """Whether a version was replaced, deleted or appended to since its row was read, as on a running server."""
+        """Whether a version was released or appended to since its row was read, as on a running server."""
         try:
-            now = self._store.version(version.bucket_id, version.key, version_ref_of(version))
+            now = self._store.holder(version.bucket_id, version.key, version_ref_of(version), version.ref_id).version
         except Missing:
             return True
         return (now.ref_id, now.size) != (version.ref_id, version.size)

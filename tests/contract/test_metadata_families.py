@@ -200,6 +200,19 @@ def test_no_transaction_touches_both_families_but_those_the_page_names(database:
     assert [method for method in SHARE if f"`{method}`" not in page] == []
 
 
+def test_objects_of_a_bucket_without_snapshots_touch_no_table_of_snapshots(
+    database: NotedDatabase, tmp_path: Path
+) -> None:
+    store = SqlStore(database, BucketCache(str(tmp_path / "namespace")))
+    store.bucket_create(bucket())
+    store.commit(inline(b"k"))
+    store.commit(inline(b"k"))
+    store.version_amend(BUCKET, b"k", None, lambda one: replace(one.attributes, acl="x", storage_class="GLACIER"))
+    store.delete_current(BUCKET, b"k", marker(b"k"))
+    assert "obj_head" in database.tables
+    assert not database.tables & SNAPSHOTS
+
+
 def test_every_table_has_its_family_and_its_place_on_the_page() -> None:
     made = re.findall(r"CREATE TABLE (\w+)", "".join(one.sql for one in load_migrations("mysql")))
     assert set(made) == OBJECTS | CHUNKS | BACKGROUND | {"key_lock", "write_position", "writer_fence"}

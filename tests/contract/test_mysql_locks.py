@@ -7,14 +7,28 @@ from typing import Any
 import gevent
 import pytest
 
-from app.adapters.metadata import background, buckets, mysql, objects, references
+from app.adapters.metadata import background, buckets, mysql, objects, references, snapshots, tier_moves
 from app.adapters.metadata.mysql import MysqlStore, Pipeline
 from app.core.errors import Conflict, Missing
-from app.core.model import NULL_VERSION, Attributes, Bucket, FoundBlob, ListedObject, Versioning
+from app.core.model import NULL_VERSION, Attributes, Bucket, FoundBlob, ListedObject, Version, Versioning
 from app.core.s3.versions import version_ref_of
-from app.ports.metadata import Completion, MetadataStore
+from app.core.snapshot_model import BucketHasSnapshots, SnapshotLocked
+from app.ports.metadata import Completion, MetadataStore, TierChange
 from tests.support import sql_server
-from tests.support.metadata_values import BUCKET, bucket, chunked, entry, inline, marker, new_id, part, upload, version
+from tests.support.metadata_values import (
+    BUCKET,
+    bucket,
+    chunked,
+    entry,
+    inline,
+    marker,
+    new_id,
+    part,
+    snapshot,
+    sweep,
+    upload,
+    version,
+)
 
 pytestmark = pytest.mark.system
 
@@ -229,3 +243,59 @@ class TestKeys:
         first.does(objects.commit, inline(b"a", b"1")._replace(moved_from=(b"b", None)))
         made = first.then(store.commit, inline(b"b", b"2")._replace(moved_from=(b"a", None)))
         assert store.currents_scan(BUCKET, b"", True, None, 10) == [ListedObject.of(made)]
+
+
+def tagged(found: Version) -> Attributes:
+    return replace(found.attributes, tags={"a": "b"})
+
+
+class TestSnapshots:
+    @pytest.mark.parametrize("change", ["commit", "amend", "amend by id", "tier"])
+    def test_a_snapshot_waits_for_an_open_change_and_includes_it(
+        self, store: MetadataStore, first: First, change: str
+    ) -> None:
+        made = store.commit(inline(b"k"))
+        first.does(
+            *{
+                "commit": (objects.commit, inline(b"k", b"other")),
+                "amend": (objects.version_amend, BUCKET, b"k", None, tagged),
+                "amend by id": (objects.version_amend, BUCKET, b"k", version_ref_of(made), tagged),
+                "tier": (tier_moves.tier_change, TierChange(made, "STANDARD_IA", None, 1)),
+            }[change]
+        )
+        taken = first.then(store.snapshot_take, snapshot("s"))
+        assert store.snapshot_object(taken, b"k")[0] == store.current(BUCKET, b"k") != made
+
+    @pytest.mark.parametrize("is_amended", [False, True])
+    def test_a_change_that_waited_for_a_snapshot_preserves_the_object(
+        self, store: MetadataStore, first: First, is_amended: bool
+    ) -> None:
+        store.commit(inline(b"k"))
+        before = store.current_with_content(BUCKET, b"k")
+        first.does(snapshots.take, snapshot("s"))
+        if is_amended:
+            first.then(store.version_amend, BUCKET, b"k", None, tagged)
+        else:
+            first.then(store.commit, inline(b"k", b"other"))
+        assert store.snapshot_object(store.snapshot_get(BUCKET, "s"), b"k") == before
+
+    def test_a_deletion_that_waited_for_a_lock_is_refused(self, store: MetadataStore, first: First) -> None:
+        taken = store.snapshot_take(snapshot("s"))
+        first.does(snapshots.lock, taken, 100)
+        with pytest.raises(SnapshotLocked):
+            first.then(store.snapshot_delete, taken, 99)
+
+    def test_a_bucket_is_not_deleted_while_a_snapshot_is_taken(self, store: MetadataStore, first: First) -> None:
+        first.does(snapshots.take, snapshot("s"))
+        with pytest.raises(BucketHasSnapshots):
+            first.then(store.bucket_delete, BUCKET)
+
+    def test_a_sweep_releases_a_version_that_is_being_removed(self, store: MetadataStore, first: First) -> None:
+        store.commit(inline(b"k"))
+        taken = store.snapshot_take(snapshot("s"))
+        store.version_amend(BUCKET, b"k", None, tagged)
+        store.snapshot_delete(taken, 1)
+        first.does(objects.commit, inline(b"k", b"other"))
+        first.then(sweep, store)
+        assert store.held_versions(BUCKET, b"k") == []
+        assert store.bucket_usage(BUCKET).snapshot_bytes == 0

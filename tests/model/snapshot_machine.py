@@ -76,7 +76,7 @@ class SnapshotMachine(SweptMachine):
         sweep(self.store, 2)
         owners = {self.owner(found) for state in self.snapshots.values() for found, _ in state.values()}
         live = {one.version.ref_id for one in self.model.everything()}
-        held = {(one.ref_id, one.size) for one in self.store.held_walk(None, 1_000)}
+        held = {(one.ref_id, one.size) for one, _ in self.store.holders_walk((b"", b"", b""), 1_000)}
         assert held == {owner for owner in owners if owner[0] not in live}
         assert self.store.bucket_usage(BUCKET).snapshot_bytes == sum(size for _, size in held)
 
@@ -95,6 +95,7 @@ class SnapshotMachine(SweptMachine):
     @invariant()
     def snapshots_never_change(self) -> None:
         assert self.store.snapshots_list(BUCKET) == list(self.snapshots)
+        assert self.store.snapshot_check_step(None, 1_000) == ([], None)
         for taken, state in self.snapshots.items():
             versions = self.store.snapshot_versions(taken, b"", None, 10)
             assert list(map(plain, versions)) == [plain(found) for found, _ in state.values()]

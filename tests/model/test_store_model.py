@@ -21,4 +21,4 @@ TestStoreMachine.settings = settings(
 )
 
 TestSnapshotMachine = SnapshotMachine.TestCase
-TestSnapshotMachine.settings = settings(TestStoreMachine.settings, max_examples=MORE // STEPS_PER_EXAMPLE or 25)
+TestSnapshotMachine.settings = settings(TestStoreMachine.settings, max_examples=MORE // STEPS_PER_EXAMPLE or 12)

@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from app.adapters.backup.snapshot import open_work_database, read_only_uri
+from app.adapters.backup.snapshot import has_held_versions, open_work_database, read_only_uri
 from app.adapters.metadata.database import STATE_LIVE, pack_entries, unpack_entries
 from app.core.limits import SWEEP_ROWS
 from app.core.model import BlobId, ChunkEntry, ChunkId, VersionRef
@@ -41,11 +41,16 @@ _VERSIONS: Final = (
     "SELECT b.name, v.key, v.seq_down, v.version_id, v.size FROM {0}.obj_version v "
     "CROSS JOIN {0}.bucket b ON b.bucket_id = v.bucket_id WHERE NOT v.delete_marker"
 )
+_HELD: Final = (
+    "SELECT b.name, v.key, 'snapshot', v.size FROM {0}.obj_held v "
+    "CROSS JOIN {0}.bucket b ON b.bucket_id = v.bucket_id WHERE "
+)
 _SEQ_MAX: Final = 2**63 - 1
 
 
 class NamedObject(NamedTuple):
-    """`version`: its id as S3 shows it, or "upload" for an incomplete multipart upload."""
+    """`version`: its id as S3 shows it, "upload" for an incomplete multipart upload, or "snapshot" for an object that
+    only snapshots have."""
 
     bucket: str
     key: bytes
@@ -110,6 +115,8 @@ class ChunkMap:
         with self._attached(restored=_immutable_uri(database)):
             self._db.executescript(_FIND_LOST)
             yield from _named(self._db.execute(_VERSIONS.format("restored") + " AND v.ref_id IN lost"))
+            if has_held_versions(self._db, "restored"):
+                yield from map(NamedObject._make, self._db.execute(_HELD.format("restored") + "v.ref_id IN lost"))
             uploads = self._db.execute(
                 "SELECT b.name, u.key FROM restored.upload u JOIN restored.bucket b ON b.bucket_id = u.bucket_id "
                 "WHERE u.upload_id IN lost"
@@ -153,6 +160,11 @@ def newer_objects(replaced: Path, restored: Path) -> Iterator[NamedObject]:
                 "= (v.bucket_id, v.key, v.seq_down, v.ref_id, v.size))"
             )
         )
+        if has_held_versions(db):
+            tables = ["obj_version", "obj_held"] if has_held_versions(db, "restored") else ["obj_version"]
+            same = "(r.bucket_id, r.key, r.ref_id, r.size) = (v.bucket_id, v.key, v.ref_id, v.size)"
+            absent = " AND ".join(f"NOT EXISTS (SELECT 1 FROM restored.{table} r WHERE {same})" for table in tables)
+            yield from map(NamedObject._make, db.execute(_HELD.format("main") + absent))
 
 
 def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server: bool) -> None:

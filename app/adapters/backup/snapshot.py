@@ -2,7 +2,7 @@
 
 import shutil
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -76,6 +76,11 @@ def take_snapshot(database: Path, target: Path, reserve_bytes: int, should_stop:
             source.close()
 
 
+def has_held_versions(db: sqlite3.Connection, schema: str = "main") -> bool:
+    """Whether a database has the table of versions that only bucket snapshots hold; older backups do not."""
+    return bool(db.execute(f"SELECT 1 FROM {schema}.sqlite_master WHERE name = 'obj_held'").fetchall())
+
+
 def file_digest(path: Path) -> str:
     """BLAKE3 of a file, in hex. Raises OSError."""
     hashing = blake3()
@@ -103,17 +108,19 @@ class Snapshot:
                 findings = [" ".join(str(line).split()) for (line,) in self._db.execute("PRAGMA integrity_check(3)")]
                 if findings != ["ok"]:
                     raise Corrupt("; ".join(findings))
-                self._verify_inline_objects()
-                return self._summary()
+                tables = ["obj_version", "obj_held"] if has_held_versions(self._db) else ["obj_version"]
+                for table in tables:
+                    self._verify_inline_objects(table)
+                return self._summary(tables)
         finally:
             self._db.set_progress_handler(None, 0)
 
-    def _verify_inline_objects(self) -> None:
+    def _verify_inline_objects(self, table: str) -> None:
         """SQLite's check does not cover values. Encrypted bytes cannot be verified without their keys."""
         rows = self._db.execute(
             "SELECT c.inline, v.size, v.checksum, v.etag, v.key, "
             "(SELECT name FROM bucket WHERE bucket_id = v.bucket_id) "
-            "FROM obj_version v CROSS JOIN content c ON c.ref_id = v.ref_id AND c.page = 0 "
+            f"FROM {table} v CROSS JOIN content c ON c.ref_id = v.ref_id AND c.page = 0 "
             "WHERE c.inline IS NOT NULL AND NOT v.part_count "
             """AND NOT instr(coalesce(v.attributes, ''), '"encryption":')"""
         )
@@ -123,13 +130,12 @@ class Snapshot:
             except (Corrupt, ValueError, TypeError) as error:
                 raise Corrupt(f"object {str(key)[1:]} in bucket {bucket} is damaged: {error}") from error
 
-    def _summary(self) -> DatabaseSummary:
+    def _summary(self, tables: Sequence[str]) -> DatabaseSummary:
         ((objects, object_bytes),) = self._db.execute(
             "SELECT count(*), coalesce(sum(size), 0) FROM obj_version WHERE NOT delete_marker"
         )
-        rows = self._db.execute(
-            "SELECT storage_class, attributes FROM obj_version WHERE instr(attributes, ?)", ('"tier":',)
-        )
+        query = "SELECT storage_class, attributes FROM {} WHERE instr(attributes, :tier)"
+        rows = self._db.execute(" UNION ALL ".join(map(query.format, tables)), {"tier": '"tier":'})
         try:
             tiered = sum(not attributes_of(*row).is_here for row in rows)
         except (ValueError, TypeError) as error:

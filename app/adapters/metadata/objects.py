@@ -58,7 +58,7 @@ from app.core.model import (
     VersionRef,
 )
 from app.core.s3.replication import with_tasks
-from app.core.snapshot_model import Holder, is_same_in_snapshots
+from app.core.snapshot_model import Holder, HolderCursor, is_same_in_snapshots
 from app.ports.metadata import (
     AbortUpload,
     Amend,
@@ -239,6 +239,16 @@ def walk_versions(db: SqlSession, after: tuple[BucketId, bytes, int] | None, lim
         (bucket_id, key, SEQ_MAX - seq, limit),
     ).fetchall()
     return [version_of(row[0], row[1], SEQ_MAX - row[2], row[4:], bool(row[3])) for row in rows]
+
+
+def walk_holders(db: SqlSession, after: HolderCursor | None, limit: int) -> list[Holder]:
+    """See SnapshotStore.holders_walk."""
+    bucket_id, key, position = after or (b"", b"", SEQ_MAX)
+    if isinstance(position, int):
+        if live := walk_versions(db, (bucket_id, key, position), limit):
+            return [Holder(version, is_live=True) for version in live]
+        bucket_id = key = position = b""
+    return [Holder(version, is_live=False) for version in past.walk_held(db, (bucket_id, key, position), limit)]
 
 
 def _at_values(bucket_id: BucketId, key: bytes, place: VersionRef) -> dict[str, object]:

@@ -14,6 +14,7 @@ from typing import Final
 from app.adapters.metadata import buckets, references, tiers
 from app.adapters.metadata.database import (
     RELEASED_PARTS,
+    SEQ_MAX,
     VALUE_COLUMNS,
     Result,
     SqlSession,
@@ -23,7 +24,7 @@ from app.adapters.metadata.database import (
     version_values,
 )
 from app.core.model import BucketId, RefId, Version
-from app.ports.snapshots import HeldCursor
+from app.ports.snapshots import PastCursor
 
 BY_KEY: Final = "obj_past INDEXED BY sqlite_autoindex_obj_past_1"
 """The planner would choose the index by death wherever a statement limits `died`."""
@@ -99,11 +100,31 @@ def held_from_result(bucket_id: BucketId, key: bytes, result: Result) -> Version
     return None if row is None else version_of(bucket_id, key, row[0], row[1:])
 
 
-def walk_held(db: SqlSession, after: HeldCursor | None, limit: int) -> list[Version]:
+def walk_held(db: SqlSession, after: tuple[BucketId, bytes, RefId], limit: int) -> list[Version]:
     """Held versions of all buckets by bucket id, key and `ref_id`."""
     rows = db.execute(
         f"SELECT bucket_id, key, seq, {VALUE_COLUMNS} FROM obj_held "
         "WHERE (bucket_id, key, ref_id) > (?, ?, ?) ORDER BY bucket_id, key, ref_id LIMIT ?",
-        (*(after or (b"", b"", b"")), limit),
+        (*after, limit),
     ).fetchall()
     return [version_of(row[0], row[1], row[2], row[3:]) for row in rows]
+
+
+def held_of_key(db: SqlSession, bucket_id: BucketId, key: bytes) -> list[Version]:
+    """The held versions of a key. Once deleted snapshots are swept, there is at most one for each snapshot."""
+    rows = db.execute(f"SELECT seq, {VALUE_COLUMNS} FROM obj_held WHERE bucket_id = ? AND key = ?", (bucket_id, key))
+    return [version_of(bucket_id, key, row[0], row[1:]) for row in rows.fetchall()]
+
+
+def check_step(db: SqlSession, after: PastCursor | None, limit: int) -> tuple[list[Version], PastCursor | None]:
+    """See SnapshotStore.snapshot_check_step. One statement, because owners move between the two tables."""
+    owns = "o.bucket_id = p.bucket_id AND o.key = p.key AND o.ref_id = p.held_id AND o.size >= p.size"
+    rows = db.execute(
+        f"SELECT bucket_id, key, died, EXISTS (SELECT 1 FROM obj_held o WHERE {owns}) "
+        f"OR EXISTS (SELECT 1 FROM obj_version o WHERE {owns} AND o.seq_down = {SEQ_MAX} - p.seq), "
+        f"seq, {VALUE_COLUMNS} FROM obj_past p "
+        "WHERE (bucket_id, key, died) > (?, ?, ?) ORDER BY bucket_id, key, died LIMIT ?",
+        (*(after or (b"", b"", 0)), limit),
+    ).fetchall()
+    ownerless = [version_of(row[0], row[1], row[4], row[5:]) for row in rows if not row[3]]
+    return ownerless, tuple(rows[-1][:3]) if len(rows) == limit else None

@@ -75,6 +75,12 @@ def by_id(db: SqlSession, snapshot_id: bytes) -> Snapshot:
     return _one(_read(db, "s.snapshot_id = ?", snapshot_id))
 
 
+def bucket_names(db: SqlSession, owner: str, limit: int) -> list[str]:
+    """The buckets of an account that have snapshots."""
+    statement = "SELECT name FROM bucket WHERE owner = ? AND newest_snapshot > 0 ORDER BY name LIMIT ?"
+    return [name for (name,) in db.execute(statement, (owner, limit)).fetchall()]
+
+
 def expired(db: SqlSession, now_ms: int, limit: int) -> list[Snapshot]:
     """Snapshots that have expired and are not locked."""
     where = "s.expires_ms > 0 AND s.expires_ms <= ? AND s.locked_until_ms <= ? ORDER BY s.expires_ms LIMIT ?"

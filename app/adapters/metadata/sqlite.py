@@ -196,10 +196,14 @@ class ReadOnlyDatabase:
             )
         except sqlite3.Error as error:
             raise store_error(error) from error
+        self._is_prepared = False
 
     def read(self, query: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Database.read."""
         try:
+            if not self._is_prepared:
+                _add_snapshot_views(self._reader)
+                self._is_prepared = True
             return query(self._reader, *args, **kwargs)
         except sqlite3.Error as error:
             raise store_error(error) from error
@@ -218,6 +222,19 @@ class ReadOnlyDatabase:
     def close(self) -> None:
         """Close the connection."""
         self._reader.close()
+
+
+def _add_snapshot_views(db: SqliteSession) -> None:
+    """Let a check read a database that was not migrated to schema 8 yet. The views exist only in this connection."""
+    if db.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'snapshot'").fetchall():
+        return
+    db.execute("PRAGMA temp_store=MEMORY")
+    for name, rows in (
+        ("obj_held", "* FROM obj_head WHERE 0"),
+        ("obj_past", "*, 0 AS died, ref_id AS held_id FROM obj_head WHERE 0"),
+        ("bucket_usage", "*, 0 AS snapshot_bytes FROM main.bucket_usage"),
+    ):
+        db.execute(f"CREATE TEMP VIEW IF NOT EXISTS {name} AS SELECT {rows}")
 
 
 def _page_usage(db: SqliteSession) -> tuple[int, int, int]:

@@ -46,7 +46,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
-from app.core.snapshot_model import DiffPage, Holder, Snapshot
+from app.core.snapshot_model import DiffPage, Holder, HolderCursor, Snapshot
 from app.ports.metadata import (
     EVERY_ROW,
     AbortUpload,
@@ -65,7 +65,7 @@ from app.ports.metadata import (
     TierChange,
     VersionCheck,
 )
-from app.ports.snapshots import HeldCursor
+from app.ports.snapshots import PastCursor
 
 
 class SqlStore:
@@ -243,6 +243,9 @@ class SqlStore:
     def snapshot_by_id(self, snapshot_id: bytes) -> Snapshot:
         return self._database.read(snapshots.by_id, snapshot_id)
 
+    def buckets_with_snapshots(self, owner: str, limit: int) -> list[str]:
+        return self._database.read(snapshots.bucket_names, owner, limit)
+
     def snapshots_expired(self, now_ms: int, limit: int) -> list[Snapshot]:
         return self._database.read(snapshots.expired, now_ms, limit)
 
@@ -274,8 +277,14 @@ class SqlStore:
     def tier_amend(self, version: Version, amend: Amend, announce: Announce | None = None) -> Version:
         return self._database.change(tier_moves.tier_amend, version, amend, announce)
 
-    def held_walk(self, after: HeldCursor | None, limit: int) -> list[Version]:
-        return self._database.read(past.walk_held, after, limit)
+    def holders_walk(self, after: HolderCursor | None, limit: int) -> list[Holder]:
+        return self._database.read(objects.walk_holders, after, limit)
+
+    def held_versions(self, bucket_id: BucketId, key: bytes) -> list[Version]:
+        return self._database.read(past.held_of_key, bucket_id, key)
+
+    def snapshot_check_step(self, after: PastCursor | None, limit: int) -> tuple[list[Version], PastCursor | None]:
+        return self._database.read(past.check_step, after, limit)
 
     def snapshot_sweep_step(self, limit: int) -> bool:
         tasks = self.tasks_scan(snapshots.SWEEP_QUEUE, b"", 1)

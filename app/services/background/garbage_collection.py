@@ -1,9 +1,9 @@
 """Garbage collection: chunks that nothing refers to are deleted after a grace period.
 
-The order of a run: expired write intents are removed; references of deleted versions are released; chunks without
-references lose their row, and their blobs are queued; queued blobs are deleted when their grace period is over; blobs
-that no row names go to the quarantine. One process collects at a time. Any step may be interrupted and repeated.
-See docs/internals/storage.md.
+The order of a run: deleted snapshots are swept; expired write intents are removed; references of deleted versions are
+released; chunks without references lose their row, and their blobs are queued; queued blobs are deleted when their
+grace period is over; blobs that no row names go to the quarantine. One process collects at a time. Any step may be
+interrupted and repeated. See docs/internals/storage.md.
 """
 
 from collections.abc import Callable, Iterator
@@ -230,8 +230,9 @@ class GarbageCollector:
         self._warned = active
 
     def _release(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
-        """Release the references of expired intents and deleted versions."""
+        """Release the references of deleted snapshots, expired intents and deleted versions."""
         store, rows = self._store, limits.SWEEP_ROWS
+        self._run_until_done(steps_max, lambda: store.snapshot_sweep_step(rows))
         report = replace(
             report,
             intents_expired=self._run_until_done(steps_max, lambda: store.intents_expire_step(now_ms, rows)),

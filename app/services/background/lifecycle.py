@@ -209,7 +209,7 @@ class StorageClassTransitions:
 
         queue = RESTORE_QUEUE + version.attributes.storage_class
         tasks = {queue: [TierTask.of(version, storage_class).queued(now_ms)]}
-        self._store.version_amend(version.bucket_id, version.key, version_ref_of(version), amend, lambda _: tasks)
+        self._store.tier_amend(version, amend, lambda _: tasks)
         return True
 
     def move(self, bucket: Bucket, version: Version, storage_class: str, announce: Announce | None = None) -> Version:

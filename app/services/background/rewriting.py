@@ -12,6 +12,7 @@ from app.core.checksums import hasher
 from app.core.errors import Conflict, Corrupt, Missing
 from app.core.model import BlobId, Bucket, BucketId, ChunkEntry, RefId, Upload, Version
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for, profile_number_of
+from app.core.snapshot_model import HolderCursor
 from app.ports.metadata import ChunkMove, MetadataStore
 from app.ports.storage import BlobName, ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
@@ -132,7 +133,6 @@ class FormerDisk(Protocol):
 
 
 _PAGE_VERSIONS: Final = 256
-_Position = tuple[BucketId, bytes, int]
 _Stored = TypeVar("_Stored", Version, Upload)
 
 
@@ -155,7 +155,7 @@ class FormerDiskEmptier:
         self._rewriter = rewriter
         self._profiles = profiles
         self._throttle = throttle
-        self._after: _Position | None = None
+        self._after: HolderCursor | None = None
         self._buckets: Mapping[BucketId, Bucket] = {}
         self._uploads: Iterator[Upload] | None = None  # None between passes
         self._has_left_some = False
@@ -181,9 +181,9 @@ class FormerDiskEmptier:
             self._move(self._rewriter.move_upload, upload)
         if has_uploads:
             return True
-        page = self._store.versions_walk(self._after, _PAGE_VERSIONS)
-        for version in page:
-            self._after = version.bucket_id, version.key, version.seq
+        page = self._store.holders_walk(self._after, _PAGE_VERSIONS)
+        for holder in page:
+            version, self._after = holder.version, holder.cursor
             if not version.delete_marker and version.bucket_id in self._buckets:
                 self._move(self._rewriter.move, version)
         if not page:

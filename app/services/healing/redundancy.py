@@ -7,6 +7,7 @@ when several nodes do it at once. See docs/internals/cluster.md.
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
+from itertools import takewhile
 from typing import Any, Final, Protocol
 
 from app.core import limits
@@ -28,6 +29,7 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.group_assignment import handoffs, handoffs_of_group
+from app.core.snapshot_model import Holder, HolderCursor
 from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_DOWN, BlobName, DeviceStore, DiskError, ErasureCodec
 from app.runtime.tasks import ThreadPool
@@ -381,8 +383,6 @@ class DeviceErrors:
 
 
 _UNKNOWN: Final = b""
-VersionCursor = tuple[bytes, bytes, int]
-"""(bucket id, key, seq) of the last version that was read."""
 
 
 @dataclass(slots=True)
@@ -417,12 +417,12 @@ class BucketRedundancyChecker:
         report = BucketRedundancy()
         seen: set[BlobId] = set()
         waiting: list[BlobId] = []
-        for version in self._versions(bucket_id, _parse_cursor(bucket_id, after)):
+        for holder in self._versions(bucket_id, _parse_cursor(bucket_id, after)):
             if report.chunks >= chunks_max:
                 break
             report.versions += 1
-            report.after = f"{version.key.hex()}.{version.seq}"
-            for blob_id in self._blobs(version):
+            report.after = _cursor_text(holder.cursor)
+            for blob_id in self._blobs(holder.version):
                 if blob_id not in seen:
                     seen.add(blob_id)
                     waiting.append(blob_id)
@@ -435,13 +435,20 @@ class BucketRedundancyChecker:
         self._count(waiting, report)
         return asdict(report)
 
-    def _versions(self, bucket_id: bytes, after: VersionCursor) -> Iterator[Version]:
-        while page := self._store.versions_walk(after, limits.SWEEP_ROWS):
-            for version in page:
-                if version.bucket_id != bucket_id:
+    def _versions(self, bucket_id: bytes, after: HolderCursor) -> Iterator[Holder]:
+        """The bucket's live versions, then those that only its snapshots hold."""
+        if isinstance(after[2], int):
+            yield from takewhile(lambda each: each.is_live, self._walk(bucket_id, after))
+            after = bucket_id, b"", b""
+        yield from self._walk(bucket_id, after)
+
+    def _walk(self, bucket_id: bytes, after: HolderCursor) -> Iterator[Holder]:
+        while page := self._store.holders_walk(after, limits.SWEEP_ROWS):
+            for holder in page:
+                if holder.version.bucket_id != bucket_id:
                     return
-                yield version
-            after = (bucket_id, page[-1].key, page[-1].seq)
+                yield holder
+            after = page[-1].cursor
 
     def _blobs(self, version: Version) -> Iterator[BlobId]:
         """The blobs of a version's chunks; ends early when the version is deleted meanwhile."""
@@ -505,10 +512,19 @@ class BucketRedundancyChecker:
         return redundancy_level(profile, view.placement.homes(blob.blob_id), blob, everybody_answered=answered)
 
 
-def _parse_cursor(bucket_id: bytes, after: str) -> VersionCursor:
+def _cursor_text(cursor: HolderCursor) -> str:
+    _, key, position = cursor
+    return f"{key.hex()}.{position}" if isinstance(position, int) else f"{key.hex()}.h{position.hex()}"
+
+
+def _parse_cursor(bucket_id: bytes, after: str) -> HolderCursor:
     """The cursor for a marker of BucketRedundancy. "" begins with the empty key, which no version has."""
-    key, _, seq = after.partition(".")
+    key, _, position = after.partition(".")
     try:
-        return bucket_id, bytes.fromhex(key), int(seq or "0")
+        return (
+            bucket_id,
+            bytes.fromhex(key),
+            bytes.fromhex(position[1:]) if position[:1] == "h" else int(position or "0"),
+        )
     except ValueError:
         raise Corrupt("invalid continuation marker") from None

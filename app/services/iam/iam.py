@@ -57,6 +57,7 @@ from app.core.cluster.commands import SeedAccount, SeedEntity, SeedKey, SetGroup
 from app.core.cluster.state import ENTITY_FIELDS, MINIO_IDENTITIES, NO_LIMITS, SCOPE_ACCOUNT, Scope
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import document as policy_document
+from app.ports.metadata import MetadataStore
 from app.services.auth.principals import PrincipalTranslator
 from app.services.context import CommandSubmitter, ValueRule, value_rules
 from app.services.iam.names import NAME_RULES, check_tags
@@ -361,15 +362,19 @@ class CreatedKey:
 
 
 class Accounts:
-    """Manages accounts and access keys. `seal(access_key, secret)`: encrypts a secret for storage.
+    """Manages accounts and access keys. `seal(access_key, secret)`: encrypts a secret for storage. `store`: None on
+    managers, which have no access to the database.
 
     Every change is durable on return and effective in every worker within a second. Raises CommandRefused,
     Unavailable, Full.
     """
 
-    def __init__(self, commands: CommandSubmitter, seal: Callable[[str, str], bytes]) -> None:
+    def __init__(
+        self, commands: CommandSubmitter, seal: Callable[[str, str], bytes], store: MetadataStore | None = None
+    ) -> None:
         self._commands = commands
         self._seal = seal
+        self._store = store
 
     def all(self) -> list[Account]:
         """Every account in order of name. Secrets stay encrypted."""
@@ -398,7 +403,14 @@ class Accounts:
 
     def delete(self, name: str) -> None:
         """Delete an account and its users, whose access keys stop working. Its buckets remain. Raises NoSuchEntity,
-        DeleteConflict for the operator's account."""
+        DeleteConflict for the operator's account and for one with snapshots."""
+        account = self._commands.cluster.state().accounts.get(name)
+        if self._store is not None and account is not None and not account.root:
+            for bucket in self._store.buckets_with_snapshots(account.canonical_id, 1):
+                text = (
+                    f"The account's bucket {bucket} has snapshots. Delete them first, or disable the account instead."
+                )
+                raise CommandRefused("DeleteConflict", text)
         self._commands.submit(lambda command_id: DeleteAccount(command_id, name))
 
     def keys(self, holder: Holder) -> tuple[AccessKey, ...]:

@@ -47,6 +47,7 @@ from app.core.s3.notifications import WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import MIGRATION_CONFIG, parse_version_id, version_ref_of
 from app.core.s3.xml import Node
+from app.core.snapshot_model import BucketHasSnapshots
 from app.ports.metadata import MetadataStore
 from app.ports.version_reader import VersionReader
 from app.runtime.tasks import take_turn
@@ -241,13 +242,17 @@ class Buckets:
 
     def delete(self, call: RequestContext, name: str, expected_owner: str = "") -> None:
         """Delete an empty bucket, aborting its uploads in progress. Raises BucketNotEmpty while it has any version or
-        delete marker."""
+        delete marker, or a snapshot."""
         bucket = self.find(call, name, expected_owner, "s3:DeleteBucket")
         if self._store.versions_scan(bucket.bucket_id, b"", None, None, 1):
             raise _not_empty(bucket)
+        if self._store.snapshots_list(bucket.bucket_id):
+            raise _has_snapshots(bucket)
         self._abort_uploads(bucket.bucket_id)
         try:
             self._store.bucket_delete(bucket.bucket_id)
+        except BucketHasSnapshots:
+            raise _has_snapshots(bucket) from None
         except Conflict:
             raise _not_empty(bucket) from None
         except Missing:
@@ -272,6 +277,13 @@ def _not_empty(bucket: Bucket) -> S3Error:
     """The error for a bucket with versions. It mentions versions because a listing of current objects may be empty."""
     more = "" if bucket.versioning is Versioning.OFF else " You must delete all versions in the bucket."
     message = f"The bucket you tried to delete is not empty.{more}"
+    return S3Error("BucketNotEmpty", message, fields={"BucketName": bucket.name})
+
+
+def _has_snapshots(bucket: Bucket) -> S3Error:
+    message = (
+        f"The bucket you tried to delete has snapshots. Delete them first: zapfs admin snapshot list {bucket.name}"
+    )
     return S3Error("BucketNotEmpty", message, fields={"BucketName": bucket.name})
 
 

@@ -393,7 +393,7 @@ class ObjectReader:
 
     def _parts_error(self, version: Version, text: str) -> StoreError:
         """Corrupt, or Missing if the version was replaced: garbage collection deletes its parts in several steps."""
-        now = self._store.version(version.bucket_id, version.key, version_ref_of(version))
+        now = self._store.holder(version.bucket_id, version.key, version_ref_of(version), version.ref_id).version
         return Corrupt(text) if now.ref_id == version.ref_id else Missing("the parts were deleted while they were read")
 
     def _content_ranges(

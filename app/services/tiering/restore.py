@@ -10,7 +10,7 @@ from app.core.model import FOR_GOOD, Attributes, Task, Version
 from app.core.s3.headers import STANDARD
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.tiers import RESTORE_QUEUE, TierTask
-from app.core.s3.versions import response_version_id, version_ref_of
+from app.core.s3.versions import response_version_id
 from app.ports.metadata import MetadataStore
 from app.services.context import ObjectRef, RequestContext
 from app.services.events import event_tasks
@@ -69,7 +69,7 @@ class ObjectRestorer:
             }
 
         try:
-            changed = self._store.version_amend(bucket.bucket_id, version.key, version_ref_of(version), amend, announce)
+            changed = self._store.tier_amend(version, amend, announce)
         except Missing:
             raise S3Error("NoSuchKey", fields={"Key": version.key.decode("utf-8", "replace")}) from None
         return RestoreResult(was_here, response_version_id(changed, bucket.versioning))

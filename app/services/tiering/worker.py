@@ -41,6 +41,7 @@ from app.core.s3.tiers import (
     SentObject,
     TierTask,
 )
+from app.core.snapshot_model import HolderCursor
 from app.ports.metadata import Announce, MetadataStore, ReturnedContent, TierChange
 from app.ports.remotes import RemoteRefusal
 from app.services.background.lifecycle import AnnouncementMaker, StorageClassTransitions
@@ -171,19 +172,12 @@ class TierWorker:
         for name, document in self._store.notes_scan(EMPTYING_NOTE, "", 1):
             if not self._hold_lease():
                 return False
-            after = None
-            if document:
-                bucket_id, key, seq = json.loads(document)
-                after = b64decode(bucket_id), b64decode(key), seq
-            page = self._store.versions_walk(after, limits.TIER_PAGE)
-            for version in page:
+            page = self._store.holders_walk(_read_cursor(document), limits.TIER_PAGE)
+            for version, _ in page:
                 if version.attributes.storage_class == name.removeprefix(EMPTYING_NOTE) and version.attributes.tier:
                     with suppress(Conflict, Missing):  # it changed, or is coming back already
                         self._stores.transitions.queue(version, STANDARD, self._now_ms())
-            place = (
-                [b64encode(page[-1].bucket_id).decode(), b64encode(page[-1].key).decode(), page[-1].seq] if page else []
-            )
-            self._store.note_put(name, json.dumps(place).encode() if page else None)
+            self._store.note_put(name, _cursor_document(page[-1].cursor) if page else None)
             return True
         return False
 
@@ -442,22 +436,24 @@ class TierWorker:
         return None
 
     def _is_needed(self, sent: SentObject) -> bool:
-        """Whether one of the newest versions of its key refers to the object. One damaged bit turns NEEDED into 0."""
+        """Whether a snapshot or one of the newest versions of its key refers to the object. One damaged bit turns
+        NEEDED into 0."""
         name, _, key = sent.source.partition("/")
         try:
             bucket_id = self._store.bucket_get(name).bucket_id
         except Missing:
             return False
         versions = self._store.versions_scan(bucket_id, key.encode(), None, key.encode() + b"\0", limits.LIST_KEYS_MAX)
+        versions += self._store.held_versions(bucket_id, key.encode())
         places = (version.attributes.tier.place for version in versions if version.attributes.tier is not None)
         return any(place is not None and place.object_id == sent.place.object_id for place in places)
 
     # --- versions
 
     def _find(self, todo: TierTask) -> Version:
-        """Raises _VersionGoneError."""
+        """The version of a task, even if only snapshots hold it by now. Raises _VersionGoneError."""
         try:
-            version = self._store.version(todo.bucket_id, todo.key, todo.place)
+            version = self._store.holder(todo.bucket_id, todo.key, todo.place, todo.ref_id).version
         except Missing:
             raise _VersionGoneError from None
         if version.ref_id != todo.ref_id:
@@ -485,6 +481,17 @@ class TierWorker:
 
     def _event(self, bucket: Bucket, name: str) -> Announce | None:
         return self._settings.announce(bucket, name, self._now_ms()) if name else None
+
+
+def _cursor_document(cursor: HolderCursor) -> bytes:
+    return json.dumps([each if isinstance(each, int) else b64encode(each).decode() for each in cursor]).encode()
+
+
+def _read_cursor(document: bytes) -> HolderCursor | None:
+    if not document:
+        return None
+    bucket_id, key, position = json.loads(document)
+    return b64decode(bucket_id), b64decode(key), position if isinstance(position, int) else b64decode(position)
 
 
 def _next_attempt(task: Task, now_ms: int) -> Task:

@@ -24,6 +24,7 @@ from app.services.s3.multipart import UploadTarget
 from tests.support.chunk_stores import payload_of
 from tests.support.in_process_server import QUARANTINE_S, BytesBody
 from tests.support.memory_cluster import placed
+from tests.support.metadata_values import snapshot
 from tests.support.profiles import COLD, LENGTH, Cluster
 
 GRACE_MS = 300_000
@@ -119,6 +120,22 @@ def test_former_disk_is_emptied_of_the_parts_of_open_uploads(rig: Rig, monkeypat
     for target, part, data in uploads:
         zapfs.multipart.complete(zapfs.call(), target, [RequestedPart(1, part.etag, {})], None)
         assert zapfs.get(b"k") == data
+
+
+def test_data_that_only_a_snapshot_holds_leaves_the_former_disk(rig: Rig) -> None:
+    zapfs = rig.zapfs
+    rig.put(b"k", payload_of(1, 100_000))
+    held, old = rig.current(b"k"), rig.blobs(b"k")[0].blob_id
+    zapfs.store.snapshot_take(snapshot("s", held.bucket_id))
+    zapfs.delete(b"k")
+    former: Any = SimpleNamespace(has_many=lambda blob_ids: [blob_id == old for blob_id in blob_ids])
+    profiles: Any = SimpleNamespace(options_for=lambda bucket, _: rig.profiles.options_for(bucket, "COLD"))
+    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, profiles, zapfs.offload, zapfs.sources, GRACE_MS)
+    emptier = FormerDiskEmptier(zapfs.store, former, rewriter, profiles, Throttle(lambda: 0, float, bool))
+    while emptier.step():
+        pass
+    assert zapfs.chunks.delete_many([old]) == [True]
+    assert b"".join(map(bytes, zapfs.reading.read_stored(held, 0, held.size))) == payload_of(1, 100_000)
 
 
 def test_former_disk_is_not_done_while_a_chunk_cannot_be_moved(rig: Rig) -> None:

@@ -11,7 +11,7 @@ from app.ports.metadata import Completion
 from app.services.healing.redundancy import BucketRedundancyChecker
 from migrations.run import migrate_sqlite
 from tests.support.healing import calm_world, homes, lose, written
-from tests.support.metadata_values import bucket, chunked, inline, part, upload, version
+from tests.support.metadata_values import bucket, chunked, inline, part, snapshot, upload, version
 
 
 @pytest.fixture
@@ -109,3 +109,20 @@ def test_an_unknown_bucket_and_a_place_no_answer_gave_are_refused(store):
         redundancy.check("nobody")
     with pytest.raises(Corrupt):
         redundancy.check("bucket", "not hex")
+
+
+def test_chunks_that_only_a_snapshot_holds_are_counted_once_across_pages(store):
+    world = calm_world()
+    blobs = [written(world) for _ in range(3)]
+    store.commit(chunked(b"a", entry(blobs[0])))
+    store.commit(chunked(b"b", entry(blobs[1])))
+    store.commit(inline(b"a", bucket_id=b"C" * 16))
+    store.snapshot_take(snapshot("s"))
+    store.commit(chunked(b"a", entry(blobs[2])))
+    store.commit(inline(b"b"))
+    lose(world, blobs[1], *homes(world, blobs[1])[:3])
+    pages = [asked(world, store).check("bucket", "", 1)]
+    while pages[-1]["after"]:
+        pages.append(asked(world, store).check("bucket", pages[-1]["after"], 1))
+    assert tuple(map(sum, zip(*map(levels, pages), strict=True))) == (3, 2, 0, 0, 1)
+    assert levels(asked(world, store).check("other")) == (0, 0, 0, 0, 0)
