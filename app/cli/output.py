@@ -54,6 +54,11 @@ def print_error(line: str) -> None:
     sys.stderr.flush()
 
 
+def printable(text: str) -> str:
+    """Keys and names as they can be printed: a terminal must not obey them."""
+    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
+
+
 def format_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str] = ()) -> list[str]:
     """The lines of a table; "none" without rows. `columns`: () for all columns of the first row."""
     if not rows:

@@ -39,6 +39,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
+from app.ports.search import ObjectScans
 from app.ports.snapshots import SnapshotStore
 
 VersionCheck = Callable[[Version | None], None]
@@ -212,6 +213,9 @@ class Deletion(NamedTuple):
 
 class MetadataStore(SnapshotStore, Protocol):
     """The metadata of a cluster. The module docstring has the rules of every method."""
+
+    def scans(self) -> ObjectScans:
+        """The scans for search and folder sizes."""
 
     # --- buckets
     def bucket_create(self, bucket: Bucket) -> None:

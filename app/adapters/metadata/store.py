@@ -21,6 +21,7 @@ from app.adapters.metadata import (
 )
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import BucketResolver, Database
+from app.adapters.metadata.search import SqlScans
 from app.adapters.metadata.sqlite import SqliteDatabase
 from app.adapters.metadata.verified import VerifiedDatabase
 from app.core.cluster.database import DatabaseMark
@@ -81,6 +82,9 @@ class SqlStore:
         """From now on use the database only while it is the cluster's current one. See VerifiedDatabase."""
         self._database = verified = VerifiedDatabase(self._database, expected, monotonic, first_slot)
         return verified
+
+    def scans(self) -> SqlScans:
+        return SqlScans(self._database)
 
     # --- buckets
     def bucket_create(self, bucket: Bucket) -> None:

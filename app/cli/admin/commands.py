@@ -15,6 +15,7 @@ from app.cli.admin.migration_commands import MIGRATION_COMMANDS
 from app.cli.admin.previews import format_access, format_effects, lifecycle_rules
 from app.cli.admin.remote_commands import REMOTE_COMMANDS
 from app.cli.admin.replication_commands import REPLICATION_COMMANDS
+from app.cli.admin.search_commands import DU, FIND
 from app.cli.admin.snapshot_commands import SNAPSHOT_COMMANDS
 from app.cli.admin.spec import (
     AdminCommand,
@@ -185,6 +186,7 @@ CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "kind": ("account", "bucket", "all"),
     "compression": ("zstd", "none"),
     "order": ("newest", "slowest"),
+    "sort": ("key", "largest", "newest"),
 }
 """Arguments that have one of these values."""
 OLD_VERBS: Final[Mapping[str, Mapping[str, str]]] = {
@@ -205,6 +207,7 @@ METAVARS: Final[Mapping[str, str]] = {
     "tag": "KEY=VALUE",
     "to": "NAME",
     **dict.fromkeys(("every", "keep", "lock"), "DURATION"),
+    "metadata": "KEY=VALUE",
     "context": "KEY=VALUE",
     "secret_key_file": "FILE",
     "authorities": "FILE",
@@ -836,6 +839,8 @@ SINGLE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "history": HISTORY,
     "usage": USAGE,
     "work": WORK,
+    "find": FIND,
+    "du": DU,
 }
 _GROUPS: Final = {
     "key": "access keys of the account itself",
@@ -885,12 +890,13 @@ def _add_command(
         epilog=f"request: {command.method} {command.path}\n\n{EXIT_CODES_HELP}",
         formatter_class=_FORM,
     )
+    helps = {**ARGUMENTS, **command.helps}
     for argument in command.names:
         plain = argument.rstrip("?*")
         many = argument[-1] if argument[-1] in "?*" else None
-        parser.add_argument(plain, nargs=many, metavar=plain.upper(), choices=CHOICES.get(plain), help=ARGUMENTS[plain])
+        parser.add_argument(plain, nargs=many, metavar=plain.upper(), choices=CHOICES.get(plain), help=helps[plain])
     for option in command.options:
-        _add_option(parser, option)
+        _add_option(parser, option, helps)
     if command.account:
         parser.add_argument("--account", metavar="NAME", help=ARGUMENTS["account"])
     if command.settled is not None:
@@ -902,9 +908,9 @@ def _add_command(
     return parser
 
 
-def _add_option(parser: argparse.ArgumentParser, option: str) -> None:
+def _add_option(parser: argparse.ArgumentParser, option: str, helps: Mapping[str, str]) -> None:
     plain = option.rstrip("*!")
-    flag, text = "--" + plain.replace("_", "-"), ARGUMENTS[plain]
+    flag, text = "--" + plain.replace("_", "-"), helps[plain]
     if option.endswith("!"):
         parser.add_argument(flag, action="store_true", help=text)
     else:

@@ -4,15 +4,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand
-from app.cli.output import Row, format_size, format_table, format_time
+from app.cli.output import Row, format_size, format_table, format_time, printable
 from app.runtime.telemetry.activity import latency
 
 _LINES_MAX: Final = 30  # of a history; a longer one has several steps in a line
-
-
-def _printable(text: str) -> str:
-    """Keys and names as they can be printed: a terminal must not obey them."""
-    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
 
 
 def _next_page(answer: Row) -> list[str]:
@@ -61,8 +56,8 @@ def _requests(answer: Row) -> list[str]:
             "status": one["status"],
             "duration": _seconds(one["seconds"]),
             "operation": one["operation"],
-            "resource": _printable(f"{one['bucket']}/{one['key']}" if one["key"] else one["bucket"]),
-            "caller": _printable(one["arn"]),
+            "resource": printable(f"{one['bucket']}/{one['key']}" if one["key"] else one["bucket"]),
+            "caller": printable(one["arn"]),
             "stages": " ".join(f"{name}={_seconds(spent)}" for name, spent in one["stages"].items()),
         }
         for one in answer["requests"]
@@ -72,7 +67,7 @@ def _requests(answer: Row) -> list[str]:
 
 def _audit(answer: Row) -> list[str]:
     names = ("time", "action", "status", "code", "resource", "arn", "remote")
-    rows = [{name: _printable(str(line.get(name, ""))) for name in names} for line in answer["lines"]]
+    rows = [{name: printable(str(line.get(name, ""))) for name in names} for line in answer["lines"]]
     partly = (
         ["This node records only changes. Set audit_file to record all administrative requests."]
         if answer["kept"] == "changes"

@@ -33,6 +33,7 @@ TASKS: Final = (
         ("snapshot",),
         ("snapshot create photos before-cleanup", "snapshot schedule set photos --every 1h --keep 2d"),
     ),
+    Task("Search objects", ("find", "du"), ("find photos --iname '*.jpg' --sort largest", "du photos --prefix 2026")),
     Task("Declare buckets and users in a file", ("apply", "export"), ("apply zapfs-state.toml --dry-run",)),
     Task(
         "Manage disks and clusters",
@@ -58,8 +59,8 @@ _NOTES: Final = (
     "The endpoint and the credentials come from the options, a profile, the environment (ZAPFS_ENDPOINT, "
     "ZAPFS_ACCESS_KEY, ZAPFS_SECRET_KEY) or the data directory of a local server, in this order. An endpoint without "
     "a scheme uses https, or http if it is a loopback address.",
-    "In a cluster, send the commands for buckets, snapshots, declared state, lifecycle rules, replication, bucket "
-    "migrations, tiers, garbage collection and requests to a gateway. Send all other commands to a manager.",
+    "In a cluster, send the commands for buckets, objects, snapshots, declared state, lifecycle rules, replication, "
+    "bucket migrations, tiers, garbage collection and requests to a gateway. Send all other commands to a manager.",
     EXIT_CODES_HELP,
 )
 

@@ -1,7 +1,7 @@
 """The definition of a `zapfs admin` command, and functions that build request bodies from its arguments."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -43,6 +43,7 @@ class AdminCommand:
     - `failure`: why the answer, which is printed all the same, means exit code 1; "" for success.
     - `pending`: for an answer that is not final, the path to poll for the final one; otherwise "".
     - `runs`: sends the requests and prints the output itself, for a command whose results arrive piece by piece.
+    - `helps`: the help of those arguments whose general help does not fit this command.
     """
 
     text: str
@@ -63,6 +64,7 @@ class AdminCommand:
     failure: Callable[[Any], str] = lambda _: ""
     pending: Callable[[Any], str] = lambda _: ""
     runs: Callable[[SendRequest, Arguments], None] | None = None
+    helps: Mapping[str, str] = field(default_factory=dict)
 
     def request_target(self, given: Arguments) -> str:
         """The path of the request with its query string."""
