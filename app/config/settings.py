@@ -115,6 +115,15 @@ class Settings(MemberSettings):
         "Public URL of the S3 API, for links and client settings in the web console. Required behind a proxy or a "
         "mapped port. If unset, the console uses its own host with the S3 port, or a gateway in a cluster.",
     )
+    public_console_url: str = _setting(
+        (ADDRESSES, _ADMIN),
+        form.console_url,
+        "",
+        "http(s)://HOST:PORT[/PATH]",
+        "Public URL of the web console behind a proxy. With a path, the console is served at PATH/console/. An OIDC "
+        "provider redirects users to this URL after sign-in.",
+        rare=True,
+    )
     blob_bind: Bind = _setting(
         (ADDRESSES, (FILE_HOST,)),
         form.bind,
@@ -746,14 +755,6 @@ class Settings(MemberSettings):
     )
     oidc_scopes: str = _setting(
         (OIDC, _ADMIN), form.text, "openid profile email", "text", "Scopes that ZapFS requests.", rare=True
-    )
-    public_console_url: str = _setting(
-        (OIDC, _ADMIN),
-        form.origin_url,
-        "",
-        "http(s)://HOST:PORT",
-        "Public URL of the console, if a proxy terminates TLS. The issuer redirects users to it after sign-in.",
-        rare=True,
     )
 
     @property

@@ -432,9 +432,22 @@ def origin_url(value: object) -> str:
     """URL of a server without a path; "" for none."""
     if not re.fullmatch(r"(https?://([A-Za-z0-9.-]{1,253}|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?/?)?", text(value)):
         raise ValueError(
-            "must be http://HOST:PORT or https://HOST:PORT, without a path: ZapFS cannot be served under a path prefix"
+            "must be http://HOST:PORT or https://HOST:PORT, without a path: S3 cannot be served under a path prefix"
         )
     return text(value).rstrip("/")
+
+
+def console_url(value: object) -> str:
+    """URL of a server, with the path that precedes /console, if any; "" for none."""
+    url = text(value).rstrip("/")
+    origin, path = re.fullmatch(r"([^/]*(?://[^/]*)?)(.*)", url, re.DOTALL).groups()  # type: ignore[union-attr]
+    path = path.removesuffix("/console")
+    if not re.fullmatch(r"(/[A-Za-z0-9_~-][A-Za-z0-9._~-]{0,63}){0,8}", path) or f"{path}/".startswith("/console/"):
+        raise ValueError("must have a path of letters, digits and ._~- that does not begin with /console/, or none")
+    try:
+        return origin_url(origin or path) + path
+    except ValueError:
+        raise ValueError("must be http://HOST:PORT or https://HOST:PORT, with an optional path") from None
 
 
 def issuer_url(value: object) -> str:

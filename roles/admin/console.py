@@ -77,6 +77,7 @@ def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
         region=settings.region,
         cluster=bool(settings.node_id),
         s3_url_guessed=not settings.public_s3_url,
+        base=urlsplit(settings.public_console_url).path,
     )
     options = SignInOptions(
         example=(DEV_ACCESS_KEY, DEV_SECRET_KEY) if settings.dev else ("", ""),

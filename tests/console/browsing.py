@@ -9,8 +9,8 @@ ROLES = [f"arn:aws:iam::111122223333:role/{name}" for name in ("editor", "guest"
 
 
 def sign_in(page: Page, access_key: str = DEVELOPMENT.access_key, secret: str = DEVELOPMENT.secret_key) -> None:
-    """Sign in with a key, as a person does."""
-    page.goto("/console/sign-in")
+    """Sign in with a key, as a person does who wants to see the buckets."""
+    page.goto("/console/sign-in?next=/console/buckets")
     page.get_by_label("Access key").fill(access_key)
     page.get_by_label("Secret key").fill(secret)
     page.get_by_role("button", name="Sign in").click()

@@ -16,6 +16,7 @@ from tests.support.server import Server, temporary_directory
 
 PAGES: Final = {
     "sign-in": "",
+    "overview": "/overview",
     "buckets": "/buckets",
     "objects": "/buckets/photos?prefix=2026/",
     "object": "/buckets/photos/object?key=2026/harbour.svg",

@@ -3,13 +3,11 @@
 import gzip
 import json
 from time import time
-from types import SimpleNamespace
 
 import pytest
 import requests
 from playwright.sync_api import expect
 
-from app.api.admin.console.machines import redundancy_alert
 from app.api.admin.console.objects import names
 from app.core.auth import sigv4
 from tests.console.browsing import sign_in
@@ -176,10 +174,3 @@ def test_dropped_empty_folder_is_uploaded(root, s3):
     )
     expect(root.locator("#uploads")).to_contain_text("1 file uploaded")
     assert s3.head_object(Bucket="limited-a", Key="empty/")["ContentLength"] == 0
-
-
-@pytest.mark.parametrize(("level", "kind"), [("full", None), ("reduced", "warn"), ("lost", "bad")])
-def test_start_page_has_an_alert_while_redundancy_is_missing(level, kind):
-    parts, answer = SimpleNamespace(cluster=False), {"redundancy": level}
-    alert = redundancy_alert(SimpleNamespace(operator=True, may=lambda _: True, parts=parts, admin=lambda *_: answer))
-    assert (alert and alert.kind) == kind

@@ -14,16 +14,35 @@ from app.api.admin.console.texts import say
 _WIDTH: Final = 600
 _HEIGHT: Final = 120
 _NICE: Final = (1, 2, 4, 5, 8, 10)
+_TICKS: Final = 4
+_TIMES_SECONDS_MAX: Final = 2 * 86_400  # a longer axis shows dates
 
 
 class Span(NamedTuple):
-    """What an axis shows: from `begin_s` to `end_s`, in seconds since 1970, in steps of `step_s`. `text`: stands at its
-    beginning."""
+    """What an axis shows: from `begin_s` to `end_s`, in seconds since 1970, in steps of `step_s`."""
 
     begin_s: float
     end_s: float
     step_s: int
+
+    @property
+    def ticks(self) -> list["Tick"]:
+        """Labels at equal distances, from the beginning to the end; none for a chart without data."""
+        if not self.begin_s:
+            return []
+        length = self.end_s - self.begin_s
+        shows, form = ("date", "%b %d") if length > _TIMES_SECONDS_MAX else ("time", "%H:%M")
+        count = max(1, min(_TICKS, int(length // (86_400 if shows == "date" else 60))))
+        moments = (datetime.fromtimestamp(self.begin_s + length * at / count, UTC) for at in range(count + 1))
+        return [Tick(f"{moment:%Y-%m-%dT%H:%M:%SZ}", f"{moment:{form}}", shows) for moment in moments]
+
+
+class Tick(NamedTuple):
+    """A label of the time axis. `text`: in UTC, until a script converts it. `shows`: "time" or "date"."""
+
+    iso: str
     text: str
+    shows: str
 
 
 class Line(NamedTuple):
@@ -35,14 +54,15 @@ class Line(NamedTuple):
 
 
 class Chart(NamedTuple):
-    """`key`: an id on the page. `times`: when each step began, in seconds since 1970. `top`: what the upper edge is."""
+    """`key`: an id on the page. `times`: when each step began, in seconds since 1970. `levels`: the labels of the
+    upper edge, the middle and the lower edge."""
 
     key: str
     title: str
     span: Span
     times: Sequence[int]
     lines: Sequence[Line]
-    top: str
+    levels: Sequence[str]
 
 
 class Scale(NamedTuple):
@@ -67,13 +87,13 @@ def draw(
         Line(name, [scale.write(value) for value in values], _path(span, times, values, top))
         for name, values in series.items()
     ]
-    return Chart(key, say(f"charts.title.{key}"), span, times, lines, scale.write(top))
+    return Chart(key, say(f"charts.title.{key}"), span, times, lines, [*map(scale.write, (top, top / 2, 0))])
 
 
 def _round_up(largest: float, base: int) -> float:
     """A round number that is as large or a little larger, so that the axis does not change with every value."""
     if largest <= 0:
-        return 1
+        return 2  # so that the middle is a whole number
     unit = 1
     while largest >= unit * base:
         unit *= base
@@ -101,7 +121,7 @@ def usage_charts(answer: Mapping[str, Any]) -> list[Chart]:
     step_s, steps = answer["step_s"], answer["steps"]
     times = [int(datetime.fromisoformat(step["time"]).timestamp()) for step in steps]
     begin_s = times[0] if times else 0
-    span = Span(begin_s, (times or [0])[-1] + step_s, step_s, f"{datetime.fromtimestamp(begin_s, UTC):%Y-%m-%d}")
+    span = Span(begin_s, (times or [0])[-1] + step_s, step_s)
     return [
         draw("stored", span, times, {say("charts.bytes"): [step["bytes"] for step in steps]}, SIZES),
         draw("objects", span, times, {say("charts.objects"): [step["objects"] for step in steps]}, Scale()),

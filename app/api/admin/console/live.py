@@ -66,6 +66,12 @@ def show_overview(visit: Visit) -> Any:
     )
 
 
+def last_hour(visit: Visit) -> Mapping[str, Any]:
+    """For the overview: the `total` counts of all nodes, and the `chart` of their requests."""
+    activity = _add_up([answer for _, answer in visit.admin_of_each("/v1/history?last=1h")])
+    return {"total": activity.total, "chart": _draw_all(activity, visit.parts.now_ms() / 1000, "1h")[0]}
+
+
 def _add_up(answers: Sequence[Mapping[str, Any]]) -> _Activity:
     """The histories of all nodes as one. Their steps begin at the same times."""
     points: dict[int, _Point] = defaultdict(_Point)
@@ -86,7 +92,7 @@ def _add_up(answers: Sequence[Mapping[str, Any]]) -> _Activity:
 
 def _draw_all(activity: _Activity, now_s: float, last: str) -> list[Chart]:
     times, points = list(activity.points), activity.points.values()
-    span = Span(now_s - _RANGES[last], now_s, activity.step_s, say(f"live.ago.{last}"))
+    span = Span(now_s - _RANGES[last], now_s, activity.step_s)
 
     def rates(*names: str) -> dict[str, Sequence[float | None]]:
         return {say(f"live.line.{name}"): [point.rates[name] for point in points] for name in names}

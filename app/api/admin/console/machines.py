@@ -28,11 +28,26 @@ _MOOD: Final = {"full": "good", "reduced": "warn", "critical": "bad", "lost": "b
 
 
 class Verdict(NamedTuple):
-    """Whether everything is all right. `kind`: good, warn, bad or plain. `next_failure`: what it would mean."""
+    """Whether everything is all right. `kind`: good, warn, bad or plain. `next_failure`: what it would mean.
+    `level`: the name of the state."""
 
     kind: str
     title: str
     next_failure: str
+    level: str
+
+
+class Status(NamedTuple):
+    """What the overview, the Nodes page and the banner say. `told`: GET /v1/cluster in a cluster, otherwise /v1/disks.
+    `lines`: problems, each with its next step. `nodes`, `devices`: of a cluster."""
+
+    verdict: Verdict
+    told: Row
+    lines: list[str]
+    bytes_used: int
+    bytes_total: int
+    nodes: list[Row]
+    devices: list[Row]
 
 
 class Disk(NamedTuple):
@@ -72,14 +87,17 @@ def show_overview(visit: Visit) -> Response:
     return _show_cluster(visit) if visit.parts.cluster else _show_disks(visit)
 
 
-def _show_cluster(visit: Visit) -> Response:
+def status(visit: Visit) -> Status:
+    """Raises ApiError, Unavailable."""
+    return _cluster_status(visit) if visit.parts.cluster else _server_status(visit)
+
+
+def _cluster_status(visit: Visit) -> Status:
     summary = visit.admin("GET", "/v1/cluster")
     nodes, devices = (visit.admin("GET", f"/v1/cluster/{name}")[name] for name in ("nodes", "devices"))
-    redundancy = summary["redundancy"]
-    hosts = [node for node in nodes if node["role"] == "file" and node["devices"]]
     alone = len({device["node_id"] for device in devices if device["state"] == "in"}) < 2
     gateways = [node for node in nodes if node["role"] != "file"]
-    level = redundancy["level"] if summary["devices"]["in"] else "empty"
+    level = summary["redundancy"]["level"] if summary["devices"]["in"] else "empty"
     failing = any(one["unready"] or (one["up"] is False and one["heard_s_ago"] < _GONE_SECONDS) for one in gateways)
     if level == "full" and failing:
         level = "gateway"
@@ -87,32 +105,50 @@ def _show_cluster(visit: Visit) -> Response:
         level = "database_warning"
     if level not in ("empty", "lost") and not summary["metadata"]["serving"]:
         level = "not_serving"
+    shown = verdict(level, "disks" if alone else "hosts", summary["redundancy"])
+    if summary["warnings"] and level == "full":
+        shown = shown._replace(kind="warn", title=say("machines.verdict.cluster_warnings"), level="warnings")
+    total, free = summary["devices"]["bytes_total"], summary["devices"]["bytes_free"]
+    return Status(shown, summary, summary["warnings"], total - free, total, nodes, devices)
+
+
+def _server_status(visit: Visit) -> Status:
+    told = visit.admin("GET", "/v1/disks")
+    level = "database" if told["metadata"]["problems"] and told["redundancy"] != "lost" else told["redundancy"]
+    if told["unready"] and level not in ("lost", "database"):
+        level = "unready"
+    shown = verdict(level, "disks", told)
+    if told["warnings"] and level == "full":
+        shown = shown._replace(kind="warn", title=say("machines.verdict.warnings"), level="warnings")
+    lines = list(dict.fromkeys(filter(None, (told["unready"], *told["metadata"]["problems"], *told["warnings"]))))
+    measured = [disk for disk in told["disks"] if disk["bytes_total"] and disk["status"] == "up"]
+    total, free = (sum(disk[name] for disk in measured) for name in ("bytes_total", "bytes_free"))
+    return Status(shown, told, lines, total - free, total, [], [])
+
+
+def _show_cluster(visit: Visit) -> Response:
+    shown, summary, *_, nodes, devices = _cluster_status(visit)
+    hosts = [node for node in nodes if node["role"] == "file" and node["devices"]]
     zones = _zones(hosts, devices)
     return visit.page(
         "machines/cluster.html",
         tabs=tabs(visit),
-        verdict=verdict(level, "disks" if alone else "hosts", redundancy),
-        redundancy=redundancy,
+        verdict=shown,
+        redundancy=summary["redundancy"],
         summary=summary,
         zones=zones,
         troubles=_troubles(zones),
         removable=[] if summary["transition"] else [one["number"] for one in devices if _is_removable(one)],
         many=len(devices) > _DISKS_LARGE,
         hosts=hosts,
-        gateways=gateways,
+        gateways=[node for node in nodes if node["role"] != "file"],
         idle=[node["node_id"] for node in nodes if node["role"] == "file" and not node["devices"] and node["up"]],
     )
 
 
 def _show_disks(visit: Visit) -> Response:
-    told = visit.admin("GET", "/v1/disks")
+    shown, told, *_ = _server_status(visit)
     several = bool(told["disks"] and told["disks"][0]["device_id"])  # otherwise objects lie in the data directory
-    level = "database" if told["metadata"]["problems"] and told["redundancy"] != "lost" else told["redundancy"]
-    if told["unready"] and level not in ("lost", "database"):
-        level = "unready"
-    shown = verdict(level, "disks", told)
-    if told["warnings"] and level == "full":
-        shown = shown._replace(kind="warn", title=say("machines.verdict.warnings"))
     return visit.page(
         "machines/disks.html",
         tabs=tabs(visit) if several else [],
@@ -122,16 +158,6 @@ def _show_disks(visit: Visit) -> Response:
         several=several,
         summary=visit.admin("GET", "/v1/cluster") if several else None,
     )
-
-
-def redundancy_alert(visit: Visit) -> Verdict | None:
-    """For the start page: missing redundancy, if the person may see it. That page works without this answer."""
-    with suppress(ApiError, Unavailable):
-        if is_visible(visit):
-            level = redundancy_level(visit)
-            if level in ("reduced", "critical", "lost"):
-                return Verdict(_MOOD[level], say(f"machines.verdict.{level}"), "")
-    return None
 
 
 def redundancy_level(visit: Visit) -> str:
@@ -149,14 +175,14 @@ def verdict(level: str, unit: str, redundancy: Row) -> Verdict:
     kind = "bad" if level in ("not_serving", "database", "unready") else _MOOD.get(level, "warn")
     title = say(f"machines.verdict.{level}")
     if level in ("empty", "lost", "critical", "not_serving", "database", "unready"):
-        return Verdict(kind, title, say(f"machines.verdict_more.{level}"))
+        return Verdict(kind, title, say(f"machines.verdict_more.{level}"), level)
     if not redundancy["may_fail_known"]:
-        return Verdict(kind, title, say("machines.may_fail.unknown"))
+        return Verdict(kind, title, say("machines.may_fail.unknown"), level)
     count = {0: "none", 1: "one"}.get(may_fail, "many")
     text = say(f"machines.may_fail.{unit}_{count}", count=may_fail)
     if data > may_fail:
         text += " " + say("machines.may_fail.metadata", count=data)
-    return Verdict(kind, title, text)
+    return Verdict(kind, title, text, level)
 
 
 def _zones(hosts: Iterable[Row], devices: Iterable[Row]) -> dict[str, list[Host]]:

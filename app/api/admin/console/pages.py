@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from app.api.admin.console import live, machine_steps, machines
+from app.api.admin.console import live, machine_steps, machines, overview
 from app.api.admin.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
 from app.api.admin.console.buckets import index as buckets
 from app.api.admin.console.objects import changes, contents, details, uploads
@@ -24,12 +24,14 @@ class Page(NamedTuple):
 
 class Section(NamedTuple):
     """An entry of the menu. `name`: its text is menu.<name>. `path`: below /console. `visible(visit)`: for whom.
-    `more`: further paths that belong to it."""
+    `more`: further paths that belong to it. `group`: its heading is menu.group.<group>; "" for none. The icon has the
+    entry's name."""
 
     name: str
     path: str
     visible: Callable[[Visit], bool] = lambda _: True
     more: tuple[str, ...] = ()
+    group: str = ""
 
     def holds(self, path: str) -> bool:
         """Whether a page is in this section. `path`: of the address, with /console."""
@@ -43,6 +45,7 @@ def show_start(visit: Visit) -> Any:
 
 PAGES: Final[Sequence[Page]] = (
     Page("GET", "/", show_start),
+    Page("GET", "/overview", overview.show_overview),
     Page("GET", "/buckets", buckets.show_buckets),
     Page("POST", "/buckets", buckets.create_bucket),
     Page("GET", "/buckets/<bucket>", objects.show_objects),
@@ -127,8 +130,9 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/machines/step", machine_steps.make_step),
 )
 MENU: Final[Sequence[Section]] = (
+    Section("overview", "/overview", overview.is_visible),
     Section("buckets", "/buckets"),
     Section("people", "/people", more=("/access",)),
-    Section("machines", "/machines", machines.is_visible),
-    Section("live", "/live", live.is_visible),
+    Section("machines", "/machines", machines.is_visible, group="system"),
+    Section("live", "/live", live.is_visible, group="system"),
 )

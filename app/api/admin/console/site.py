@@ -23,10 +23,12 @@ from jinja2 import StrictUndefined
 from werkzeug.exceptions import HTTPException
 
 from app.api.admin.console import formats, pages, provider_sign_in
+from app.api.admin.console.health import Banner
 from app.api.admin.console.pages import Page
 from app.api.admin.console.provider_sign_in import ProviderSignIn
 from app.api.admin.console.sessions import COOKIE_CHARS_MAX, NAME, CookieSeal
 from app.api.admin.console.sign_in import SignIn
+from app.api.admin.console.sub_path import serve_below
 from app.api.admin.console.texts import LANGUAGE, say, texts_below
 from app.api.admin.console.visit import ApiError, ConsoleParts, SessionKey, Visit, done_text
 from app.core.errors import CommandRefused, S3Error, StoreError
@@ -78,6 +80,7 @@ def add_console(flask: Flask, parts: ConsoleParts, doors: Doors, report: Callabl
         static=lambda name: f"{PREFIX}/static/{version}/{name}",
         done_text=done_text,
         menu=pages.MENU,
+        problem_of=Banner().problem,
         has_stalled=has_stalled,
     )
     blueprint.add_url_rule("/", "start", lambda: redirect(f"{PREFIX}/"))
@@ -96,6 +99,8 @@ def add_console(flask: Flask, parts: ConsoleParts, doors: Doors, report: Callabl
     blueprint.after_request(_add_headers)
     blueprint.register_error_handler(Exception, site.failed)
     flask.register_blueprint(blueprint)
+    if parts.base:
+        serve_below(flask, parts.base)
 
 
 class _Site:
@@ -187,7 +192,7 @@ class _Site:
     def _to_sign_in(self, reason: str = "") -> Any:
         if wants_json():
             return _json_error(401, "SignedOut", say("site.signed_out"))
-        path = request.full_path.rstrip("?") if request.method == "GET" else _page_of_form()
+        path = request.full_path.rstrip("?") if request.method == "GET" else _page_of_form(self._parts.base)
         return redirect(f"{PREFIX}/sign-in?next={quote(path, safe='')}{reason}", 303)
 
     def _sign_in_page(self, error: str = "") -> Response:
@@ -251,9 +256,10 @@ def _refuse_foreign_page() -> None:
         raise ApiError(403, "AccessDenied", say("site.foreign_page"))
 
 
-def _page_of_form() -> str:
+def _page_of_form(base: str) -> str:
     """The page from which a form was submitted. Editors restore their text when it is opened with #draft."""
     page = urlsplit(request.referrer or "")
+    page = page._replace(path=page.path.removeprefix(base))
     adapter = current_app.url_map.bind("")
     if not page.path.startswith(f"{PREFIX}/") or adapter.match(unquote(page.path), "GET")[0].endswith(".unknown"):
         return f"{PREFIX}/"  # also for a page that was itself the result of a form

@@ -47,7 +47,7 @@ class ConsoleParts:
     """What visits use. `admin`: the admin API of this process. `s3_client(address, access_key, secret, token)`: a boto3
     client. `secret_of(access_key)`: None for a key that does not exist or is disabled. `s3_url(host)`: where people
     reach S3, if they reached the console at this host name. `cluster`: the node belongs to a cluster of several
-    machines. `s3_url_guessed`: public_s3_url is not set.
+    machines. `s3_url_guessed`: public_s3_url is not set. `base`: the path of public_console_url, before /console.
     """
 
     admin: Wsgi
@@ -62,6 +62,7 @@ class ConsoleParts:
     region: str
     cluster: bool = False
     s3_url_guessed: bool = False
+    base: str = ""
 
 
 class SessionKey(NamedTuple):

@@ -13,7 +13,6 @@ from app.api.admin.console.buckets.bucket_kinds import SETTINGS, Setting
 from app.api.admin.console.buckets.bucket_settings import about_bucket, save_or_show, typed
 from app.api.admin.console.buckets.own_buckets import listable_places
 from app.api.admin.console.charts import usage_charts
-from app.api.admin.console.machines import redundancy_alert
 from app.api.admin.console.objects.index import list_address
 from app.api.admin.console.texts import say
 from app.api.admin.console.visit import ApiError, Visit
@@ -57,7 +56,6 @@ def show_buckets(visit: Visit) -> Any:
         find=wanted,
         sort=sort,
         following=following,
-        alert=redundancy_alert(visit),
     )
 
 

@@ -3,6 +3,9 @@
 /** The texts that the page gives its scripts, by name. */
 export const texts = JSON.parse(document.getElementById("texts").textContent);
 
+/** The path of the console: /console, or longer behind a proxy. This file is at ROOT/static/VERSION/. */
+export const ROOT = new URL("../..", import.meta.url).pathname.slice(0, -1);
+
 export class Refused extends Error {
   constructor(status, code, message) {
     super(message || code);
@@ -22,7 +25,7 @@ export function proof() {
 export async function request(method, path, content) {
   const headers = proof();
   if (content !== undefined) headers["content-type"] = "application/json";
-  const answer = await fetch(`/console${path}`, {
+  const answer = await fetch(ROOT + path, {
     method, headers, body: content === undefined ? undefined : JSON.stringify(content),
   });
   const text = await answer.text();

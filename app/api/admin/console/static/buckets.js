@@ -1,6 +1,6 @@
 // Forms with data-preview: what they would do is shown beside them while they are filled in.
 
-import { proof } from "./api.js";
+import { ROOT, proof } from "./api.js";
 import { localTimes } from "./console.js";
 
 const PAUSE_MS = 500;
@@ -15,7 +15,7 @@ for (const form of document.querySelectorAll("form[data-preview]")) {
     running = new AbortController();
     shown.setAttribute("aria-busy", "true");
     try {
-      const answer = await fetch(`/console${form.dataset.preview}`, {
+      const answer = await fetch(ROOT + form.dataset.preview, {
         method: "POST", headers: proof(), body: new FormData(form), signal: running.signal,
       });
       if (answer.headers.get("content-type").startsWith("text/html")) {

@@ -23,7 +23,7 @@ document.addEventListener("pointermove", (event) => {
   const begin = Number(chart.dataset.begin);
   const length = chart.dataset.end - begin;
   const at = begin + length * (event.clientX - left) / width;
-  const rows = [...document.querySelectorAll("#chart-figures tr")];
+  const rows = [...document.getElementById(chart.dataset.figures).rows];
   if (!rows.length) return;
   const step = rows.length > 1 ? rows[1].dataset.at - rows[0].dataset.at : 0;
   const distance = (row) => Math.abs(Number(row.dataset.at) + step / 2 - at);

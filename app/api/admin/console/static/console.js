@@ -4,12 +4,16 @@ import { texts } from "./api.js";
 
 const written = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 const exact = new Intl.DateTimeFormat(undefined, { dateStyle: "full", timeStyle: "long" });
+const short = {
+  time: new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" }),
+  date: new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric" }),
+};
 
 /** Show the times below `root` in the viewer's zone. Call it for what a script adds to the page. */
 export function localTimes(root = document) {
   for (const element of root.querySelectorAll("time[datetime]")) {
     const moment = new Date(element.dateTime);
-    element.textContent = written.format(moment);
+    element.textContent = (short[element.dataset.shows] ?? written).format(moment);
     element.title = exact.format(moment);
   }
 }

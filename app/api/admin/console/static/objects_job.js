@@ -1,13 +1,13 @@
 // A job's progress, until it ends.
 
-import { request, texts } from "./api.js";
+import { ROOT, request, texts } from "./api.js";
 
 const done = document.getElementById("done");
 const bar = document.getElementById("progress");
 const number = new Intl.NumberFormat("en");
 
 async function look() {
-  const job = await request("GET", location.pathname.slice("/console".length) + location.search);
+  const job = await request("GET", location.pathname.slice(ROOT.length) + location.search);
   if (job.ended) {
     location.reload();
     return;

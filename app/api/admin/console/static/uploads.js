@@ -1,7 +1,7 @@
 // Uploads: files are sent by a few requests at a time, large ones in parts. S3 keeps the parts, and this browser
 // remembers which upload they belong to, so that an upload goes on after a reload.
 
-import { Refused, proof, request, texts } from "./api.js";
+import { ROOT, Refused, proof, request, texts } from "./api.js";
 import { crc32 } from "./crc32.js";
 import * as memory from "./upload_memory.js";
 
@@ -157,7 +157,7 @@ export class Uploads {
       for (let attempt = 1; ; attempt++) {
         run.signal.throwIfAborted();
         try {
-          const answer = await post(`/console/buckets/${path}`, piece, headers, run.signal, (count) => { told(count); this.changed(); });
+          const answer = await post(`${ROOT}/buckets/${path}`, piece, headers, run.signal, (count) => { told(count); this.changed(); });
           told(piece.size);
           return answer;
         } catch (error) {

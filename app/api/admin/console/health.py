@@ -1,0 +1,51 @@
+"""The health of the server or cluster, and the banner that shows a problem on every page."""
+
+from collections.abc import Callable
+from typing import Final
+
+import gevent
+
+from app.api.admin.console import machines
+from app.api.admin.console.machines import Verdict
+from app.api.admin.console.texts import say
+from app.api.admin.console.visit import Visit
+
+_FRESH_MS: Final = 5_000
+_WAIT_SECONDS: Final = 1.0
+_OVERDUE_MS: Final = 10_000
+_NO_PROBLEM: Final = frozenset({"full", "single", "single_metadata", "unknown"})
+"""A server with one disk has no redundancy by design. The overview says so; a permanent banner would be ignored."""
+
+
+class Banner:
+    """Checks the health at most every few seconds, so that pages stay fast even while a disk hangs."""
+
+    def __init__(self, check: Callable[[Visit], Verdict] = lambda visit: machines.status(visit).verdict) -> None:
+        self._check = check
+        self._problem: Verdict | None = None
+        self._begun_ms = 0
+        self._running: gevent.Greenlet[..., None] | None = None
+
+    def problem(self, visit: Visit) -> Verdict | None:
+        """None if there is no problem, or the user may not see the nodes."""
+        if not machines.is_visible(visit):
+            return None
+        now_ms = visit.parts.now_ms()
+        if (self._running is None or self._running.dead) and abs(now_ms - self._begun_ms) > _FRESH_MS:
+            self._begun_ms, self._running = now_ms, gevent.spawn(self._update, visit)
+            self._running.join(_WAIT_SECONDS)
+        if self._running is not None and not self._running.dead and now_ms - self._begun_ms > _OVERDUE_MS:
+            return _unchecked()
+        return self._problem
+
+    def _update(self, visit: Visit) -> None:
+        try:
+            verdict = self._check(visit)
+        except Exception:  # noqa: BLE001 -- the Nodes page shows the cause
+            self._problem = _unchecked()
+        else:
+            self._problem = None if verdict.level in _NO_PROBLEM else verdict
+
+
+def _unchecked() -> Verdict:
+    return Verdict("warn", say("overview.unchecked"), "", "unchecked")

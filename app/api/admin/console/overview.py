@@ -1,0 +1,91 @@
+"""The overview page: health, capacity, savings, traffic, jobs, backups and snapshots, and the first steps.
+
+Each panel is loaded on its own. One that the user may not see is omitted, and one that fails shows the cause.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import gevent
+
+from app.api.admin.console import live, machines
+from app.api.admin.console.charts import usage_charts
+from app.api.admin.console.texts import say
+from app.api.admin.console.visit import ApiError, Visit
+from app.core.errors import StoreError
+
+_SECONDS_MAX: Final = 8
+
+
+class Panel(NamedTuple):
+    """`value`: None if `error` says why it is unknown."""
+
+    value: Any = None
+    error: str = ""
+
+
+def is_visible(visit: Visit) -> bool:
+    """Whether the user may see the page."""
+    return machines.is_visible(visit)
+
+
+def show_overview(visit: Visit) -> Any:
+    """The panels are loaded concurrently, so that one unreachable node delays the page only once."""
+    if not is_visible(visit):
+        return visit.go("/console/buckets")
+    loading = {name: gevent.spawn(_load, read, visit) for name, read in _PANELS.items()}
+    gevent.joinall(list(loading.values()), _SECONDS_MAX)
+    late = Panel(error=say("overview.late", seconds=_SECONDS_MAX))
+    panels = {name: one.get() if one.ready() else late for name, one in loading.items()}
+    shown = {name: panel for name, panel in panels.items() if panel is not None}
+    return visit.page("overview.html", panels=shown, endpoint=visit.parts.s3_url(visit.host))
+
+
+def _load(read: Callable[[Visit], Any], visit: Visit) -> Panel | None:
+    try:
+        return Panel(read(visit))
+    except ApiError as error:
+        return None if error.status == 403 else Panel(error=error.message or error.code)
+    except StoreError as error:
+        return Panel(error=str(error) or type(error).__name__)
+
+
+def _usage(visit: Visit) -> Mapping[str, Any] | None:
+    """The trend, None until there are two measurements. `growth`: bytes between the first and the last."""
+    answer = visit.admin("GET", "/v1/usage?last=30d")
+    steps = answer["steps"]
+    if len(steps) < 2:
+        return None
+    return {
+        "chart": usage_charts(answer)[0],
+        "growth": steps[-1]["bytes"] - steps[0]["bytes"],
+        "since": steps[0]["time"],
+    }
+
+
+def _buckets(visit: Visit) -> Mapping[str, Any]:
+    answer = visit.admin_all("/v1/buckets")
+    buckets = answer["buckets"]
+    return {
+        "count": len(buckets),
+        "partial": bool(answer["next"]),
+        "objects": sum(bucket["objects"] for bucket in buckets),
+        "bytes": sum(bucket["bytes"] + bucket["part_bytes"] for bucket in buckets),
+    }
+
+
+def _backup(visit: Visit) -> Mapping[str, Any]:
+    """Of the whole server or, in a cluster, of its database. `last_ms`: 0 for none, None if unknown."""
+    if not visit.parts.cluster:
+        return dict(visit.admin("GET", "/v1/server-backups"))
+    return {"last_ms": None, "destination": "", **(visit.admin("GET", "/v1/cluster")["metadata"].get("backup") or {})}
+
+
+_PANELS: Final[Mapping[str, Callable[[Visit], Any]]] = {
+    "status": machines.status,
+    "buckets": _buckets,
+    "usage": _usage,
+    "savings": lambda visit: visit.admin("GET", "/v1/savings")["savings"],
+    "traffic": live.last_hour,
+    "backup": _backup,
+}

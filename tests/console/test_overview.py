@@ -1,0 +1,121 @@
+"""The overview page, the health banner, and the console below a path."""
+
+import re
+from types import SimpleNamespace
+
+import gevent
+import pytest
+from gevent.event import Event
+from playwright.sync_api import Page, expect
+
+from app.api.admin.console.health import Banner
+from app.api.admin.console.machines import Verdict
+from app.config.values import console_url
+from app.core.errors import Unavailable
+from tests.console.browsing import sign_in
+from tests.support.console_user import user_with_policy
+from tests.support.server import DEVELOPMENT, Server
+from tests.support.shell import Shell
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    """Empty at first. Its console is below /storage, so every link that lacks the path is found."""
+    settings = {"ZAPFS_PUBLIC_CONSOLE_URL": "https://example.com/storage/"}
+    with Server(tmp_path_factory.mktemp("overview") / "data", dev=True, workers=1, environment=settings) as server:
+        yield server
+
+
+def test_a_new_user_follows_the_first_steps_below_a_path(server, page: Page, accessible, tmp_path):
+    requested = []
+    page.on("request", lambda request: requested.append(request.url.removeprefix(server.console)))
+    page.goto("/storage/")
+    page.get_by_label("Access key").fill(DEVELOPMENT.access_key)
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.get_by_role("heading", name="Running with no failure tolerance.")).to_be_visible()
+    expect(page.get_by_role("region", name="Last backup")).to_contain_text("No backups are scheduled.")
+    accessible(page)
+    for command in page.locator(".start li code").all_inner_texts()[1:]:
+        Shell(server, tmp_path).run("sh", "-c", command)
+    page.reload()
+    expect(page.get_by_role("region", name="Stored data")).to_contain_text("Objects: 1 · Buckets: 1")
+    expect(page.get_by_role("heading", name="Get started")).to_have_count(0)
+    page.get_by_role("link", name="Buckets").click()
+    page.get_by_role("link", name="first").click()
+    name = 'href="/console/x'
+    page.locator("#files").set_input_files({"name": name.replace("/", "-"), "mimeType": "text/plain", "buffer": b"x"})
+    expect(page.get_by_role("link", name=name.replace("/", "-"), exact=True)).to_be_visible()
+    server.client().put_object(Bucket="first", Key=f"a {name}", Body=b"")
+    page.goto(f"/storage/console/buckets/first/object?key=a {name}")
+    expect(page.get_by_role("main")).to_contain_text(f"a {name}")
+    page.get_by_role("button", name="Sign out").click()
+    expect(page).to_have_url(re.compile("/storage/console/sign-in$"))
+    assert [url for url in requested if not url.startswith("/storage/")] == []
+
+
+def test_a_proxy_may_remove_the_path(signed_in):
+    assert signed_in.get("/console/").headers["location"] == "/storage/console/overview"
+    assert 'href="/storage/console/buckets"' in signed_in.get("/console/overview").text
+
+
+def test_a_limited_user_sees_neither_the_overview_nor_its_menu_entry(server, page: Page):
+    keys = user_with_policy(server, "limited", {"Action": "s3:ListBucket", "Resource": "arn:aws:s3:::first"})
+    sign_in(page, keys.access_key, keys.secret_key)
+    page.goto("/console/overview")
+    expect(page).to_have_url(re.compile("/console/buckets$"))
+    expect(page.get_by_role("navigation", name="Main navigation").get_by_role("link")).to_have_text(
+        ["Buckets", "Users"]
+    )
+
+
+@pytest.mark.parametrize(
+    ("given", "taken"),
+    [
+        ("", ""),
+        ("https://a:1/", "https://a:1"),
+        ("http://a/console/", "http://a"),
+        ("http://a/b/c/console", "http://a/b/c"),
+    ],
+)
+def test_the_public_url_is_normalized(given, taken):
+    assert console_url(given) == taken
+
+
+@pytest.mark.parametrize(
+    "given", ["/storage", "a/b", "http://a//b", 'http://a/"', "http://a/../b", "http://a/console/b"]
+)
+def test_an_unusable_public_url_is_refused(given):
+    with pytest.raises(ValueError, match="must"):
+        console_url(given)
+
+
+class Operator(SimpleNamespace):
+    """A visit whose clock is set by hand."""
+
+    def __init__(self) -> None:
+        super().__init__(operator=True, may=lambda _: True, now_ms=10**6)
+        self.parts = SimpleNamespace(now_ms=lambda: self.now_ms)
+
+
+@pytest.mark.parametrize(("level", "shown"), [("single", False), ("reduced", True), ("warnings", True)])
+def test_the_banner_shows_problems_to_operators_only(level, shown):
+    banner, visit = Banner(lambda _: Verdict("warn", "", "", level)), Operator()
+    assert (banner.problem(visit) is not None) == shown
+    visit.operator = False
+    assert banner.problem(visit) is None
+
+
+def test_the_banner_does_not_report_health_that_it_could_not_check():
+    answer = Event()
+
+    def check(_):
+        answer.wait()
+        raise Unavailable("down")
+
+    banner, visit = Banner(check), Operator()
+    assert banner.problem(visit) is None
+    visit.now_ms += 11_000
+    assert banner.problem(visit).level == "unchecked"
+    answer.set()
+    gevent.idle()
+    assert banner.problem(visit).level == "unchecked"
