@@ -1,7 +1,7 @@
 # A cluster on one machine: three managers, three file hosts, two gateways, the database and a load balancer.
 #   deploy/docker/make-secrets
 #   docker compose -f deploy/docker/cluster.yaml up -d
-# S3 is on port 8082. The root credentials are in deploy/docker/secrets.
+# S3 is on port 8082, and the web console at http://127.0.0.1:8060/. The root credentials are in deploy/docker/secrets.
 #
 # make-secrets gives a new project three database members and TLS between its nodes, in the file .env. Without that file,
 # the project has one MariaDB server and no TLS, as in release 0.2.0.
@@ -31,6 +31,9 @@ x-node: &node
 
 x-manager: &manager
   <<: *node
+  environment:
+    <<: *environment
+    ZAPFS_PUBLIC_S3_URL: ${ZAPFS_PUBLIC_S3_URL:-http://127.0.0.1:8082}
   secrets: [cluster_secret, cluster_secret_secondary, iam_master_key, root_access_key, root_secret_key]
 
 x-file: &file
@@ -54,6 +57,7 @@ services:
     <<: *manager
     command: manager --node-id manager-1 --advertise manager-1:8050 --bootstrap
     volumes: ["manager-1:/data"]
+    ports: ["${CONSOLE_ADDRESS:-127.0.0.1}:${CONSOLE_PORT:-8060}:8060"]
   manager-2:
     <<: *manager
     command: manager --node-id manager-2 --advertise manager-2:8050 --join-manager manager-1:8050

@@ -83,7 +83,7 @@ def test_cookie_and_redirects_stay_on_https(proxy):
     cookie = client.sign_in(DEVELOPMENT).headers["Set-Cookie"]
     assert cookie.startswith("__Host-")
     assert "; Secure" in cookie
-    assert client.get("/console").url == f"{proxy.endpoint}/console/buckets"
+    assert client.get("/console").url == f"{proxy.endpoint}/console/overview"
 
 
 def test_wrong_secrets_of_one_client_do_not_throttle_another(server, proxy):

@@ -47,7 +47,7 @@ def test_a_new_user_follows_the_first_steps_below_a_path(server, page: Page, acc
     expect(page.get_by_role("link", name=name.replace("/", "-"), exact=True)).to_be_visible()
     server.client().put_object(Bucket="first", Key=f"a {name}", Body=b"")
     page.goto(f"/storage/console/buckets/first/object?key=a {name}")
-    expect(page.get_by_role("main")).to_contain_text(f"a {name}")
+    expect(page.get_by_role("navigation", name="Breadcrumb").get_by_role("listitem").nth(3)).to_have_text("console")
     page.get_by_role("button", name="Sign out").click()
     expect(page).to_have_url(re.compile("/storage/console/sign-in$"))
     assert [url for url in requested if not url.startswith("/storage/")] == []

@@ -34,6 +34,6 @@ def serve_below(flask: Flask, base: str) -> None:
         def render(self, *values: Any, **named: Any) -> str:
             return _LINK.sub(lambda link: link[1] + base, super().render(*values, **named))
 
-    flask.wsgi_app = without_base  # type: ignore[method-assign,assignment]
+    flask.wsgi_app = without_base  # type: ignore[method-assign]
     flask.after_request(add_to_redirect)
     flask.jinja_env.template_class = TemplateBelowBase
