@@ -98,8 +98,6 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     """Start lifecycle rules, notifications, inventories, replication, tiers and migrations. Notifications stay queued
     while `is_muted()`."""
     from app.api.admin.buckets import lifecycle_endpoints  # here, because S3 workers need this module without them
-    from app.api.admin.search import search_endpoints
-    from app.services.search import Search
     from roles.jobs import bucket_migration as migration
     from roles.jobs import replication, tiers
 
@@ -141,10 +139,18 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     parts = replicating, tiering, moving
     endpoints = [
         *lifecycle_endpoints(LifecycleStatus(store, lifecycle)),
-        *search_endpoints(Search(store.scans(), Authorizer(store, AccountDirectory(deps.cluster)), time.monotonic)),
+        *_search_endpoints(deps),
         *(one for part in parts for one in part.endpoints),
     ]
     return BackgroundWork(lifecycle, deliveries, endpoints, [part.gauges for part in parts])
+
+
+def _search_endpoints(deps: BackgroundDeps) -> list["Endpoint"]:
+    from app.api.admin.search import search_endpoints
+    from app.services.search import Search
+
+    authorizer = Authorizer(deps.store, AccountDirectory(deps.cluster))
+    return search_endpoints(Search(deps.store.scans(), authorizer, time.monotonic))
 
 
 def _start_key_deletion(running: WorkerProcess, deps: BackgroundDeps) -> None:
