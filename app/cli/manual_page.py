@@ -103,7 +103,7 @@ def manual_page(parser: argparse.ArgumentParser, release: str) -> str:
 
 
 def _admin(commands: Iterable[Command]) -> Iterable[str]:
-    """Every command of `zapfs admin` by subject, then their flags and arguments, each once."""
+    """Every command of `zapfs admin` by subject, then their flags and arguments, each meaning once."""
     below = [one for one in commands if len(one.words) > 1 and one.words[0] == "admin"]
     verbs = [one for one in below if not one.subcommands]
     shared = [flag for flag in verbs[0].flags if all(flag in one.flags for one in verbs) and flag.flag != "--help"]
@@ -121,8 +121,8 @@ def _admin(commands: Iterable[Command]) -> Iterable[str]:
     yield from _flags(shared)
     yield from _subsection("arguments and other flags")
     others = {argument for one in verbs for argument in (*one.flags, *one.arguments) if argument.flag != "--help"}
-    texts = {_term(one): one.text for one in sorted(others - set(shared), key=lambda one: (one.flag, one.metavar))}
-    for term, text in texts.items():
+    ordered = sorted(others - set(shared), key=lambda one: (one.flag, one.metavar, one.text))
+    for term, text in dict.fromkeys((_term(one), one.text) for one in ordered):
         yield from _entry(term, text)
 
 

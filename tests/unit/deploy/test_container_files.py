@@ -100,7 +100,8 @@ def test_services_have_no_more_rights_than_they_need(file: str, name: str) -> No
     assert service["read_only"] is True
     assert service["cap_drop"] == ["ALL"]
     assert service["security_opt"] == ["no-new-privileges:true"]
-    assert file == "compose.yaml" or "ports" not in service, "the balancer alone is reached from outside"
+    published = [port for port in service.get("ports", ()) if not port.startswith("${CONSOLE_ADDRESS:-127.0.0.1}:")]
+    assert file == "compose.yaml" or not published, "only the balancer is reachable from other machines"
 
 
 def test_the_console_is_published_on_loopback_by_default() -> None:

@@ -7,13 +7,13 @@ from app.api.admin.console.charts import SIZES, Scale, Span, draw, usage_charts
 from app.api.admin.console.formats import NOTHING
 from app.runtime.telemetry.activity import COUNTS, KINDS, LATENCY_BOUNDS_S
 
-SPAN = Span(1_000, 1_100, 10, "before")
+SPAN = Span(1_000, 1_100, 10)
 
 
 @pytest.mark.parametrize(
     ("largest", "scale", "top"),
     [
-        (0, Scale(), "1"),
+        (0, Scale(), "2"),
         (0.03, Scale(), "0.04"),
         (7, Scale(), "8"),
         (10, Scale(), "10"),
@@ -24,7 +24,7 @@ SPAN = Span(1_000, 1_100, 10, "before")
     ],
 )
 def test_an_axis_ends_at_a_round_number(largest, scale, top):
-    assert draw("requests", SPAN, [1_000], {"a": [largest]}, scale).top == top
+    assert draw("requests", SPAN, [1_000], {"a": [largest]}, scale).levels[0] == top
 
 
 def test_a_line_has_a_gap_where_there_is_no_value():
@@ -59,3 +59,9 @@ def test_the_stages_of_a_request_fill_its_bar():
     assert [(part.begin, part.width) for part in parts] == [(0, 25), (25, 25), (50, 50)]
     assert parts[0].name == "Receive"
     assert parts[1].name == parts[2].name == "Other"
+
+
+def test_the_time_axis_has_clock_times_or_dates():
+    day = 86_400
+    assert [tick.text for tick in Span(day, day + 3600, 60).ticks] == ["00:00", "00:15", "00:30", "00:45", "01:00"]
+    assert [tick.text for tick in Span(day, 4 * day, day).ticks] == ["Jan 02", "Jan 03", "Jan 04", "Jan 05"]
