@@ -1,15 +1,18 @@
 """The commands of docs/snapshots.md, run in their order with the AWS CLI against one server."""
 
 import re
+import shlex
 from pathlib import Path
 
-from tests.support.preloaded import install_aws
+from tests.support.preloaded import install_aws, preloaded
 from tests.support.server import ROOT, Server
 from tests.system.recovery_page import blocks, run_line
 
 
 def test_commands_of_the_page_do_what_it_says(tmp_path: Path) -> None:
     install_aws(tmp_path)
+    (tmp_path / "zapfs").write_text(f'#!/bin/sh\nexec {shlex.join(preloaded("zapfs"))} "$@"\n')
+    (tmp_path / "zapfs").chmod(0o755)
     server = Server(tmp_path / "data", workers=1, dev=True).start()
     variables = {
         "ZAPFS_ENDPOINT": server.console,
