@@ -9,12 +9,14 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from urllib.parse import quote
 
 import pymysql
 import pytest
 
-from app.cli.admin.client import AdminClient, AdminCredentials
+from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
 from app.cli.serve.local_cluster import GATEWAY, ClusterSize, database_port
+from app.core.snapshot_rules import SCHEDULES_CONFIG, Schedule, schedules_document
 from tests.chaos.cluster.under_test import GRACE_SECONDS, ClusterUnderTest
 from tests.chaos.replication import client_of
 from tests.support.bucket_contents import stacks
@@ -189,3 +191,30 @@ def test_events_reach_a_target_that_only_one_gateway_knows(site: Site, heard: tu
     for client in site.s3:
         client.put_object(Bucket="noisy", Key="k", Body=b"")
     assert eventually(lambda: b"".join(heard[1]).count(b'"noisy"') >= 2), site.cluster.tails()
+
+
+def test_snapshots_wait_for_every_gateway_and_are_served_by_each(site: Site) -> None:
+    path, now_ms = "/v1/buckets/undone/snapshots", int(time.time() * 1000)
+    site.s3[0].create_bucket(Bucket="undone")
+    for key in "ab":
+        site.s3[0].put_object(Bucket="undone", Key=key, Body=b"old")
+    site.database("INSERT INTO note VALUES ('reads/cut-off', %s)", f"{now_ms} {now_ms}")  # as 0.2.0 writes it
+    with pytest.raises(RequestRefused, match="does not support snapshots: cut-off"):
+        site.ask(0, "POST", path, {"name": "one"})
+
+    late = schedules_document([Schedule(3_600_000, 3_600_000, since_ms=now_ms - 3_600_000)])
+    site.database(
+        "INSERT INTO bucket_config SELECT bucket_id, %s, '', %s FROM bucket WHERE name = 'undone'",
+        SCHEDULES_CONFIG,
+        late,
+    )
+    assert eventually(lambda: "overdue for bucket undone" in str(site.cluster.status()["warnings"]), 120)
+
+    site.ask(1, "DELETE", "/v1/older-gateways/cut-off")
+    alias = site.ask(0, "POST", path, {"name": "one"})["alias"]
+    for key in "ab":
+        site.s3[1].delete_object(Bucket="undone", Key=key)
+    assert [client.get_object(Bucket=alias, Key="a")["Body"].read() for client in site.s3] == [b"old"] * 2
+    first = site.ask(0, "GET", f"{path}/one/diff?limit=1")
+    second = site.ask(1, "GET", f"{path}/one/diff?after={quote(first['next'])}")
+    assert [each["key"] for each in first["changes"] + second["changes"]] == ["a", "b"]
