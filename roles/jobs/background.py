@@ -95,11 +95,12 @@ def lease_holder(settings: Settings) -> str:
 
 
 def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool] = bool) -> BackgroundWork:
-    """Start lifecycle rules, notifications, inventories, replication, tiers and migrations. Notifications stay queued
-    while `is_muted()`."""
+    """Start lifecycle rules, notifications, inventories, replication, tiers, migrations and jobs. Notifications stay
+    queued while `is_muted()`."""
     from app.api.admin.buckets import lifecycle_endpoints  # here, because S3 workers need this module without them
     from roles.jobs import bucket_migration as migration
     from roles.jobs import replication, tiers
+    from roles.jobs.durable_jobs import DurableJobs
 
     settings, store = running.config.settings, deps.store
     transitions = _transitions(running, deps)
@@ -136,7 +137,8 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     replicating = replication.start(running, deps, transfers, lease_holder(settings))
     tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings))
     moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)])
-    parts = replicating, tiering, moving
+    jobs = DurableJobs(running, deps, transfers, snapshot_service(settings, deps), lease_holder(settings))
+    parts = replicating, tiering, moving, jobs
     endpoints = [
         *lifecycle_endpoints(LifecycleStatus(store, lifecycle)),
         *_search_endpoints(deps),

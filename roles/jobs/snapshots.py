@@ -1,6 +1,7 @@
 """Builds the worker of snapshot schedules, and the admin operations of snapshots."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -49,7 +50,7 @@ def start_beside(work: BackgroundWork, running: WorkerProcess, deps: BackgroundD
         *schedule_endpoints(schedules, buckets, taking.run_now),
         *older_gateway_endpoints(partial(forget_gateway, store)),
     ]
-    gauges = [*work.more_gauges, partial(_gauges, worker)]
+    gauges: list[Callable[[], Readings]] = [*work.more_gauges, partial(_gauges, worker)]
     return replace(work, endpoints=endpoints, more_gauges=gauges, snapshot_warning=worker.warning)
 
 

@@ -150,6 +150,15 @@ class Writer:
         self.s3.restore_object(Bucket=bucket, Key="source", RestoreRequest={"Days": 1000})
         return Written(source, bucket, "source")
 
+    def snapshot_restore(self, bucket):
+        source = self.upload(self.s3, self.create(self.s3, bucket), "k", LOCKED)
+        self.admin.request("POST", f"/v1/buckets/{bucket}/snapshots", {"name": "before"})
+        self.s3.delete_object(Bucket=bucket, Key="k")
+        self.watch(bucket)
+        job = self.admin.request("POST", f"/v1/buckets/{bucket}/restore", {"snapshot": "before"})
+        assert eventually(lambda: self.admin.request("GET", f"/v1/jobs/{job['id']}")["state"] == "succeeded")
+        return Written(source, bucket, "k")
+
     def migrate(self, bucket):
         source = self.upload(
             self.other, self.create(self.other, bucket), "k", LOCKED | {"ServerSideEncryption": "AES256"}
@@ -187,7 +196,7 @@ def writer(tmp_path_factory, server):
 
 @pytest.mark.parametrize("write", [each for each in WRITES if each is not CONSOLE_MOVE], ids=lambda write: write.name)
 def test_an_operation_does_what_its_row_says(writer, write):
-    source, bucket, key = getattr(writer, write.name)(f"write-{write.name}")
+    source, bucket, key = getattr(writer, write.name.replace(" ", "_"))(f"write-{write.name}".replace(" ", "-"))
     s3 = writer.s3
     s3.put_object(Bucket=bucket, Key="later", Body=b"")  # its event and its replica follow those of the write
     assert eventually(lambda: writer.events(bucket, "later") and writer.status(bucket, "later") != "PENDING")

@@ -196,6 +196,7 @@ class AdminClient:
 
 
 _POLL_SECONDS: Final = 2
+_POLL_FAILURES_MAX: Final = 30  # in a row, while waiting for a job
 _REFUSED: Final = 1
 _USAGE_ERROR: Final = 2
 _UNAVAILABLE: Final = 3
@@ -221,8 +222,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     except (RequestRefused, CannotStart) as error:
         print_error(str(error))
         return _REFUSED
-    except KeyboardInterrupt:
-        print_error("interrupted before the response arrived; the server may still have executed the request")
+    except KeyboardInterrupt as interrupt:
+        unanswered = "interrupted before the response arrived; the server may still have executed the request"
+        print_error(str(interrupt) or unanswered)
         return EXIT_INTERRUPTED
     except OutputFailed as error:
         if error.code != EXIT_PIPE_CLOSED:
@@ -255,14 +257,39 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
     else:
         content = None if command.content is None else command.content(chosen)
         answer = client.request_all_pages(command.method, target, content)
-    while path := command.pending(answer):
-        time.sleep(_POLL_SECONDS)
-        answer = client.request("GET", path)
+    if not chosen.get("detach"):
+        answer = _final_answer(client, command, answer)
     print_lines([json.dumps(answer, indent=1)] if given.json else _format_answer(command, given, answer))
     if reason := command.failure(answer):
         raise RequestRefused(reason)
     if bucket := command.bucket(chosen):
         _warn_if_missing(client, bucket)
+
+
+def _final_answer(client: AdminClient, command: AdminCommand, answer: Any) -> Any:
+    """Poll while the answer is pending. Raises RequestRefused."""
+    if command.progress is None:
+        while path := command.pending(answer):
+            time.sleep(_POLL_SECONDS)
+            answer = client.request("GET", path)
+        return answer
+    shown, failures = "", 0
+    try:
+        while path := command.pending(answer):
+            if (line := command.progress(answer)) != shown:
+                print_error(shown := line)
+            try:
+                answer, failures = client.request("GET", path), 0
+            except ServerUnavailable as error:
+                failures += 1
+                if failures > _POLL_FAILURES_MAX:
+                    raise ServerUnavailable(f"{error}; the job continues, see `zapfs admin job list`") from error
+                time.sleep(_POLL_SECONDS)
+    except KeyboardInterrupt:
+        raise KeyboardInterrupt(
+            "stopped waiting; the job continues unless you run `zapfs admin job cancel JOB`"
+        ) from None
+    return answer
 
 
 def _warn_if_missing(client: AdminClient, bucket: str) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from app.cli.admin.cluster_commands import CLUSTER_COMMANDS, DISK_COMMANDS, MANAGER_COMMANDS, STATUS
 from app.cli.admin.declared_commands import APPLY, CREATE_BUCKET, EXPORT
+from app.cli.admin.job_commands import JOB_ARGUMENTS, JOB_COMMANDS, RESTORE_TO_TIME, SNAPSHOT_JOB_COMMANDS
 from app.cli.admin.live_commands import AUDIT_COMMANDS, BUCKET_USAGE, HISTORY, REQUESTS_COMMANDS, USAGE, WORK
 from app.cli.admin.migration_commands import MIGRATION_COMMANDS
 from app.cli.admin.previews import format_access, format_effects, lifecycle_rules
@@ -47,6 +48,7 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "key": "access keys of users; for an account's own keys, use `account key`",
     "kms": "encryption keys for SSE-KMS",
     "bucket": "buckets, their usage and access; in a cluster, use a gateway (--endpoint)",
+    "job": "jobs that delete, copy, move or tag many objects; in a cluster, use a gateway (--endpoint)",
     "snapshot": "snapshots of buckets and their schedules; in a cluster, use a gateway (--endpoint)",
     "limit": "quotas and rate limits of accounts and buckets",
     "cluster": "nodes, devices, storage classes and repair of a cluster",
@@ -181,6 +183,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     ),
     "clock": "confirm that the date is correct; lifecycle rules and quarantine expiry then resume",
     "changes": "only actions that modify something",
+    **JOB_ARGUMENTS,
 }
 CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "kind": ("account", "bucket", "all"),
@@ -206,6 +209,11 @@ _OLD_OPTIONS: Final = {"resume": "--go-on"}
 METAVARS: Final[Mapping[str, str]] = {
     "tag": "KEY=VALUE",
     "to": "NAME",
+    "object": "KEY",
+    "untag": "KEY",
+    "to_bucket": "BUCKET",
+    "to_prefix": "PREFIX",
+    "keys_per_s": "NUMBER",
     **dict.fromkeys(("every", "keep", "lock"), "DURATION"),
     "metadata": "KEY=VALUE",
     "context": "KEY=VALUE",
@@ -808,8 +816,9 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
     "policy": POLICY_COMMANDS,
     "key": KEY_COMMANDS,
     "kms": KMS_COMMANDS,
-    "bucket": BUCKET_COMMANDS,
-    "snapshot": SNAPSHOT_COMMANDS,
+    "bucket": {**BUCKET_COMMANDS, "restore": RESTORE_TO_TIME},
+    "snapshot": {**SNAPSHOT_COMMANDS, **SNAPSHOT_JOB_COMMANDS},
+    "job": JOB_COMMANDS,
     "limit": LIMIT_COMMANDS,
     "cluster": {**CLUSTER_COMMANDS, **MANAGER_COMMANDS},
     "disk": DISK_COMMANDS,

@@ -30,7 +30,7 @@ TASKS: Final = (
     Task("Manage buckets", ("bucket", "limit", "lifecycle"), ("bucket list", "limit set bucket photos --bytes 10GiB")),
     Task(
         "Undo changes to buckets",
-        ("snapshot",),
+        ("snapshot", "job"),
         ("snapshot create photos before-cleanup", "snapshot schedule set photos --every 1h --keep 2d"),
     ),
     Task("Search objects", ("find", "du"), ("find photos --iname '*.jpg' --sort largest", "du photos --prefix 2026")),

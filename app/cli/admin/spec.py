@@ -42,6 +42,7 @@ class AdminCommand:
     - `bucket`: the bucket that is configured, if it need not exist yet; a warning is printed if it does not.
     - `failure`: why the answer, which is printed all the same, means exit code 1; "" for success.
     - `pending`: for an answer that is not final, the path to poll for the final one; otherwise "".
+    - `progress`: a line about a pending answer of a job. With it, polling survives a restart of the server.
     - `runs`: sends the requests and prints the output itself, for a command whose results arrive piece by piece.
     - `helps`: the help of those arguments whose general help does not fit this command.
     """
@@ -63,6 +64,7 @@ class AdminCommand:
     bucket: Callable[[Arguments], str] = lambda _: ""
     failure: Callable[[Any], str] = lambda _: ""
     pending: Callable[[Any], str] = lambda _: ""
+    progress: Callable[[Any], str] | None = None
     runs: Callable[[SendRequest, Arguments], None] | None = None
     helps: Mapping[str, str] = field(default_factory=dict)
 

@@ -78,9 +78,24 @@ TRANSITION: Final = _write(
 MIGRATE: Final = _write("migrate", (_K, _K, _K, _N, _K, _E, _E, _E, _K, _N, _N))
 REPLICATE: Final = _write("replicate", (_K, _K, _K, _E, _E, _E, _D, _K, _K, _N, _N), replicates=False)
 CONSOLE_MOVE: Final = _write("console move", (_K, _K, _K, _E, _E, _E, _K, _E, _N, _N, _N), "ObjectCreated:Copy")
-"""A copy that requests every attribute of its source, followed by a deletion."""
+"""A copy that requests every attribute of its source, followed by a deletion. Jobs copy and move in this way."""
+SNAPSHOT_RESTORE: Final = _write("snapshot restore", (_K, _K, _K, _E, _R, _E, _E, _K, _K, _N, _N), "ObjectCreated:Copy")
+"""Also a restore to a point in time, and a clone."""
 
-WRITES: Final = (PUT, POST, COPY, RENAME, APPEND, COMPLETE, RESTORE, TRANSITION, MIGRATE, REPLICATE, CONSOLE_MOVE)
+WRITES: Final = (
+    PUT,
+    POST,
+    COPY,
+    RENAME,
+    APPEND,
+    COMPLETE,
+    RESTORE,
+    TRANSITION,
+    MIGRATE,
+    REPLICATE,
+    CONSOLE_MOVE,
+    SNAPSHOT_RESTORE,
+)
 
 _FIELDS: Final = tuple(field.name for field in fields(Attributes))
 

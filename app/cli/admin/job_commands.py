@@ -1,0 +1,216 @@
+"""The commands of `zapfs admin` that start and follow durable jobs, among them restores and clones."""
+
+import json
+from collections.abc import Callable, Mapping
+from os.path import commonprefix
+from typing import Any, Final
+
+from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, given_fields, key_value_options, number_field
+from app.cli.output import format_table
+
+Job = Mapping[str, Any]
+
+JOB_ARGUMENTS: Final[Mapping[str, str]] = {
+    "job": "ID of the job (zapfs admin job list)",
+    "object": "key of an object; can be repeated",
+    "all": "every object of the bucket",
+    "all_versions": "permanently delete all versions and delete markers, instead of only the current objects",
+    "keys_per_s": "maximum keys per second (default: no limit)",
+    "detach": "print the job's ID and return, instead of waiting for the job",
+    "to_bucket": "bucket of the new objects (default: the same bucket)",
+    "to_prefix": "replaces the prefix, or the folder that the selected keys and prefixes share, in each new key",
+    "overwrite": "replace existing objects, instead of skipping them",
+    "defaults": "use the destination bucket's encryption, storage class, ACL and lock, instead of the object's",
+    "untag": "key of a tag to remove; can be repeated",
+    "unfinished": "only jobs that are queued or running",
+    "time": "the point in time, with a zone, such as 2026-01-31T08:00:00Z",
+    "delete_newer": "also delete the keys that did not exist then",
+    "new_bucket": "name of the bucket to create",
+}
+_JOBS: Final = "/v1/jobs"
+_SELECTING: Final = ("prefix*", "object*")
+_PACING: Final = ("keys_per_s", "detach!")
+_PROBLEMS: Final = ("skipped", "failed")
+
+
+def _selection(given: Arguments) -> dict[str, Any]:
+    """An empty prefix is rejected, because an unset shell variable would select the whole bucket."""
+    keys, prefixes = given.get("object") or [], given.get("prefix") or []
+    if "" in (*keys, *prefixes):
+        raise ValueError("--prefix and --object must not be empty")
+    if "all" in given and bool(given["all"]) == bool(keys or prefixes):
+        raise ValueError("specify either --prefix and --object, or --all for the whole bucket")
+    selected = {"keys": keys, "prefixes": [""] if given.get("all") else prefixes}
+    return selected | dict(number_field(given, "keys_per_s", "rate"))
+
+
+def _new_job(operation: str, options: Callable[[Arguments], RequestBody]) -> Callable[[Arguments], RequestBody]:
+    return lambda given: {"operation": operation, "bucket": given["bucket"], **_selection(given), **options(given)}
+
+
+def _destination(given: Arguments) -> RequestBody:
+    to = given.get("to_prefix")
+    if to is None and not given.get("to_bucket"):
+        raise ValueError("specify the destination with --to-bucket, --to-prefix or both")
+    keys, prefixes = given.get("object") or [], given.get("prefix") or []
+    base = commonprefix([*keys, *prefixes])  # noqa: RUF071 -- keys are not paths
+    if keys or len(prefixes) > 1:
+        base = base[: base.rfind("/") + 1]
+    renaming = {} if to is None else {"base": base, "to": to}
+    return {"target_bucket": given.get("to_bucket") or "", **renaming, **given_fields("overwrite", "defaults")(given)}
+
+
+def _tags(given: Arguments) -> RequestBody:
+    return {"tags": key_value_options(given, "tag"), "remove_tags": given.get("untag") or []}
+
+
+def _restore(given: Arguments) -> RequestBody:
+    return {**_selection(given), **given_fields("snapshot", "time", "delete_newer", "dry_run")(given)}
+
+
+def _clone(given: Arguments) -> RequestBody:
+    rate = number_field(given, "keys_per_s", "rate")
+    return {"snapshot": given["snapshot"], "target_bucket": given["new_bucket"], **rate}
+
+
+def _progress(job: Job) -> str:
+    done = "counting keys" if job["total"] is None else f"{job['processed']} of {job['total']} keys"
+    waiting = "" if job["finished"] or not job["error"] else f"; {job['error']}"
+    return f"job {job['id']}: {'cancelling' if job['cancelling'] else job['state']}, {done}{waiting}"
+
+
+def _format_job(job: Job) -> list[str]:
+    lines = [_progress(job) if job["total"] is not None or not job["finished"] else f"job {job['id']}: {job['state']}"]
+    counts = ", ".join(f"{count} {outcome}" for outcome, count in sorted(job["counts"].items()))
+    lines += [f"{'dry run, nothing was changed: ' if job['dry_run'] else ''}{counts}"] if counts else []
+    lines += [f"would be {each['outcome']}: {_printable(each['key'])}" for each in job["changes"]]
+    changes = sum(job["counts"].get(outcome, 0) for outcome in ("restored", "deleted")) if job["dry_run"] else 0
+    lines += [f"and {more} more changes"] if (more := changes - len(job["changes"])) > 0 else []
+    lines += [f"{each['outcome']}: {_printable(each['key'])}: {_printable(each['reason'])}" for each in job["problems"]]
+    lines += [f"and {more} more skipped or failed"] if (more := _problem_count(job) - len(job["problems"])) > 0 else []
+    if job["counts"].get("kept"):
+        lines.append("newer keys are kept; --delete-newer deletes them")
+    if job["undo_snapshot"]:
+        lines.append(f"the previous state is in the snapshot {job['undo_snapshot']}")
+    return lines
+
+
+def _printable(text: str) -> str:
+    """Text with control characters is quoted, so that it cannot pass for another line."""
+    return text if text.isprintable() else json.dumps(text)
+
+
+def _problem_count(job: Job) -> int:
+    return sum(job["counts"].get(outcome, 0) for outcome in _PROBLEMS)
+
+
+def _failure(job: Job) -> str:
+    return {
+        "incomplete": f"the job is incomplete: {_problem_count(job)} of {job['processed']} keys were skipped or failed",
+        "failed": f"the job failed: {_printable(job['error'])}",
+        "cancelled": "the job was cancelled; the changes that it had made remain",
+    }.get(job["state"], "")
+
+
+def _pending(job: Job) -> str:
+    return "" if job["finished"] else f"{_JOBS}/{job['id']}?wait=5"
+
+
+def _format_list(answer: Mapping[str, Any]) -> list[str]:
+    return format_table(
+        answer["jobs"], ("id", "operation", "bucket", "state", "processed", "total", "created", "submitter")
+    )
+
+
+def _require_job(given: Arguments) -> None:
+    if not given["job"]:
+        raise ValueError("JOB is empty")
+
+
+_FOLLOWING: Final[Mapping[str, Any]] = {
+    "shown": _format_job,
+    "failure": _failure,
+    "pending": _pending,
+    "progress": _progress,
+}
+
+
+def _starting(text: str, content: Callable[[Arguments], RequestBody], *options: str) -> AdminCommand:
+    return AdminCommand(
+        text, "POST", _JOBS, ("bucket",), (*_SELECTING, "all!", *options, *_PACING), content, **_FOLLOWING
+    )
+
+
+def _deletion(given: Arguments) -> RequestBody:
+    return {"operation": "delete-versions"} if given.get("all_versions") else {}
+
+
+_TRANSFERRING: Final = ("to_bucket", "to_prefix", "overwrite!", "defaults!")
+_RESTORING: Final = (*_SELECTING, "delete_newer!", "dry_run!", *_PACING)
+_RESTORE: Final = "/v1/buckets/{bucket}/restore"
+_ONE: Final[Mapping[str, Any]] = {"names": ("job",), "check": _require_job}
+
+JOB_COMMANDS: Final[Mapping[str, AdminCommand]] = {
+    "delete": _starting("delete many objects", _new_job("delete", _deletion), "all_versions!"),
+    "undelete": _starting("remove the delete markers that hide objects", _new_job("undelete", given_fields())),
+    "copy": _starting("copy many objects", _new_job("copy", _destination), *_TRANSFERRING),
+    "move": _starting("move many objects", _new_job("move", _destination), *_TRANSFERRING),
+    "tag": _starting("set or remove tags of many objects", _new_job("tag", _tags), "tag*", "untag*"),
+    "list": AdminCommand(
+        "list your jobs, or all jobs that you may administer",
+        "GET",
+        _JOBS,
+        options=("bucket", "unfinished!"),
+        shown=_format_list,
+        query=("bucket", "unfinished"),
+    ),
+    "status": AdminCommand(
+        "show the progress of a job and the keys that were skipped or failed",
+        "GET",
+        _JOBS + "/{job}",
+        shown=_format_job,
+        failure=_failure,
+        **_ONE,
+    ),
+    "wait": AdminCommand(
+        "wait until a job finishes; fails unless it succeeds", "GET", _JOBS + "/{job}", **_ONE, **_FOLLOWING
+    ),
+    "cancel": AdminCommand(
+        "stop a job; the changes that it has made remain",
+        "POST",
+        _JOBS + "/{job}/cancel",
+        shown=_format_job,
+        pending=_pending,
+        progress=_progress,
+        **_ONE,
+    ),
+}
+SNAPSHOT_JOB_COMMANDS: Final[Mapping[str, AdminCommand]] = {
+    "restore": AdminCommand(
+        "restore a bucket, or some of its keys, from a snapshot; takes another snapshot first",
+        "POST",
+        _RESTORE,
+        ("bucket", "snapshot"),
+        _RESTORING,
+        _restore,
+        **_FOLLOWING,
+    ),
+    "clone": AdminCommand(
+        "create a bucket with the objects of a snapshot, without copying their data",
+        "POST",
+        "/v1/buckets/{bucket}/clone",
+        ("bucket", "snapshot", "new_bucket"),
+        _PACING,
+        _clone,
+        **_FOLLOWING,
+    ),
+}
+RESTORE_TO_TIME: Final = AdminCommand(
+    "restore a versioned bucket, or some of its keys, to a point in time; takes a snapshot first",
+    "POST",
+    _RESTORE,
+    ("bucket", "time"),
+    _RESTORING,
+    _restore,
+    **_FOLLOWING,
+)

@@ -1,0 +1,47 @@
+"""Combines the source of keys and the operation of each kind of job."""
+
+from app.core.errors import LaterRelease, Missing
+from app.core.snapshot_model import Snapshot, SnapshotDeleted
+from app.services.jobs.operations import Deletion, Plan, Tagging, Undeletion
+from app.services.jobs.records import CLONE, COPY, DELETE, DELETE_VERSIONS, MOVE, RESTORE, TAG, UNDELETE, JobDefinition
+from app.services.jobs.restores import Restoration, RestoreScans, RestoreSnapshots
+from app.services.jobs.sources import BucketScans, SelectedKeys, Selection
+from app.services.jobs.transfers import ObjectServices, Transfer, transfer_selection
+
+
+def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
+    """Raises LaterRelease for an unknown operation."""
+    request, store = job.request, services.store
+    selection = Selection(request.keys, request.prefixes)
+    scans = BucketScans(store, services.guard, request.bucket, job.bucket_id)
+    if request.operation in (DELETE, DELETE_VERSIONS):
+        scan = scans.objects if request.operation == DELETE else scans.versions
+        return Plan(SelectedKeys(selection, scan), Deletion(job, services.deleter))
+    if request.operation == UNDELETE:
+        undeletion = Undeletion(job, store, services.deleter)
+        return Plan(SelectedKeys(selection, scans.deleted), undeletion, nothing="None of the selected keys is deleted.")
+    if request.operation == TAG:
+        return Plan(SelectedKeys(selection, scans.objects), Tagging(job, store, services.guard))
+    if request.operation in (COPY, MOVE):
+        selection = transfer_selection(request)
+        transfer = Transfer(job, services, selection)
+        return Plan(SelectedKeys(selection, scans.objects), transfer, transfer.inspect)
+    if request.operation not in (RESTORE, CLONE):
+        raise LaterRelease(f"this release does not know the operation {request.operation}")
+    snapshots = RestoreSnapshots(_snapshot(services, job.snapshot_id), _snapshot(services, job.undo_snapshot_id))
+    past = RestoreScans(job, services, snapshots)
+    scan = past.contents if request.operation == CLONE else past.differences if job.snapshot_id else past.history
+    return Plan(SelectedKeys(selection, scan), Restoration(job, services, snapshots), nothing="")
+
+
+def clean_up(services: ObjectServices, job_id: str, job: JobDefinition) -> None:
+    """Remove what an interrupted attempt left."""
+    if job.request.operation in (COPY, MOVE, RESTORE, CLONE):
+        services.duplicator.abort_uploads(bytes.fromhex(job.target_bucket_id or job.bucket_id), job_id)
+
+
+def _snapshot(services: ObjectServices, snapshot_id: str) -> Snapshot | None:
+    try:
+        return services.store.snapshot_by_id(bytes.fromhex(snapshot_id)) if snapshot_id else None
+    except Missing:
+        raise SnapshotDeleted("the snapshot was deleted") from None

@@ -1,0 +1,242 @@
+"""The stored form of a job: its definition, which never changes, and its status. Field names are a stored format."""
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final, NamedTuple, TypeVar
+
+from app.core.errors import Corrupt, LaterRelease
+from app.core.snapshot_rules import snapshot_arn
+
+QUEUE: Final = "jobs"
+UNFINISHED: Final = b"u"
+"""First byte of the task ids of unfinished jobs. They are the last in the queue."""
+
+DELETE: Final = "delete"
+DELETE_VERSIONS: Final = "delete-versions"
+UNDELETE: Final = "undelete"
+COPY: Final = "copy"
+MOVE: Final = "move"
+TAG: Final = "tag"
+RESTORE: Final = "restore"
+CLONE: Final = "clone"
+
+QUEUED: Final = "queued"
+RUNNING: Final = "running"
+SUCCEEDED: Final = "succeeded"
+INCOMPLETE: Final = "incomplete"
+FAILED: Final = "failed"
+CANCELLED: Final = "cancelled"
+SKIPPED: Final = "skipped"
+"""With FAILED, the outcomes of a key that make a job incomplete."""
+UNCHANGED: Final = "unchanged"
+KEPT: Final = "kept"
+NO_CHANGE: Final = frozenset({SKIPPED, FAILED, UNCHANGED, KEPT})
+"""The outcomes of a key that are no change."""
+
+_FORMAT: Final = 1
+
+
+class JobFailed(Exception):
+    """The job cannot continue. The text is for its submitter."""
+
+
+class KeySkipped(Exception):
+    """A key is left as it is, because it is not what the job expected. The text is for the submitter."""
+
+
+class AlreadyDone(Exception):
+    """A key has the requested state already, as after an interrupted attempt."""
+
+
+@dataclass(frozen=True, slots=True)
+class Submitter:
+    """Identifies the credentials that submitted a job; contains no secret.
+
+    `owner`: identifies the user, or the role and session name, within the account. `session`: the document of temporary
+    credentials without their secret, "" for a long-term key. `key_ms`: when a long-term key was created. `version`: of
+    the control state. `remote` and the fields after it: as in RequestFacts, for policy conditions.
+    """
+
+    account_id: str
+    owner: str
+    arn: str
+    access_key: str
+    key_ms: int = 0
+    session: str = ""
+    version: int = 0
+    remote: str = ""
+    secure: bool = False
+    auth_type: str = ""
+    signature_version: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class JobRequest:
+    """What a job does. It acts on `keys` and on every key that begins with one of `prefixes`.
+
+    Copies: `to` replaces `base` at the start of each key. `overwrite`: existing objects are replaced. `defaults`:
+    encryption, storage class, ACL and lock are those of `target_bucket` instead of the source's.
+    Restores: from `snapshot`, or else to the time `at_ms`. `delete_newer`: keys that did not exist then are deleted.
+    `rate`: keys per second, 0 for no limit.
+    """
+
+    operation: str
+    bucket: str
+    keys: tuple[str, ...] = ()
+    prefixes: tuple[str, ...] = ()
+    rate: int = 0
+    target_bucket: str = ""
+    base: str = ""
+    to: str = ""
+    overwrite: bool = False
+    defaults: bool = False
+    tags: Mapping[str, str] = field(default_factory=dict)
+    remove_tags: tuple[str, ...] = ()
+    snapshot: str = ""
+    at_ms: int = 0
+    delete_newer: bool = False
+    dry_run: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class JobDefinition:
+    """A request, with the ids (hex) of what its names meant when it was submitted.
+    `undo_snapshot`: taken before a restore."""
+
+    request: JobRequest
+    submitter: Submitter
+    created_ms: int
+    bucket_id: str
+    target_bucket_id: str = ""
+    snapshot_id: str = ""
+    undo_snapshot: str = ""
+    undo_snapshot_id: str = ""
+
+
+class Position(NamedTuple):
+    """Where a source of keys continues: at `key`, with its versions below `seq`, or all of them for 0."""
+
+    key: bytes = b""
+    seq: int = 0
+
+
+class KeyReport(NamedTuple):
+    """The outcome of one key, and its reason if it was skipped or failed."""
+
+    key: str
+    outcome: str
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class JobStatus:
+    """The progress of a job. It repeats what lists show of the definition, which can be large.
+
+    `counted`: `total` is complete, and `position` belongs to the pass that changes objects. `counts`: keys by outcome.
+    `problems`: the first keys that were skipped or failed. `changes`: the first changes of a dry run. `error`: why the
+    job failed, or why it is waiting. `holder`, `claim`: the node that has the lease, and the number of that lease.
+    `interrupted`: an attempt may have left unfinished uploads.
+    """
+
+    job_id: str
+    operation: str
+    bucket: str
+    account_id: str
+    owner: str
+    arn: str
+    created_ms: int
+    target_bucket: str = ""
+    snapshot: str = ""
+    undo_snapshot: str = ""
+    dry_run: bool = False
+    state: str = QUEUED
+    finished_ms: int = 0
+    counted: bool = False
+    total: int = 0
+    position: Position = Position()  # noqa: RUF009 -- immutable
+    counts: Mapping[str, int] = field(default_factory=dict)
+    problems: tuple[KeyReport, ...] = ()
+    changes: tuple[KeyReport, ...] = ()
+    error: str = ""
+    cancelling: bool = False
+    holder: str = ""
+    claim: int = 0
+    interrupted: bool = False
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the job will change nothing more."""
+        return self.state not in (QUEUED, RUNNING)
+
+    @property
+    def problem_count(self) -> int:
+        """Keys that were skipped or failed."""
+        return self.counts.get(SKIPPED, 0) + self.counts.get(FAILED, 0)
+
+
+@dataclass(slots=True)
+class JobCounts:
+    """What this process has done since it started, for the metrics. Not stored."""
+
+    finished: int = 0
+    unsuccessful: int = 0
+    keys: int = 0
+    problems: int = 0
+
+
+def restore_arn(bucket: str, snapshot: str) -> str:
+    """The resource of a restore or clone in policies."""
+    return snapshot_arn(bucket, snapshot) if snapshot else f"arn:aws:zapfs:::buckets/{bucket}"
+
+
+def encode_definition(definition: JobDefinition) -> bytes:
+    """The stored document."""
+    return json.dumps([_FORMAT, asdict(definition)], separators=(",", ":")).encode()
+
+
+def decode_definition(document: bytes) -> JobDefinition:
+    """Raises Corrupt; LaterRelease for fields that this release does not know."""
+    values = _fields(document)
+    request = {name: tuple(value) if isinstance(value, list) else value for name, value in values["request"].items()}
+    nested = {"request": _build(JobRequest, request), "submitter": _build(Submitter, values["submitter"])}
+    return _build(JobDefinition, values | nested)
+
+
+def encode_status(status: JobStatus) -> bytes:
+    """The stored document."""
+    values = {name: getattr(status, name) for name in JobStatus.__slots__}
+    values["position"] = [status.position.key.hex(), status.position.seq]
+    return json.dumps([_FORMAT, values], separators=(",", ":")).encode()
+
+
+def decode_status(document: bytes) -> JobStatus:
+    """Raises as `decode_definition`."""
+    values = _fields(document)
+    try:
+        key, seq = values["position"]
+        reports = {name: tuple(KeyReport(*each) for each in values[name]) for name in ("problems", "changes")}
+        return _build(JobStatus, values | reports | {"position": Position(bytes.fromhex(key), seq)})
+    except (KeyError, TypeError, ValueError):
+        raise Corrupt("the status of a job cannot be parsed") from None
+
+
+def _fields(document: bytes) -> dict[str, Any]:
+    try:
+        form, values = json.loads(document)
+        fields = dict(values)
+    except (ValueError, TypeError):
+        raise Corrupt("the record of a job cannot be parsed") from None
+    if form != _FORMAT:
+        raise LaterRelease(f"a job has format {form}; this release reads format {_FORMAT}")
+    return fields
+
+
+_Record = TypeVar("_Record")
+
+
+def _build(kind: type[_Record], values: Mapping[str, Any]) -> _Record:
+    try:
+        return kind(**values)
+    except TypeError:
+        raise LaterRelease("a job has options that this release does not know") from None

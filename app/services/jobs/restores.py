@@ -1,0 +1,242 @@
+"""Restores keys from a snapshot or to a point in time, and clones snapshots.
+
+A restore compares two states that cannot change: the wanted one, and the snapshot that was taken when the job was
+submitted. It writes a key only if that is still as in the latter, so it replaces nothing that cannot be brought back.
+"""
+
+from contextlib import suppress
+from dataclasses import replace
+from itertools import groupby
+from typing import NamedTuple
+
+import gevent
+
+from app.core.errors import Conflict, Corrupt, Missing, S3Error
+from app.core.model import NO_LOCK, Attributes, Bucket, Version
+from app.core.s3 import acl
+from app.core.s3.headers import STANDARD
+from app.core.s3.inheritance import SNAPSHOT_RESTORE, inherit
+from app.core.s3.object_lock import lock_of_new_version
+from app.core.s3.versions import version_ref_of
+from app.core.snapshot_model import Snapshot
+from app.core.snapshot_rules import without_grants
+from app.services.auth.authorization import AuthorizationRequest, require_allowed, require_snapshot_read
+from app.services.context import ObjectRef, RequestContext
+from app.services.jobs.duplicates import Duplicate
+from app.services.jobs.operations import DELETED, delete_if_present, is_same_object, with_headers
+from app.services.jobs.records import (
+    CLONE,
+    KEPT,
+    UNCHANGED,
+    AlreadyDone,
+    JobDefinition,
+    JobRequest,
+    KeySkipped,
+    Position,
+    restore_arn,
+)
+from app.services.jobs.sources import (
+    BucketScans,
+    Item,
+    KeyRange,
+    Page,
+    after_key,
+    authorize_listing,
+    require_same_bucket,
+)
+from app.services.jobs.transfers import ObjectServices, grants_of, write_headers
+
+
+class RestoreSnapshots(NamedTuple):
+    """`source`: None for a point in time. `undo`: the bucket before the restore; None for a dry run or a clone."""
+
+    source: Snapshot | None
+    undo: Snapshot | None
+
+
+def authorize_restore(call: RequestContext, bucket: Bucket, request: JobRequest) -> None:
+    """The permissions of a restore or clone that do not depend on the key. Raises AccessDenied."""
+    if request.snapshot:
+        require_snapshot_read(call, bucket, request.snapshot)
+    elif not call.caller.root and call.caller.canonical_id != bucket.owner:
+        raise S3Error("AccessDenied", "Only the bucket owner's account can restore a bucket.")
+    action = "admin:CloneSnapshot" if request.operation == CLONE else "admin:RestoreBucket"
+    require_allowed(
+        call, AuthorizationRequest(action, restore_arn(bucket.name, request.snapshot), call.caller.account_id)
+    )
+
+
+class RestoreScans:
+    """RangeScans whose items have the wanted version, None for a key that did not exist, and the expected one."""
+
+    def __init__(self, job: JobDefinition, services: ObjectServices, snapshots: RestoreSnapshots) -> None:
+        self._job = job
+        self._store = services.store
+        self._guard = services.guard
+        self._snapshots = snapshots
+        self._live = BucketScans(services.store, services.guard, job.request.bucket, job.bucket_id)
+
+    def _authorize(self, call: RequestContext, keys: KeyRange) -> Snapshot:
+        bucket = authorize_listing(call, self._guard, self._job.request.bucket, "s3:ListBucket", keys)
+        require_same_bucket(bucket, self._job.bucket_id)
+        authorize_restore(call, bucket, self._job.request)
+        assert self._snapshots.source is not None
+        return self._snapshots.source
+
+    def differences(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+        """The keys that differ from the snapshot."""
+        page = self._store.snapshot_diff(
+            self._authorize(call, keys), self._snapshots.undo, keys.start, keys.stop, limit
+        )
+        return Page(
+            [Item(*entry) for entry in page.entries], None if page.next_start is None else Position(page.next_start)
+        )
+
+    def contents(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+        """Every object of the snapshot."""
+        found = self._store.snapshot_versions(self._authorize(call, keys), keys.start, keys.stop, limit)
+        return Page([Item(each.key, each) for each in found], after_key(found[-1].key) if len(found) == limit else None)
+
+    def history(self, call: RequestContext, keys: KeyRange, seq: int, limit: int) -> Page:
+        """The keys whose current object is not the one that they had at the job's time."""
+        request = self._job.request
+        authorize_restore(call, self._guard.bucket_get(request.bucket), request)
+        versions, following = self._live.versions(call, keys, seq, limit)
+        wanted: dict[bytes, Version | None] = {keys.start: None} if seq else {}  # its older versions may be gone
+        for key, items in groupby(versions, lambda item: item.key):
+            older = (each.version for each in items if each.version and each.version.modified_ms <= request.at_ms)
+            wanted[key] = next(older, None)
+        if following is not None and wanted[following.key] is not None:
+            following = after_key(following.key)
+        elif following is not None:
+            del wanted[following.key]  # its version may be on the next page
+        found = (
+            Item(key, None if each is None or each.delete_marker else each, self._expected(key))
+            for key, each in wanted.items()
+        )
+        return Page([item for item in found if not is_same_object(item.version, item.expected)], following)
+
+    def _expected(self, key: bytes) -> Version | None:
+        undo = self._snapshots.undo
+        with suppress(Missing):
+            if undo is None:
+                return self._store.current(bytes.fromhex(self._job.bucket_id), key)
+            return self._store.snapshot_object(undo, key)[0]
+        return None
+
+
+class Restoration:
+    """Gives one key its wanted version, in the job's bucket or in its clone."""
+
+    def __init__(self, job: JobDefinition, services: ObjectServices, snapshots: RestoreSnapshots) -> None:
+        self._job = job
+        self._request = job.request
+        self._services = services
+        self._snapshots = snapshots
+        self._is_clone = job.request.operation == CLONE
+
+    def apply(self, call: RequestContext, item: Item) -> str:
+        if self._request.dry_run:
+            gevent.sleep(0)  # nothing else yields to other requests
+        if item.version is None:
+            return self._delete(call, item)
+        self._authorize_source(call, item.version)
+        wanted = self._authorize_write(call, item, item.version)
+        if item.expected is not None and _is_restored(item.expected, item.version, wanted.attributes):
+            return UNCHANGED
+        if not self._request.dry_run:
+            with suppress(AlreadyDone):
+                try:
+                    self._services.duplicator.duplicate(call, item.version, wanted)
+                except (Missing, Conflict, Corrupt):  # its data was moved to a tier, or released
+                    self._services.duplicator.duplicate(call, self._read_again(item.version), wanted)
+        return "cloned" if self._is_clone else "restored"
+
+    def _read_again(self, version: Version) -> Version:
+        """Raises SnapshotDeleted, KeySkipped."""
+        store = self._services.store
+        if self._snapshots.source is not None:
+            return store.snapshot_object(self._snapshots.source, version.key)[0]
+        with suppress(Missing):
+            found = store.version(version.bucket_id, version.key, version_ref_of(version))
+            if found.ref_id == version.ref_id:
+                return found
+        raise KeySkipped("The version was deleted during the restore.")
+
+    def _delete(self, call: RequestContext, item: Item) -> str:
+        if not self._request.delete_newer:
+            return KEPT
+        if self._request.dry_run:
+            self._services.guard.authorize(call, self._request.bucket, "s3:DeleteObject", item.key)
+        else:
+            target = ObjectRef(self._request.bucket, item.key)
+            delete_if_present(call, self._services.deleter, target, lambda found: _require_expected(found, item))
+        return DELETED
+
+    def _authorize_source(self, call: RequestContext, source: Version) -> None:
+        guard, kind = self._services.guard, "" if self._request.snapshot else "Version"
+        authorization = guard.authorize(call, self._request.bucket, f"s3:GetObject{kind}", source.key)
+        authorized = without_grants(source) if self._request.snapshot else source
+        authorization.check_object(authorized)
+        if source.attributes.tags:
+            guard.require_permission(call, authorization.bucket, f"s3:GetObject{kind}Tagging", source.key, authorized)
+
+    def _authorize_write(self, call: RequestContext, item: Item, source: Version) -> Duplicate:
+        guard, name = self._services.guard, self._request.target_bucket or self._request.bucket
+        owner, attributes = self._owner_and_attributes(call, guard.bucket_get(name), source)
+        grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
+        condition = {"if-none-match": "*"} if item.expected is None else {"if-match": f'"{item.expected.etag}"'}
+        requested = replace(attributes, lock=NO_LOCK) if attributes.lock != NO_LOCK else attributes
+        call = with_headers(call, write_headers(requested, grants) | condition)
+        bucket = guard.authorize(call, name, "s3:PutObject", item.key).bucket
+        require_same_bucket(bucket, self._job.target_bucket_id or self._job.bucket_id)
+        if attributes.tags:
+            guard.require_permission(call, bucket, "s3:PutObjectTagging", item.key)
+
+        def check(found: Version | None) -> None:
+            if (
+                found is not None
+                and not is_same_object(found, item.expected)
+                and _is_restored(found, source, attributes)
+            ):
+                raise AlreadyDone
+            _require_expected(found, item)
+
+        return Duplicate(bucket, item.key, owner, attributes, SNAPSHOT_RESTORE, check)
+
+    def _owner_and_attributes(self, call: RequestContext, bucket: Bucket, source: Version) -> tuple[str, Attributes]:
+        """An object is private in a clone, and where the bucket's present settings forbid its ACL. The storage class
+        is STANDARD if its tier no longer exists."""
+        old = source.attributes
+        is_private = self._is_clone or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED
+        grants = () if is_private else grants_of(source, bucket)
+        is_allowed = not is_private and not (acl.is_public_acl(grants) and acl.public_access_block_of(bucket).acls)
+        tier = self._services.new_objects.profiles.tier(old.storage_class)
+        new = Attributes(
+            storage_class=STANDARD if old.tier is not None and tier is None else old.storage_class,
+            acl=old.acl if is_allowed else "",
+            lock=lock_of_new_version(bucket, NO_LOCK, call.now_ms),
+            encryption=old.encryption,
+            tier=tier,
+        )
+        return bucket.owner if is_private else source.owner, inherit(SNAPSHOT_RESTORE, old, new)
+
+
+def _require_expected(found: Version | None, item: Item) -> None:
+    if not is_same_object(found, item.expected):
+        raise KeySkipped("The key was changed after the job was submitted.")
+
+
+def _is_restored(found: Version, source: Version, wanted: Attributes) -> bool:
+    """Whether writing `source` with the attributes `wanted` would change nothing that a restore brings back. The
+    storage class of the same data is not among that: lifecycle rules change it."""
+    if (found.size, found.etag, found.checksum) != (source.size, source.etag, source.checksum):
+        return False
+    if found.ref_id != source.ref_id and found.attributes.storage_class != wanted.storage_class:
+        return False
+    return _visible(found.attributes) == _visible(wanted)
+
+
+def _visible(attributes: Attributes) -> tuple[object, ...]:
+    encryption = attributes.encryption and attributes.encryption._replace(wrapped=b"", origin=None)
+    return attributes.headers, attributes.metadata, attributes.tags, attributes.acl, encryption

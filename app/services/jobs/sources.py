@@ -1,0 +1,165 @@
+"""Sources of the keys that a job acts on. A source knows nothing of the operation, nor the operation of its source."""
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import NamedTuple, Protocol
+
+from app.core.errors import S3Error
+from app.core.model import Bucket, Version
+from app.core.s3.listing import end_of_prefix
+from app.ports.metadata import MetadataStore
+from app.services.auth.authorization import Authorizer
+from app.services.context import RequestContext
+from app.services.jobs.records import JobFailed, Position
+
+
+class Item(NamedTuple):
+    """A key, and the version of it that the source means, if any. `expected`: the current object that a restore may
+    replace."""
+
+    key: bytes
+    version: Version | None = None
+    expected: Version | None = None
+
+
+class Page(NamedTuple):
+    """`following`: where the next page begins, None after the last. A page may be empty without being the last."""
+
+    items: list[Item]
+    following: Position | None
+
+
+class KeySource(Protocol):
+    """Keys in a stable order, so that a job can resume at a position."""
+
+    def page(self, call: RequestContext, position: Position, limit: int) -> Page:
+        """At most `limit` items from `position` on, with bounded work. Raises S3Error or JobFailed if the caller may
+        not learn them."""
+
+
+class KeyRange(NamedTuple):
+    """Keys from `start` on and below `stop`, None for all. `prefix`: the selected prefix, None for a single key."""
+
+    start: bytes
+    stop: bytes | None
+    prefix: bytes | None
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, bytes) and self.start <= key and (self.stop is None or key < self.stop)
+
+
+class Selection:
+    """Single keys and prefixes as disjoint ranges in order. `excluded`: a prefix that is left out of the prefixes."""
+
+    def __init__(self, keys: Iterable[str], prefixes: Iterable[str], excluded: bytes | None = None) -> None:
+        named = [KeyRange(prefix, end_of_prefix(prefix), prefix) for prefix in map(str.encode, prefixes)]
+        named += [KeyRange(key, key + b"\0", None) for key in map(str.encode, keys)]
+        disjoint: list[KeyRange] = []
+        for each in sorted(named, key=lambda each: (each.start, each.prefix is None)):
+            if not disjoint or each.start not in disjoint[-1]:
+                disjoint.append(each)
+        self.ranges = [piece for each in disjoint for piece in _without(each, excluded)]
+        self._starts = [each.start for each in self.ranges]
+
+    def __contains__(self, key: bytes) -> bool:
+        index = bisect_right(self._starts, key)
+        return index > 0 and key in self.ranges[index - 1]
+
+    def remaining(self, start: bytes) -> Iterator[KeyRange]:
+        """The ranges without the keys below `start`."""
+        for each in self.ranges[max(0, bisect_right(self._starts, start) - 1) :]:
+            if each.stop is None or start < each.stop:
+                yield each._replace(start=max(start, each.start))
+
+
+def _without(whole: KeyRange, excluded: bytes | None) -> list[KeyRange]:
+    if excluded is None or whole.prefix is None or not excluded.startswith(whole.prefix):
+        return [whole]
+    after = end_of_prefix(excluded)
+    return [whole._replace(stop=excluded), *([] if after is None else [whole._replace(start=after)])]
+
+
+class RangeScan(Protocol):
+    """Reads the items of one range."""
+
+    def __call__(self, call: RequestContext, keys: KeyRange, seq: int, limit: int, /) -> Page:
+        """At most `limit` items from the start of `keys` on; `seq` as in Position. `following` is None at its end."""
+
+
+class SelectedKeys:
+    """A KeySource that scans each range of a selection."""
+
+    def __init__(self, selection: Selection, scan: RangeScan) -> None:
+        self._selection = selection
+        self._scan = scan
+
+    def page(self, call: RequestContext, position: Position, limit: int) -> Page:
+        items: list[Item] = []
+        for scanned, keys in enumerate(self._selection.remaining(position.key)):
+            if max(len(items), scanned) >= limit:
+                return Page(items, Position(keys.start))
+            page = self._scan(call, keys, position.seq if keys.start == position.key else 0, limit - len(items))
+            items += page.items
+            if page.following is not None:
+                return Page(items, page.following)
+        return Page(items, None)
+
+
+def after_key(key: bytes) -> Position:
+    """The position behind all versions of a key."""
+    return Position(key + b"\0")
+
+
+def authorize_listing(call: RequestContext, guard: Authorizer, name: str, action: str, keys: KeyRange) -> Bucket:
+    """Authorize `action` as for a listing of the range's prefix or key. Raises AccessDenied, NoSuchBucket."""
+    prefix = (keys.start if keys.prefix is None else keys.prefix).decode()
+    return guard.authorize(call._replace(facts=call.facts._replace(parameters={"prefix": prefix})), name, action).bucket
+
+
+def require_same_bucket(bucket: Bucket, bucket_id: str) -> None:
+    """Raises JobFailed if the name now means another bucket than when the job was submitted."""
+    if bucket.bucket_id.hex() != bucket_id:
+        raise JobFailed(f"The bucket {bucket.name} was deleted and created again after the job was submitted.")
+
+
+class BucketScans:
+    """The RangeScans of a live bucket."""
+
+    def __init__(self, store: MetadataStore, guard: Authorizer, name: str, bucket_id: str) -> None:
+        self._store = store
+        self._guard = guard
+        self._name = name
+        self._bucket_id = bucket_id
+
+    def objects(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+        """The keys of current objects. A single key is not looked up, so it needs no permission to list."""
+        if keys.prefix is None:
+            return Page([Item(keys.start)], None)
+        bucket = self._authorize(call, "s3:ListBucket", keys)
+        found = self._store.currents_scan(bucket.bucket_id, keys.start, True, keys.stop, limit)
+        return Page([Item(each.key) for each in found], after_key(found[-1].key) if len(found) == limit else None)
+
+    def versions(self, call: RequestContext, keys: KeyRange, seq: int, limit: int) -> Page:
+        """Every version and delete marker."""
+        bucket = self._authorize(call, "s3:ListBucketVersions", keys)
+        found = self._store.versions_scan(bucket.bucket_id, keys.start, seq or None, keys.stop, limit)
+        following = Position(found[-1].key, found[-1].seq) if len(found) == limit else None
+        return Page([Item(each.key, each) for each in found], following)
+
+    def deleted(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+        """The keys whose newest version is a delete marker."""
+        page = self.versions(call, keys, 0, limit)
+        newest = [next(items) for _, items in groupby(page.items, lambda item: item.key)]
+        markers = [item for item in newest if item.version is not None and item.version.delete_marker]
+        return Page(markers, page.following and after_key(page.following.key))
+
+    def _authorize(self, call: RequestContext, action: str, keys: KeyRange) -> Bucket:
+        try:
+            bucket = authorize_listing(call, self._guard, self._name, action, keys)
+        except S3Error as error:
+            if error.code == "NoSuchBucket":
+                raise JobFailed(f"The bucket {self._name} was deleted.") from None
+            raise
+        require_same_bucket(bucket, self._bucket_id)
+        return bucket

@@ -1,0 +1,287 @@
+"""Copies and moves the objects of a job.
+
+A copy records, in a header that clients do not see, which job made it and from which object. A repeated attempt thereby
+recognizes its own copy, and a move deletes its source only if that is still the object that was copied.
+"""
+
+import json
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from functools import partial
+from hashlib import blake2b
+from typing import NamedTuple
+
+from app.core import limits
+from app.core.checksums import DEFAULT_ALGORITHM
+from app.core.errors import Missing, S3Error
+from app.core.model import NO_LOCK, Attributes, Bucket, ObjectLock, Version, iso_time
+from app.core.s3 import acl, object_lock
+from app.core.s3.encryption import BUCKET_KEY_HEADER, KMS_SCHEMES, SSE_C, encryption_headers, parse_encryption_headers
+from app.core.s3.headers import RENAME_CLIENT_HEADER, STANDARD, TAGGING_HEADER, WriteOptions, write_tagging_header
+from app.core.s3.inheritance import CONSOLE_MOVE
+from app.core.s3.versions import least_seq
+from app.ports.metadata import MetadataStore, VersionCheck
+from app.services.auth.authorization import Authorizer
+from app.services.context import ClockAndIds, ObjectRef, RequestContext
+from app.services.jobs.duplicates import Duplicate, Duplicator
+from app.services.jobs.operations import delete_if_present, is_same_object, require_older, with_headers
+from app.services.jobs.records import MOVE, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
+from app.services.jobs.sources import Item, Selection, require_same_bucket
+from app.services.s3.copy import CopyPlan, ObjectCopier, ObjectRenamer, RenameRequest
+from app.services.s3.objects import NewObject, NewObjectBuilder, ObjectDeleter
+from app.services.storage.reader import ObjectReader
+
+
+class ObjectServices(NamedTuple):
+    """The services with which jobs change objects."""
+
+    store: MetadataStore
+    guard: Authorizer
+    new_objects: NewObjectBuilder
+    reader: ObjectReader
+    deleter: ObjectDeleter
+    copier: ObjectCopier
+    renamer: ObjectRenamer
+    duplicator: Duplicator
+    sources: ClockAndIds
+
+
+def transfer_selection(request: JobRequest) -> Selection:
+    """The sources. A destination inside a selected prefix is left out, so that no copy is copied again."""
+    is_inside = request.target_bucket == request.bucket and request.to not in request.prefixes
+    return Selection(request.keys, request.prefixes, request.to.encode() if is_inside else None)
+
+
+def write_headers(attributes: Attributes, grants: tuple[acl.Grant, ...] = ()) -> dict[str, str]:
+    """The headers of a PUT that requests these attributes."""
+    headers = {name.lower(): value for name, value in encryption_headers(attributes.encryption, with_context=True)}
+    if attributes.encryption is not None and attributes.encryption.scheme in KMS_SCHEMES:
+        headers.setdefault(BUCKET_KEY_HEADER, "false")
+    if attributes.tags:
+        headers[TAGGING_HEADER] = write_tagging_header(attributes.tags)
+    if attributes.storage_class != STANDARD:
+        headers["x-amz-storage-class"] = attributes.storage_class
+    if attributes.lock.mode:
+        headers[object_lock.MODE_HEADER] = attributes.lock.mode
+        headers[object_lock.RETAIN_UNTIL_HEADER] = iso_time(attributes.lock.until_ms)
+    if attributes.lock.legal_hold:
+        headers[object_lock.LEGAL_HOLD_HEADER] = "ON"
+    for grant in map(_requested_grant, grants):
+        name = "x-amz-grant-" + grant.permission.lower().replace("_", "-")
+        headers[name] = ", ".join(filter(None, (headers.get(name), f'{grant.kind}="{grant.value}"')))
+    return headers
+
+
+def grants_of(version: Version, bucket: Bucket) -> tuple[acl.Grant, ...]:
+    """The grants of a version in its bucket; none for a private object, or where ACLs are disabled."""
+    if not version.attributes.acl or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED:
+        return ()
+    return acl.decode(version.attributes.acl, version.owner)
+
+
+def _requested_grant(grant: acl.Grant) -> acl.RequestedGrant:
+    uri = acl.URI_OF_GROUP.get(grant.grantee)
+    return acl.RequestedGrant("id" if uri is None else "uri", uri or grant.grantee, grant.permission)
+
+
+class Transfer:
+    """Copies or moves one key. A move within a bucket is a rename."""
+
+    def __init__(self, job: JobDefinition, services: ObjectServices, selection: Selection) -> None:
+        self._job = job
+        self._request = job.request
+        self._services = services
+        self._selection = selection
+        self._base, self._to = job.request.base.encode(), job.request.to.encode()
+
+    def inspect(self, item: Item) -> None:
+        """Raises JobFailed if the key's destination is selected too: it could be replaced before it is copied."""
+        try:
+            self._destination(item.key)
+        except KeySkipped as overlap:
+            raise JobFailed(f"{overlap} Nothing was changed.") from None
+
+    def _destination(self, key: bytes) -> bytes:
+        destination = self._to + key[len(self._base) :]
+        if self._request.target_bucket == self._request.bucket and destination in self._selection:
+            names = key.decode(errors="replace"), destination.decode(errors="replace")
+            raise KeySkipped(f"The destination of {names[0]} is {names[1]}, which is also selected.")
+        return destination
+
+    def apply(self, call: RequestContext, item: Item) -> str:
+        key, request = self._destination(item.key), self._request
+        if not 0 < len(key) <= limits.KEY_BYTES_MAX:
+            raise S3Error("InvalidRequest", f"The new key must have 1 to {limits.KEY_BYTES_MAX} bytes.")
+        if request.operation != MOVE:
+            self._copy(call, *self._source(call, item.key), key)
+            return "copied"
+        if request.target_bucket == request.bucket:
+            self._rename(call, item.key, key)
+        else:
+            self._move(call, item.key, key)
+        return "moved"
+
+    def _rename(self, call: RequestContext, source_key: bytes, key: bytes) -> None:
+        def check_source(source: Version | None) -> None:
+            if source is not None:
+                require_older(source, self._job, call.now_ms)
+
+        bucket = self._services.guard.bucket_get(self._request.bucket)
+        require_same_bucket(bucket, self._job.bucket_id)
+        source = self._fetch(bucket, source_key)
+        is_rewritten = source is not None and (
+            source.attributes.encryption is not None or not source.attributes.is_here
+        )
+        check = partial(self._check_destination, call, None)
+        request = RenameRequest(ObjectRef(bucket.name, key), source_key, check, check_source, call.request_id)
+        with self._services.duplicator.transfers if is_rewritten else nullcontext():
+            self._services.renamer.rename(call, request)
+
+    def _move(self, call: RequestContext, source_key: bytes, key: bytes) -> None:
+        services = self._services
+        services.guard.authorize(call, self._request.bucket, "s3:DeleteObject", source_key)
+        try:
+            bucket, source = self._source(call, source_key)
+        except S3Error as error:
+            copy = self._fetch(services.guard.bucket_get(self._request.target_bucket), key)
+            if error.code == "NoSuchKey" and copy is not None and _stamp_of(copy).startswith(f"{call.request_id} "):
+                return  # an interrupted attempt moved it
+            raise
+        require_older(source, self._job, call.now_ms)
+        self._copy(call, bucket, source, key)
+
+        def check_copied(found: Version | None) -> None:
+            if found is None or not is_same_object(found, source) or found.attributes.lock != source.attributes.lock:
+                raise KeySkipped("The object was changed after it was copied, so both objects were kept.")
+
+        delete_if_present(call, services.deleter, ObjectRef(bucket.name, source_key), check_copied)
+
+    def _fetch(self, bucket: Bucket, key: bytes) -> Version | None:
+        """The current version. Reading its content makes a bucket migration copy it first."""
+        try:
+            return self._services.store.current_with_content(bucket.bucket_id, key)[0]
+        except Missing:
+            return None
+
+    def _source(self, call: RequestContext, key: bytes) -> tuple[Bucket, Version]:
+        authorization = self._services.guard.authorize(call, self._request.bucket, "s3:GetObject", key)
+        require_same_bucket(authorization.bucket, self._job.bucket_id)
+        source = self._fetch(authorization.bucket, key)
+        authorization.check_object(source)
+        if source is None:
+            raise S3Error("NoSuchKey")
+        if source.attributes.tier is not None and not source.attributes.tier.is_readable:
+            raise S3Error("InvalidObjectState", "The object is archived. Restore it (RestoreObject) first.")
+        return authorization.bucket, source
+
+    def _check_destination(self, call: RequestContext, stamp: str | None, found: Version | None) -> None:
+        if found is None:
+            return
+        if _stamp_of(found) == stamp:
+            raise AlreadyDone
+        if not self._request.overwrite:
+            raise KeySkipped("The destination already exists.")
+        require_older(found, self._job, call.now_ms, "The destination")
+
+    def _copy(self, call: RequestContext, source_bucket: Bucket, source: Version, key: bytes) -> None:
+        services, stamp = self._services, _stamp(call.request_id, source)
+        attributes, grants = self._kept(call, source_bucket, source)
+        headers = write_headers(attributes, grants) | ({} if self._request.overwrite else {"if-none-match": "*"})
+        call = with_headers(call, headers)
+        bucket = services.guard.authorize(call, self._request.target_bucket, "s3:PutObject", key).bucket
+        require_same_bucket(bucket, self._job.target_bucket_id)
+        plain = replace(
+            attributes, headers={**attributes.headers, RENAME_CLIENT_HEADER: stamp}, lock=NO_LOCK, encryption=None
+        )
+        requested_acl = acl.AclRequest(asked=tuple(map(_requested_grant, grants))) if grants else None
+        options = WriteOptions(plain, requested_acl, attributes.lock, parse_encryption_headers(headers))
+        try:
+            new_object = services.new_objects.build(call, bucket, key, options)
+        except S3Error as error:
+            if self._request.defaults or error.status >= 500:
+                raise
+            raise S3Error(
+                error.code, f"{error.message.rstrip('.')}. {_describe_kept(attributes, grants)}".strip()
+            ) from None
+        with suppress(AlreadyDone):
+            self._write(call, source, bucket, key, new_object, partial(self._check_destination, call, stamp))
+
+    def _kept(self, call: RequestContext, bucket: Bucket, source: Version) -> tuple[Attributes, tuple[acl.Grant, ...]]:
+        """The attributes and grants that the copy requests. Each needs the permission to read it."""
+        old = source.attributes
+        attributes, grants = Attributes(old.headers, old.metadata, tags=old.tags), tuple[acl.Grant, ...]()
+        if old.encryption is not None and old.encryption.scheme == SSE_C:
+            raise S3Error("InvalidRequest", "The object is encrypted with a customer-provided key (SSE-C).")
+        if not self._request.defaults:
+            retention = old.lock if old.lock.until_ms > call.now_ms else NO_LOCK
+            lock = ObjectLock(retention.mode, retention.until_ms, old.lock.legal_hold)
+            attributes = replace(attributes, storage_class=old.storage_class, lock=lock, encryption=old.encryption)
+            grants = grants_of(source, bucket)
+        lock = attributes.lock
+        for name, is_kept in (
+            ("Tagging", old.tags),
+            ("Acl", grants),
+            ("Retention", lock.mode),
+            ("LegalHold", lock.legal_hold),
+        ):
+            if is_kept and not self._services.guard.is_allowed(call, bucket, f"s3:GetObject{name}", source.key, source):
+                raise S3Error(
+                    "AccessDenied", f"Keeping the object's attributes requires the permission s3:GetObject{name}."
+                )
+        return attributes, grants
+
+    def _write(
+        self, call: RequestContext, source: Version, bucket: Bucket, key: bytes, new: NewObject, check: VersionCheck
+    ) -> None:
+        """As CopyObject, the bytes are written again only to encrypt them or to give them another redundancy."""
+        services = self._services
+        if new.sealed is None and source.attributes.encryption is None:
+            contents = services.reader.contents(source) if source.attributes.is_here else ()
+            if new.storage_options.is_satisfied_by(contents):
+                wanted = Duplicate(bucket, key, new.owner, new.attributes, CONSOLE_MOVE, check)
+                services.duplicator.duplicate(call, source, wanted)
+                return
+        check(self._fetch(bucket, key))
+        services.new_objects.quotas.check(call, bucket, source.size, 1)
+        with services.duplicator.transfers:
+            call, version_id = call._replace(now_ms=services.sources.now_ms()), services.sources.new_id()
+            version = source._replace(
+                bucket_id=bucket.bucket_id,
+                key=key,
+                version_id=version_id,
+                seq=least_seq(bucket, call.now_ms, version_id),
+                part_count=0,
+                modified_ms=call.now_ms,
+                owner=new.owner,
+                attributes=new.attributes,
+            )
+            algorithm = DEFAULT_ALGORITHM if source.checksum is None else source.checksum.algorithm
+            services.copier.copy_by_reading(
+                call, bucket, source, CopyPlan(version, algorithm, new.sealed, check, new.storage_options)
+            )
+
+
+def _describe_kept(attributes: Attributes, grants: tuple[acl.Grant, ...]) -> str:
+    """A sentence that follows the reason for a rejected copy; "" if it requested nothing special."""
+    kept = {
+        "encryption": attributes.encryption,
+        "storage class": attributes.storage_class != STANDARD,
+        "ACL": grants,
+        "retention": attributes.lock.mode,
+        "legal hold": attributes.lock.legal_hold,
+    }
+    names = ", ".join(name for name, value in kept.items() if value)
+    return (
+        names
+        and f"The copy keeps these attributes of the object: {names}. Use the destination's defaults to omit them."
+    )
+
+
+def _stamp(job_id: str, source: Version) -> str:
+    """In the form of a rename's idempotency token. No rename can produce the same digest."""
+    described = json.dumps([source.ref_id.hex(), source.etag, dict(source.attributes.tags), source.attributes.acl])
+    return f"{job_id} {blake2b(described.encode(), digest_size=12).hexdigest()}"
+
+
+def _stamp_of(version: Version) -> str:
+    return version.attributes.headers.get(RENAME_CLIENT_HEADER, "")

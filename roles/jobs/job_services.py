@@ -1,0 +1,80 @@
+"""Builds the services that submit and run durable jobs."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+import gevent
+
+from app.runtime.telemetry import metrics
+from app.services.auth.acls import AclResolver
+from app.services.auth.authentication import AccountDirectory
+from app.services.auth.authorization import Authorizer
+from app.services.jobs.admin import Jobs, JobsDeps
+from app.services.jobs.duplicates import Duplicator
+from app.services.jobs.queue import JobQueue
+from app.services.jobs.records import JobCounts
+from app.services.jobs.runner import JobRunner, RunnerSettings
+from app.services.jobs.transfers import ObjectServices
+from app.services.limits import Quotas
+from app.services.s3.buckets import Buckets
+from app.services.s3.copy import ObjectCopier, ObjectRenamer
+from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
+from app.services.snapshots.admin import Snapshots
+from roles.jobs.read_through import CopierDeps, reading_through
+from roles.jobs.transfers import BackgroundDeps, Transfers
+from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+from roles.storage.declared_buckets import bucket_defaults
+
+
+class JobHost(NamedTuple):
+    """The process in which jobs run. `holder`: its name in leases."""
+
+    running: WorkerProcess
+    deps: BackgroundDeps
+    transfers: Transfers
+    snapshots: Snapshots
+    holder: str
+
+
+class JobServices(NamedTuple):
+    """`jobs` serves the admin API."""
+
+    jobs: Jobs
+    runner: JobRunner
+
+
+def build_job_services(host: JobHost, wake: Callable[[], object], counts: JobCounts) -> JobServices:
+    """`wake`: makes the runner take a turn."""
+    running, deps = host.running, host.deps
+    services, queue, state = _object_services(host), JobQueue(deps.store), deps.cluster.state
+    settings = RunnerSettings(host.holder, gevent.sleep, partial(running.log.failure, "job failed"), counts)
+    runner = JobRunner(queue, services, state, settings)
+    running.at_end(runner.close)
+    ownership, defaults = AclResolver(AccountDirectory(deps.cluster)), bucket_defaults(running.config.settings)
+    buckets = Buckets(services.store, services.guard, ownership, CLOCK_AND_IDS, defaults)
+    return JobServices(Jobs(queue, JobsDeps(services, buckets, host.snapshots, state, wake, gevent.sleep)), runner)
+
+
+def _object_services(host: JobHost) -> ObjectServices:
+    """As in an S3 worker: with quotas, and with what buckets that are being migrated still have at their source."""
+    settings, deps = host.running.config.settings, host.deps
+    directory, reader, writer = AccountDirectory(deps.cluster), host.transfers.reader, host.transfers.writer
+    copying = CopierDeps(deps.store, deps.chunks, directory, deps.sealing, deps.profiles)
+    store = reading_through(host.running, copying, lambda: deps.remotes, bool)
+    guard, quotas = Authorizer(store, directory), Quotas(store, deps.cluster.state, metrics.count_limited)
+    builder = NewObjectBuilder(
+        guard, AclResolver(directory), deps.sealing, settings.storage_classes, deps.profiles, quotas
+    )
+    objects = Objects(store, writer, reader, guard, builder, settings.inline_bytes)
+    return ObjectServices(
+        store,
+        guard,
+        builder,
+        reader,
+        ObjectDeleter(store, guard, CLOCK_AND_IDS),
+        ObjectCopier(objects, writer, reader, guard, builder),
+        ObjectRenamer(objects, writer, reader, guard, deps.sealing),
+        Duplicator(store, reader, writer, builder),
+        CLOCK_AND_IDS,
+    )
