@@ -219,7 +219,7 @@ def test_other_operations_on_a_snapshot_are_refused_and_change_nothing(site: Sit
     assert code(s3.create_bucket, Bucket=alias) == "InvalidBucketName"
     assert read(s3, alias, "k") == read(s3, site.bucket, "k") == b"old"
     writing = {name for name in SNAPSHOT_OPERATIONS if not name.startswith(("Get", "Head", "List", "Options"))}
-    assert writing == {"CreateBucket"}
+    assert writing == {"CreateBucket", "RestoreObject"}
 
 
 @pytest.mark.parametrize(

@@ -123,7 +123,7 @@ class InProcessServer:
         self.sealing = ObjectEncryption(Keyring(self.accounts.state, self.accounts.sealer.open_material), urandom)
         directory = AccountDirectory(self.accounts)
         ownership = AclResolver(directory)
-        self.guard = Authorizer(self.store, directory)
+        self.guard = Authorizer(self.store, directory, self.store)
         self.drafts = NewObjectBuilder(self.guard, ownership, self.sealing, ("STANDARD", "STANDARD_IA"))
         self.buckets = Buckets(self.store, self.guard, ownership, self.sources)
         self.pool = pool or BufferPool(64 * MIB)

@@ -114,6 +114,7 @@ SNAPSHOT_OPERATIONS: Final = frozenset(
         *("GetBucketLocation", "HeadBucket", "ListObjects", "ListObjectsV2", "ListObjectVersions"),
         *PREFLIGHTS,
         "CreateBucket",  # which rejects the name
+        "RestoreObject",  # which only fetches archived data
     }
 )
 """The only operations whose handlers get a request with the alias of a snapshot in its URL."""

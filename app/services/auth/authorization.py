@@ -295,6 +295,7 @@ _SNAPSHOT_ACTIONS: Final = frozenset(
     {
         *(f"s3:GetObject{version}{what}" for version in ("", "Version") for what in ("", "Attributes", "Tagging")),
         *("s3:GetBucketLocation", "s3:ListBucket", "s3:ListBucketVersions", "s3:ListObjectAnnotations"),
+        "s3:RestoreObject",
     }
 )
 

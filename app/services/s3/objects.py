@@ -479,7 +479,11 @@ class Objects:
         """Parts of a multipart object with numbers above `after_number`, for GetObjectAttributes; [] for any other
         object. Parts that were appended later, as after a snapshot, are stored under the same id and left out."""
         found = self._store.parts_scan(version.ref_id, after_number, limit) if version.part_count else []
-        return [part for part in found if part.start + part.size <= version.size]
+        found = [part for part in found if part.start + part.size <= version.size]
+        if found and found[-1].start == version.size:  # empty, so its position does not show when it was added
+            last = max(part.number for part in self._reader.all_parts(version))
+            return [part for part in found if part.number <= last]
+        return found
 
 
 def exhausted_attempts_error(tried: Sequence[Version], doing: str) -> Exception:

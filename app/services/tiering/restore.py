@@ -36,6 +36,7 @@ class ObjectRestorer:
 
     def restore(self, call: RequestContext, target: ObjectRef, days: int) -> RestoreResult:
         """Have a copy here for `days`; FOR_GOOD takes the version out of its tier. Durably queued on return.
+        A request to a snapshot acts on the version that owns the data, which may be the live one.
 
         Raises InvalidObjectState for a version that is not archived, RestoreAlreadyInProgress, NoSuchKey and what
         authorization raises.
@@ -57,7 +58,7 @@ class ObjectRestorer:
                 return replace(found.attributes, tier=tier._replace(restoring=days))
             return replace(found.attributes, tier=tier._replace(restored_ms=until_ms))
 
-        event = event_tasks(call, bucket, "ObjectRestore:Post")
+        event = event_tasks(call, bucket, "ObjectRestore:Post") if call.stages.snapshot is None else None
 
         def announce(changed: Version) -> dict[str, Sequence[Task]]:
             tier = changed.attributes.tier

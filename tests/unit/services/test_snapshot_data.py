@@ -11,13 +11,15 @@ from app.adapters.backup.snapshot import Snapshot, take_snapshot
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.sqlite import ReadOnlyDatabase
 from app.adapters.metadata.store import SqlStore
+from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import CommandRefused, Corrupt, S3Error
 from app.core.garbage_collection import PAUSE_NOTE, Pause
-from app.services.context import CommandSubmitter, CredentialGenerator
+from app.core.s3.headers import NO_WRITE_OPTIONS
+from app.services.context import CommandSubmitter, CredentialGenerator, ObjectRef, UploadBody
 from app.services.fsck import ConsistencyCheck
 from app.services.iam.iam import Accounts, DryRunCluster
 from app.services.s3.buckets import NewBucket
-from tests.support.in_process_server import QUARANTINE_S, InProcessServer, noise
+from tests.support.in_process_server import QUARANTINE_S, BytesBody, InProcessServer, noise
 from tests.support.metadata_values import snapshot
 
 OBJECTS = {b"chunked": noise(40_000), b"inline": b"small"}
@@ -132,3 +134,14 @@ def test_neither_a_bucket_with_snapshots_nor_its_account_can_be_deleted(zapfs):
     zapfs.store.snapshot_delete(taken, 0)
     accounts.delete("owner")
     zapfs.buckets.delete(zapfs.call(), "bucket")
+
+
+def test_parts_that_were_appended_after_a_snapshot_are_not_in_it_even_if_empty(zapfs):
+    def append(data):
+        body = UploadBody(BytesBody(data), NOTHING_DECLARED)
+        return zapfs.appends.append(zapfs.call(), ObjectRef("bucket", b"inline"), NO_WRITE_OPTIONS, body, 5)
+
+    taken = zapfs.store.snapshot_take(snapshot("s", append(b"").bucket_id))
+    append(b"")
+    live, (held, _) = append(b"more"), zapfs.store.snapshot_object(taken, b"inline")
+    assert [[part.size for part in zapfs.objects.parts(each, 0, 9)] for each in (held, live)] == [[5, 0], [5, 0, 0, 4]]

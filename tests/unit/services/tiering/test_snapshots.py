@@ -3,10 +3,11 @@
 import pytest
 
 from app.core.checksums import NOTHING_DECLARED
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, S3Error
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.core.s3.tiers import OBJECT_QUEUE
 from app.services.context import ObjectRef, UploadBody
+from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import BytesBody, noise
 from tests.support.memory_remote import MemoryRemote
 from tests.support.metadata_values import snapshot
@@ -86,3 +87,25 @@ def test_a_damaged_due_time_does_not_delete_the_remote_object_of_a_snapshot(tier
     store.tasks_put(OBJECT_QUEUE + "COLD", [task._replace(due_ms=0)])
     tiers.work(2)
     assert state_of(tiers, taken) == ("COLD", DATA)
+
+
+def test_an_archived_object_that_only_a_snapshot_has_can_be_restored(tiers):
+    zapfs, target = tiers.zapfs, ObjectRef("bucket--s-s3alias", b"k")
+    tiers.put(DATA, "FROZEN", encrypted=True)
+    tiers.work(2)
+    take(tiers)
+    live = tiers.put(b"new", "STANDARD")
+
+    def read():
+        return b"".join(map(bytes, zapfs.objects.get(zapfs.call(), target, ReadSelection()).pieces))
+
+    with pytest.raises(S3Error, match="InvalidObjectState"):
+        read()
+    tiers.restorer.restore(zapfs.call(), target, 1)
+    tiers.work(2)
+    assert (read(), tiers.current()) == (DATA, live)
+    zapfs.later(3 * 86_400)
+    tiers.work(3)
+    with pytest.raises(S3Error, match="InvalidObjectState"):
+        read()
+    assert (zapfs.blob_count(), tiers.failures) == (0, [])
