@@ -1,4 +1,5 @@
-"""The use cases on one bucket against a dictionary: versions, markers, locks, uploads, copies, renames, appends.
+"""The use cases on one bucket against a dictionary: versions, markers, locks, uploads, copies, renames, appends,
+snapshots.
 
 `Stack` is what S3 promises, written the way one would without caring for cost. Every step runs on both; a refusal must
 come from both, with the same code.
@@ -17,17 +18,20 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import S3Error
 from app.core.limits import MIB
-from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, ObjectLock, Version, Versioning, VersionRef
+from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, ObjectLock, Part, Version, Versioning, VersionRef
 from app.core.s3.headers import NO_WRITE_OPTIONS, WriteOptions
 from app.core.s3.listing import ListingQuery
 from app.core.s3.multipart import RequestedPart
 from app.core.s3.versions import version_ref_of, version_text
+from app.core.snapshot_model import Snapshot
+from app.core.snapshot_rules import alias_of
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import DeleteRequest, ReadSelection
 from tests.support.in_process_server import BytesBody, InProcessServer, noise
+from tests.support.metadata_values import snapshot
 
 KEYS = (b"a", b"a/1", b"a/2", b"a0", b"b")
 BODIES = (b"", b"x", b"four", noise(17_000, 1), noise(17_000, 2), noise(MIB, 3))
@@ -95,6 +99,7 @@ class S3Machine(RuleBasedStateMachine):
         self.lockable = False
         self.uploads: dict[str, tuple[bytes, list[RequestedPart], bytes]] = {}
         self.completed: dict[str, Entry] = {}
+        self.snapshots: dict[Snapshot, dict[bytes, tuple[bytes, list[Part]]]] = {}
 
     @initialize(lockable=st.booleans())
     def begin(self, lockable: bool) -> None:
@@ -297,6 +302,30 @@ class S3Machine(RuleBasedStateMachine):
         target = UploadTarget(self.target(key), upload_id)
         self.does("", lambda: self.zapfs.multipart.abort(self.zapfs.call(), target))
 
+    @rule()
+    def take_snapshot(self) -> None:
+        """At most two exist."""
+        zapfs = self.zapfs
+        if len(self.snapshots) == 2:
+            self.delete_snapshot(next(iter(self.snapshots)))
+        bucket_id = zapfs.store.bucket_get("bucket").bucket_id
+        taken = zapfs.store.snapshot_take(snapshot(zapfs.sources.new_id().hex(), bucket_id))
+        self.snapshots[taken] = {
+            key: (entry.body, zapfs.objects.parts(zapfs.store.current(bucket_id, key), 0, 1_000))
+            for key in KEYS
+            if (entry := self.model.current(key)) is not None and entry.body is not None
+        }
+
+    def delete_snapshot(self, taken: Snapshot) -> None:
+        """It must still have what it had."""
+        zapfs, alias, objects = self.zapfs, alias_of(taken), self.snapshots.pop(taken)
+        zapfs.gc.run(hurry=True)
+        assert [one.key for one in zapfs.listing.objects(zapfs.call(), alias, "", ListingQuery()).items] == [*objects]
+        for key, (body, parts) in objects.items():
+            assert self.read(key, None, alias) == body
+            assert zapfs.objects.parts(zapfs.store.snapshot_object(taken, key)[0], 0, 1_000) == parts
+        zapfs.store.snapshot_delete(taken, zapfs.now_ms)
+
     @rule(seconds=st.integers(1, 40))
     def time_goes_by(self, seconds: int) -> None:
         self.zapfs.later(seconds)
@@ -318,8 +347,8 @@ class S3Machine(RuleBasedStateMachine):
         if not refused and entry is not None:
             assert body == entry.body
 
-    def read(self, key: bytes, place: VersionRef | None) -> bytes:
-        read = self.zapfs.objects.get(self.zapfs.call(), self.target(key, place), ReadSelection())
+    def read(self, key: bytes, place: VersionRef | None, bucket: str = "bucket") -> bytes:
+        read = self.zapfs.objects.get(self.zapfs.call(), ObjectRef(bucket, key, place), ReadSelection())
         assert read.pieces is not None
         try:
             return b"".join(bytes(piece) for piece in read.pieces)
@@ -389,6 +418,8 @@ class S3Machine(RuleBasedStateMachine):
             for entry in stack:
                 if not entry.lock.legal_hold:
                     self.zapfs.deleting.delete(self.zapfs.call(), DeleteRequest(self.target(key, entry.place)))
+        for taken in list(self.snapshots):
+            self.delete_snapshot(taken)
         if any(entry.lock.legal_hold for stack in self.model.stacks.values() for entry in stack):
             return
         for _ in range(3):

@@ -8,12 +8,14 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import md5
 from typing import NamedTuple, Protocol
 
-from app.cli.admin.client import AdminClient
+from app.cli.admin.client import AdminClient, RequestRefused
 from app.core.limits import WAL_CHECKPOINT_COMMITS
 from tests.chaos.ledger import ABSENT, Allowed, Model
+from tests.support.waiting import wait_until
 from tests.support.wire.connection import Answer, Closed, RawClient
 from tests.support.wire.signer import Credentials
 
@@ -22,6 +24,7 @@ SILENT_LOSS = "silent loss"
 RESURRECTED = "deleted data back"
 
 BUCKET = "ledger"
+SNAPSHOT = "before"
 REVOKED, ACCOUNT = "revoked", "team"
 INLINE, CHUNKED, PART = 900, 70_000, 5 << 20  # bytes
 _ENCRYPTED = {"x-amz-server-side-encryption": "AES256"}
@@ -36,6 +39,8 @@ class Endpoints(Protocol):
     def s3(self) -> RawClient: ...
 
     def control(self) -> AdminClient: ...
+
+    def collector(self) -> AdminClient: ...
 
 
 class Finding(NamedTuple):
@@ -57,15 +62,18 @@ class Client:
     findings: list[Finding] = field(default_factory=list)
     acknowledged_at: dict[str, float] = field(default_factory=dict)
     _bodies: dict[str, dict[str, bytes]] = field(default_factory=dict)
+    _in_snapshot: dict[str, bytes] = field(default_factory=dict)
     _accounts: dict[str, bool] = field(default_factory=dict)
     _turn: threading.Lock = field(default_factory=threading.Lock)
 
     # --- writing
 
-    def write_first_half(self) -> None:
+    def write_first_half(self, *, with_snapshot: bool = False) -> None:
         """The history up to the state to which files are rolled back."""
         response = self._send("PUT", "")
         assert response.status == 200, response
+        if with_snapshot:
+            self._write_snapshot()
         self._create_account(REVOKED)
         for key in ("kept", "overwritten", "deleted"):
             self._write_each_form(key)
@@ -129,6 +137,23 @@ class Client:
             assert self.put(f"{key}-{form}", size)
             assert self.put(f"{key}-{form}-encrypted", size, _ENCRYPTED)
 
+    def _write_snapshot(self) -> None:
+        """Its objects are overwritten at once or deleted in the second half, so that only the snapshot has them."""
+        self._write_each_form("snapshot")
+        assert self.put("deleted-after-snapshot", CHUNKED)
+        wait_until(self._take_snapshot, _RESPONSE_SECONDS)
+        self._in_snapshot = {key: self._bodies[key][allowed.settled] for key, allowed in self.model.keys.items()}
+        assert all(self.put(key, INLINE) for key in self._in_snapshot if key.startswith("snapshot"))
+
+    def _take_snapshot(self) -> bool:
+        try:
+            self.store.collector().request("POST", f"/v1/buckets/{BUCKET}/snapshots", {"name": SNAPSHOT})
+        except RequestRefused as refusal:
+            if "UpgradeInProgress" not in str(refusal):  # until a new cluster has heard from all its nodes
+                raise
+            return False
+        return True
+
     def _put_in_parts(self, key: str) -> bool:
         parts = [self.dice.randbytes(PART), self.dice.randbytes(INLINE)]
         state = self._intend(key, b"".join(parts))
@@ -165,9 +190,11 @@ class Client:
         """Check the listing, the accounts and every key. Returns the errors by name; wrong responses are findings."""
         errors = {"the listing": self._list()}
         errors |= {f"account {name}": self._sign_in(name) for name in self._accounts}
-        for key in self.model.keys:
+        reads = {key: partial(self._get, key) for key in self.model.keys}
+        reads |= {_in_snapshot(key): partial(self._get_from_snapshot, key) for key in self._in_snapshot}
+        for name, read in reads.items():
             is_hung = list(errors.values()).count(_error(_NO_RESPONSE)) > 3
-            errors[key] = "not tried" if is_hung else self._get(key)
+            errors[name] = "not tried" if is_hung else read()
         return {name: error for name, error in errors.items() if error}
 
     def _get(self, key: str) -> str:
@@ -188,6 +215,17 @@ class Client:
             invariant = RESURRECTED if allowed.settled == ABSENT else SILENT_LOSS
             self.findings.append(Finding(invariant, key, "200 with an older version", began))
         return ""
+
+    def _get_from_snapshot(self, key: str) -> str:
+        began, body = time.monotonic(), self._in_snapshot[key]
+        response = self._send("GET", f"--{SNAPSHOT}-s3alias/{key}")
+        if response.status == 404:
+            self.findings.append(Finding(SILENT_LOSS, _in_snapshot(key), f"404 {response.code}", began))
+        elif (
+            response.body != body if response.status == 200 else not (response.status or body.startswith(response.body))
+        ):
+            self.findings.append(Finding(WRONG_BYTES, _in_snapshot(key), "other bytes than it had", began))
+        return "" if response.status in (200, 404) else _error(response)
 
     def _list(self) -> str:
         began = time.monotonic()
@@ -229,6 +267,10 @@ class Client:
             except Closed:
                 return Answer(0, {}, bytes(connection.buffer))
         return _NO_RESPONSE
+
+
+def _in_snapshot(key: str) -> str:
+    return f"{key} in the snapshot"
 
 
 def _keys_of(account: str) -> Credentials:

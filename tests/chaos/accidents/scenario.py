@@ -129,6 +129,7 @@ class Scenario:
         self._dice = random.Random(f"accidents/{plan.seed}")
         self._layout = create_layout(plan.layout, directory, release)
         self._client = Client(self._layout, random.Random(f"accidents/client/{plan.seed}"))
+        self._has_snapshots = (release / "app/services/snapshots").is_dir()  # not in 0.2.0
         self._store = directory / "saved"
         mount_tmpfs(self._store)
         self._sources = {ROLL_BACK: self._store / "older", SWAP: other}
@@ -153,7 +154,7 @@ class Scenario:
     def _write_history(self) -> None:
         layout = self._layout
         layout.install()
-        self._client.write_first_half()
+        self._client.write_first_half(with_snapshot=self._has_snapshots)
         restarts = self._dice.random() < 0.25 and self._plan.layout != CLUSTER and "log" not in self._plan.kind
         if restarts:
             layout.stop("server")

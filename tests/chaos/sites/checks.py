@@ -87,6 +87,16 @@ def check_main(s3: Any, bucket: str, model: Model, *, expires: bool) -> Iterator
             yield from (f"{key} {text}" for text in differences(current, found))
 
 
+def check_snapshot(s3: Any, alias: str, objects: dict[str, Entry | None]) -> Iterator[str]:
+    """Each key is as it was when the snapshot was taken, wherever its data is by now."""
+    for key, entry in objects.items():
+        found = read(s3, alias, key)
+        if entry is not None:
+            yield from (f"in {alias}, {key} {text}" for text in differences(entry, found))
+        elif found is not None:
+            yield f"{alias} has {key}, which did not exist then"
+
+
 def check_replica(s3: Any, bucket: str, model: Model) -> Iterator[str]:
     """Every version that no client removed has arrived with its protection, and the same one is current."""
     listed = _listed(s3, bucket)

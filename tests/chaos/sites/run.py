@@ -9,13 +9,15 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from tests.chaos.sites.checks import check_main, check_replica, code_of
+from app.cli.admin.client import RequestRefused
+from tests.chaos.sites.checks import check_main, check_replica, check_snapshot, code_of
 from tests.chaos.sites.fault_proxy import FAULTS
 from tests.chaos.sites.model import EXPIRING, Entry, Model, Plan
 from tests.chaos.sites.scenario import Scenario
 from tests.chaos.sites.servers import Sites
 
 STEPS = 40
+SNAPSHOT_STEPS = (13, 22, 31)  # the second snapshot is deleted when the third is taken
 KEYS = ("a", "b", "data/c", "data/d ü+%")
 SOURCE_KEYS = tuple(f"source/{number}" for number in range(6))  # changed only at the source of a migration
 _WEIGHTS = {
@@ -48,6 +50,7 @@ class Run:
         self.sites, self.s3, self.bucket = sites, sites.main.s3, self.scenario.bucket
         self.done = Counter[str]()
         self.log: list[str] = []
+        self.snapshots: dict[str, dict[str, Entry | None]] = {}
 
     def violations(self) -> list[str]:
         try:
@@ -57,6 +60,8 @@ class Run:
                 time.sleep(self.chance.random() * 0.4)
             found = list(self.scenario.come_to_rest())
             found += check_main(self.s3, self.bucket, self.model, expires=self.plan.expires)
+            for name, objects in self.snapshots.items():
+                found += check_snapshot(self.s3, f"{self.bucket}--{name}-s3alias", objects)
             if self.scenario.replicates:
                 found += check_replica(self.scenario.replica.s3, self.scenario.copy, self.model)
         except Exception as error:  # noqa: BLE001 -- reported with the seed
@@ -80,6 +85,8 @@ class Run:
     def _step(self, step: int) -> None:
         if step == STEPS // 2 and self.plan.replica and self.plan.late_rule:
             self.scenario.add_replication()
+        if step in SNAPSHOT_STEPS:
+            self._take_snapshot(f"step{step}")
         (name,) = self.chance.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
         key = self.chance.choice(KEYS)
         self.log.append(f"{name} {key}")
@@ -91,6 +98,23 @@ class Run:
             is_excused = is_outage and any(proxy.seen for proxy in self.scenario.proxies.values())
             if not is_excused and not (code_of(error) == "InvalidObjectState" and self.plan.tier):
                 raise
+
+    def _take_snapshot(self, name: str) -> None:
+        """Only keys that neither lifecycle rules nor other sites change are recorded."""
+        path = f"/buckets/{self.bucket}/snapshots"
+        try:
+            self.scenario.admin("POST", path, {"name": name})
+        except RequestRefused as refusal:
+            if not self.plan.migrated or "InvalidBucketState" not in str(refusal):
+                raise
+            return
+        currents = {key: self.model.current(key) for key in (*KEYS, "log")}
+        self.snapshots[name] = {key: entry and replace(entry) for key, entry in currents.items()}
+        self.done["snapshot"] += 1
+        self.log.append(f"snapshot {name}")
+        for middle in list(self.snapshots)[1:-1]:
+            self.scenario.admin("DELETE", f"{path}/{middle}")
+            del self.snapshots[middle]
 
     # --- what a write asks for
 
