@@ -139,11 +139,8 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)])
     jobs = DurableJobs(running, deps, transfers, snapshot_service(settings, deps), lease_holder(settings))
     parts = replicating, tiering, moving, jobs
-    endpoints = [
-        *lifecycle_endpoints(LifecycleStatus(store, lifecycle)),
-        *_search_endpoints(deps),
-        *(one for part in parts for one in part.endpoints),
-    ]
+    endpoints = [*lifecycle_endpoints(LifecycleStatus(store, lifecycle)), *_search_endpoints(deps)]
+    endpoints += [one for part in parts for one in part.endpoints]
     return BackgroundWork(lifecycle, deliveries, endpoints, [part.gauges for part in parts])
 
 

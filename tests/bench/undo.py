@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -181,10 +182,14 @@ class Drill:
 
     def _delete(self, shell: Shell, by_rm: int) -> None:
         """`aws s3 rm` sends a request for each key, so the keys above `by_rm` are deleted in batches."""
-        for first in range(by_rm, self.count, 1_000):
+
+        def delete_batch(first: int) -> None:
             batch = [{"Key": key_of(number)} for number in range(first, min(first + 1_000, self.count))]
-            (self.home / "batch.json").write_text(json.dumps({"Objects": batch, "Quiet": True}))
-            aws_output(shell, "s3api", "delete-objects", "--bucket", BUCKET, "--delete", "file://batch.json")
+            (self.home / f"{first}.json").write_text(json.dumps({"Objects": batch, "Quiet": True}))
+            aws_output(shell, "s3api", "delete-objects", "--bucket", BUCKET, "--delete", f"file://{first}.json")
+
+        with ThreadPoolExecutor(PROCESSES) as pool:
+            list(pool.map(delete_batch, range(by_rm, self.count, 1_000)))
         aws_output(shell, "s3", "rm", "--recursive", "--quiet", f"s3://{BUCKET}")
         require(admin(self.server, "GET", f"/v1/buckets/{BUCKET}")["objects"] == 0, "the bucket is not empty")
 
