@@ -19,7 +19,7 @@ from app.api.admin.console.sessions import CookieSeal
 from app.api.admin.console.sign_in import SignIn, SignInOptions
 from app.api.admin.console.site import Doors, add_console
 from app.api.admin.console.visit import ConsoleParts, MayCall
-from app.api.admin.endpoints import Endpoint
+from app.api.admin.endpoints import SYSTEM_SCOPE, Endpoint
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
 from app.config.values import Bind
 from app.ports.cluster import Cluster, HeartbeatClient
@@ -160,9 +160,9 @@ def _may(deps: ConsoleDeps) -> MayCall:
     by_action = {endpoint.action: endpoint for endpoint in deps.endpoints}
 
     def may(caller: Caller, action: str, parameters: Mapping[str, str]) -> bool:
-        endpoint = by_action.get(action)
-        # What other nodes serve is shown to the operator's root, and decided there for everybody.
-        return caller.root if endpoint is None else deps.authenticator.may(endpoint, caller, parameters)
+        # What other nodes serve is shown to the operator's users who may do it everywhere, and decided there for all.
+        elsewhere = Endpoint("GET", "/", action, "", lambda _: None, SYSTEM_SCOPE, resource=lambda *_: "*")
+        return deps.authenticator.may(by_action.get(action, elsewhere), caller, parameters)
 
     return may
 

@@ -8,6 +8,7 @@ from app.api.admin.console.buckets import bucket_documents, bucket_settings, lif
 from app.api.admin.console.buckets import index as buckets
 from app.api.admin.console.objects import changes, contents, details, uploads
 from app.api.admin.console.objects import index as objects
+from app.api.admin.console.operations import backups, keys, migrations, remotes, replication, tiers
 from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys
 from app.api.admin.console.people import index as people
 from app.api.admin.console.visit import Visit
@@ -41,6 +42,10 @@ class Section(NamedTuple):
 def show_start(visit: Visit) -> Any:
     """The first section that the person may see."""
     return visit.go(f"/console{next(section.path for section in MENU if section.visible(visit))}")
+
+
+def _may(action: str) -> Callable[[Visit], bool]:
+    return lambda visit: visit.may(action)
 
 
 PAGES: Final[Sequence[Page]] = (
@@ -128,11 +133,38 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/machines/managers", machines.remove_manager),
     Page("GET", "/machines/step", machine_steps.show_step),
     Page("POST", "/machines/step", machine_steps.make_step),
+    Page("GET", "/migrations", migrations.show_migrations),
+    Page("GET", "/migrations/new", migrations.show_source),
+    Page("POST", "/migrations/new", migrations.connect_source),
+    Page("GET", "/migrations/new/buckets", migrations.show_plan),
+    Page("POST", "/migrations/new/buckets", migrations.plan),
+    Page("GET", "/migrations/status/<name>", migrations.show_migration),
+    Page("POST", "/migrations/status/<name>", migrations.change_migration),
+    Page("GET", "/remotes", remotes.show_remotes),
+    Page("POST", "/remotes", remotes.change_remotes),
+    Page("GET", "/remotes/<name>", remotes.show_remote),
+    Page("POST", "/remotes/<name>", remotes.save_remote),
+    Page("GET", "/replication", replication.show_status),
+    Page("POST", "/replication", replication.resync),
+    Page("GET", "/buckets/<bucket>/settings/replication", replication.show_rules),
+    Page("POST", "/buckets/<bucket>/settings/replication", replication.change_rules),
+    Page("GET", "/tiers", tiers.show_tiers),
+    Page("POST", "/tiers", tiers.change_tiers),
+    Page("GET", "/keys", keys.show_keys),
+    Page("POST", "/keys", keys.change_keys),
+    Page("GET", "/backups", backups.show_backups),
+    Page("POST", "/backups", backups.change_backups),
 )
 MENU: Final[Sequence[Section]] = (
     Section("overview", "/overview", overview.is_visible),
     Section("buckets", "/buckets"),
     Section("people", "/people", more=("/access",)),
+    Section("migrations", "/migrations", _may("ListMigrations"), group="data"),
+    Section("replication", "/replication", _may("GetReplicationStatus"), group="data"),
+    Section("tiers", "/tiers", _may("ListTiers"), group="data"),
+    Section("remotes", "/remotes", _may("ListRemotes"), group="data"),
+    Section("backups", "/backups", backups.is_visible, group="data"),
+    Section("keys", "/keys", _may("ListKmsKeys"), group="system"),
     Section("machines", "/machines", machines.is_visible, group="system"),
     Section("live", "/live", live.is_visible, group="system"),
 )

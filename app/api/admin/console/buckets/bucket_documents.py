@@ -48,7 +48,6 @@ NAMED: Final[Mapping[str, Grammar]] = {
 """The same for those of which a bucket has several, each with an Id."""
 WITHOUT_FORM: Final = (
     "acl",
-    "replication",
     "requestPayment",
     "abac",
     "accelerate",
@@ -69,11 +68,11 @@ def show_document(visit: Visit, bucket: str, kind: str) -> Any:
     chosen = request.args.get("id", "")
     ids: list[str] = []
     if kind in NAMED:
-        listed = fromstring(_read(visit, f"/{bucket}?{kind}"))
+        listed = fromstring(read_document(visit, f"/{bucket}?{kind}"))
         ids = [one.text or "" for one in listed.iter() if _plain(one.tag) == "Id" and _is_top(listed, one)]
-        text = _spread(_read(visit, f"/{bucket}?{kind}&id={quote(chosen, safe='')}")) if chosen in ids else ""
+        text = _spread(read_document(visit, f"/{bucket}?{kind}&id={quote(chosen, safe='')}")) if chosen in ids else ""
     else:
-        text = _spread(_read(visit, f"/{bucket}?{kind}"))
+        text = _spread(read_document(visit, f"/{bucket}?{kind}"))
     edits.remember(text)
     return _page(visit, bucket, kind, text, ids=ids)
 
@@ -87,7 +86,7 @@ def save_document(visit: Visit, bucket: str, kind: str) -> Any:
     named = chosen if delete and chosen else _id_in(text)
     target = f"/{bucket}?{kind}" + (f"&id={quote(named, safe='')}" if kind in NAMED else "")
     try:
-        stored = _spread(_read(visit, target)) if named or kind not in NAMED else ""
+        stored = _spread(read_document(visit, target)) if named or kind not in NAMED else ""
         if delete or not edits.is_same_text(text, stored):
             if not delete and document_fault(text, kind):
                 return _page(visit, bucket, kind, text)
@@ -165,7 +164,7 @@ def _require_kind(kind: str) -> None:
         raise ApiError(404, "NoSuchPage", say("site.no_such_page", path=kind[:200]))
 
 
-def _read(visit: Visit, target: str) -> bytes:
+def read_document(visit: Visit, target: str) -> bytes:
     """b"" for a configuration that the bucket does not have."""
     try:
         answer = visit.send_to_s3("GET", target)

@@ -1,7 +1,7 @@
 """The settings overview of a bucket, and the form page of each setting."""
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
 
 from botocore.exceptions import BotoCoreError, ClientError
 from flask import request
@@ -24,17 +24,41 @@ from app.api.admin.console.visit import ApiError, Visit
 _REFUSED = ("AccessDenied", "AccessForbidden")
 
 
+class Summary(NamedTuple):
+    """`state`: its text is ui.state.<state>; "" for a setting that is not a switch. Both are "" if it is unknown."""
+
+    state: str
+    sentence: str
+
+
+def _of_switches(switches: list[bool], count: int = 0) -> str:
+    """`count`: how many must be on for "on"; one by default."""
+    return "off" if not any(switches) else "on" if sum(switches) >= count else "partial"
+
+
+_STATES: Mapping[str, Callable[[Any], str]] = {
+    "versioning": lambda found: {"Enabled": "on", "Suspended": "suspended"}.get(found.get("Status"), "off"),
+    "lifecycle": lambda found: _of_switches([rule["Status"] == "Enabled" for rule in found.get("Rules", ())]),
+    "inventory": lambda found: _of_switches([one["IsEnabled"] for one in found.get("InventoryConfigurationList", ())]),
+    "public": lambda found: _of_switches([*found.get("PublicAccessBlockConfiguration", {}).values()], 4),
+    **dict.fromkeys(("ownership", "tags", "profile"), lambda _: ""),
+}
+"""The other settings are on if they differ from a new bucket's."""
+
+
 @of_bucket
 def show_settings(visit: Visit, bucket: str) -> Any:
-    """How the bucket is set, in a sentence for each setting."""
+    """How the bucket is set, with On or Off and a sentence for each setting."""
     about = about_bucket(visit, bucket)
-    sentences = {one.name: _sentence(visit, bucket, one, about) for one in SETTINGS if one.visible(visit)}
-    groups = [(group, [one for one in SETTINGS if one.group == group and one.name in sentences]) for group in GROUPS]
+    summaries = {
+        one.name: _summary(one, _document(visit, bucket, one, about)) for one in SETTINGS if one.visible(visit)
+    }
+    groups = [(group, [one for one in SETTINGS if one.group == group and one.name in summaries]) for group in GROUPS]
     return visit.page(
         "buckets/settings.html",
         bucket=bucket,
         groups=groups,
-        sentences=sentences,
+        summaries=summaries,
         about=about,
         anonymous=_anonymous_access(visit, bucket),
         without_form=WITHOUT_FORM,
@@ -87,19 +111,28 @@ def about_bucket(visit: Visit, bucket: str) -> Mapping[str, Any] | None:
     return found
 
 
-def _sentence(visit: Visit, bucket: str, setting: Setting, about: Mapping[str, Any] | None) -> str:
-    """An empty text for what the person may not see. Configurations that the bucket does not have are not asked for."""
+def _document(visit: Visit, bucket: str, setting: Setting, about: Mapping[str, Any] | None) -> Any:
+    """None for what the person may not see. Configurations that the bucket does not have are not asked for."""
     if about and setting.stored and setting.stored not in about["configurations"]:
-        return setting.sentence({})
+        return {}
     if about and setting.name == "limits":
-        return setting.sentence(about["limits"])
+        return about["limits"]
     try:
-        return setting.sentence(setting.read(visit, bucket))
+        return setting.read(visit, bucket)
     except (ClientError, ApiError) as error:
         code = error.code if isinstance(error, ApiError) else error.response["Error"]["Code"]
         if code not in _REFUSED:
             raise
-        return ""
+        return None
+
+
+def _summary(setting: Setting, document: Any) -> Summary:
+    if document is None:
+        return Summary("", "")
+    sentence = setting.sentence(document)
+    if setting.name in _STATES:
+        return Summary(_STATES[setting.name](document), sentence)
+    return Summary("off" if sentence == setting.sentence({}) else "on", sentence)
 
 
 @of_bucket

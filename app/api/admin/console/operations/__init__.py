@@ -1,0 +1,1 @@
+"""Pages for operators: migration, remotes, replication, tiers, KMS keys and backups."""

@@ -1,0 +1,88 @@
+"""The guided bucket migration: connect, dry run, copy, verify, finish. Manual: docs/migrating.md"""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import quote
+
+from flask import request
+
+from app.api.admin.console.operations.forms import (
+    checks_of,
+    chosen_action,
+    refusals_shown_on,
+    remote_choices,
+    step,
+    text,
+)
+from app.api.admin.console.operations.remotes import add_remote
+from app.api.admin.console.visit import ApiError, Visit
+
+
+def show_migrations(visit: Visit) -> Any:
+    """All migrations."""
+    return visit.page("operations/migrations.html", migrations=visit.admin("GET", "/v1/migrations")["migrations"])
+
+
+def show_source(visit: Visit) -> Any:
+    """Step 1: choose a remote, or add one."""
+    return visit.page("operations/migration_source.html", remotes=remote_choices(visit))
+
+
+@refusals_shown_on(show_source)
+def connect_source(visit: Visit) -> Any:
+    """Add a remote, and continue with it."""
+    return visit.go(f"/console/migrations/new/buckets?remote={quote(add_remote(visit), safe='')}")
+
+
+def show_plan(visit: Visit, dry_run: Mapping[str, Any] | None = None) -> Any:
+    """Step 2: the buckets, and the result of the dry run."""
+    return visit.page("operations/migration_plan.html", remote=request.args.get("remote", ""), dry_run=dry_run)
+
+
+@refusals_shown_on(show_plan)
+def plan(visit: Visit) -> Any:
+    """Make a dry run, or start."""
+    is_dry = chosen_action("dry_run", "start") == "dry_run"
+    wanted = {
+        "name": text("name"),
+        "remote": request.args.get("remote", ""),
+        "buckets": re.findall(r"[^\s,;]+", text("buckets")),
+        "account": text("account"),
+        **checks_of("force"),
+    }
+    answer = visit.admin("POST", "/v1/migrations", {**wanted, "dry_run": is_dry})
+    return show_plan(visit, answer) if is_dry else visit.go(f"/console/migrations/status{step(answer['name'])}")
+
+
+def show_migration(visit: Visit, name: str) -> Any:
+    """Steps 3 to 5: the progress, the last verification, and what can be done next."""
+    migration = visit.admin("GET", f"/v1/migrations{step(name)}")
+    try:
+        report = visit.admin("GET", f"/v1/migrations{step(name)}/report")
+    except ApiError as error:
+        if error.status not in (403, 404):
+            raise
+        report = None
+    return visit.page("operations/migration.html", migration=migration, report=report, at=_stage(migration, report))
+
+
+def _stage(migration: Mapping[str, Any], report: Mapping[str, Any] | None) -> int:
+    """The number of the current step; 6 after the last, and 0 for a cancelled migration."""
+    by_state = {"finished": 6, "finishing": 5, "cancelling": 0, "cancelled": 0}
+    if migration["state"] in by_state:
+        return by_state[migration["state"]]
+    if any(not bucket["passes"] or bucket["failed"] or bucket["problem"] for bucket in migration["buckets"]):
+        return 3
+    return 5 if report and report["complete"] else 4
+
+
+@refusals_shown_on(show_migration)
+def change_migration(visit: Visit, name: str) -> Any:
+    """Do what the button says."""
+    action = chosen_action("pause", "resume", "verify", "finish", "force", "cancel")
+    if action in ("finish", "force"):
+        visit.admin("POST", f"/v1/migrations{step(name)}/finish", {"force": action == "force"})
+    else:
+        visit.admin("POST", f"/v1/migrations{step(name)}/{action}")
+    return visit.go(f"/console/migrations/status{step(name)}")
