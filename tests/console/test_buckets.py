@@ -202,7 +202,7 @@ def test_the_overview_tells_how_replication_does(person: Person, s3: Any):
     configuration = {"Role": "arn:aws:iam::111111111111:role/r", "Rules": [rule]}
     s3.put_bucket_replication(Bucket="copied-bucket", ReplicationConfiguration=configuration)
     told = person.page("/buckets/copied-bucket/settings")
-    assert "arn:aws:s3:::copy-bucket</span><span>No versions are pending." in told
+    assert "arn:aws:s3:::copy-bucket</span><span></span><span>No versions are pending." in told
     assert "No versions are pending." not in person.page("/buckets/copy-bucket/settings")
 
 
