@@ -133,3 +133,12 @@ CREATE TABLE obj_held (
     attributes MEDIUMTEXT,
     PRIMARY KEY (bucket_id, `key`, ref_id)
 ) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin;
+
+-- Names are compared with their trailing spaces, as in schema migration 4.
+SET @exact = coalesce((SELECT max(collation_name) FROM information_schema.collations
+    WHERE collation_name IN ('utf8mb4_nopad_bin', 'utf8mb4_0900_bin')), 'utf8mb4_bin');
+
+SET @alter = replace('ALTER TABLE snapshot MODIFY name VARCHAR(255) CHARACTER SET utf8mb4 COLLATE ~ NOT NULL', '~', @exact);
+PREPARE change_text FROM @alter;
+EXECUTE change_text;
+DEALLOCATE PREPARE change_text;

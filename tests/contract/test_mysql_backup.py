@@ -16,6 +16,7 @@ import pytest
 from app.adapters.backup import database_archive
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata import mysql, mysql_restore
+from app.adapters.metadata.database import BUCKET_COLUMNS
 from app.adapters.metadata.mysql_dump import NOT_COPIED, Snapshot, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
 from app.cli.command import main
@@ -29,7 +30,8 @@ from migrations.run import load_migrations, migrate_mysql, mysql_tables, require
 from roles.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
 from roles.database import gateway_database
 from tests.support import sql_server
-from tests.support.metadata_values import bucket
+from tests.support.metadata_values import BUCKET, bucket, inline
+from tests.support.metadata_values import snapshot as bucket_snapshot
 
 pytestmark = pytest.mark.system
 ID = "ab" * 16
@@ -51,7 +53,9 @@ def fill(database: str) -> None:
     chance = random.Random(1)
     with connected(database) as cursor:
         cursor.execute("INSERT INTO note VALUES ('database', %s), (%s, '')", (ID, ODD_TEXT))
-        cursor.execute("INSERT INTO bucket VALUES (x'00ff', 'photos', %s, -1, '', 'off', 0)", (ODD_TEXT,))
+        cursor.execute(
+            f"INSERT INTO bucket ({BUCKET_COLUMNS}) VALUES (x'00ff', 'photos', %s, -1, '', 'off', 0)", (ODD_TEXT,)
+        )
         rows = [(chance.randbytes(16), 2**64 - 1, chance.randbytes(2_000)) for _ in range(300)]
         cursor.executemany("INSERT INTO content VALUES (%s, 0, %s, 0, 0, %s, NULL)", rows)
 
@@ -141,6 +145,20 @@ def test_restore_reproduces_every_row_and_pauses_garbage_collection(zapfs):
         assert Pause.decode(query(cursor, "SELECT document FROM note WHERE name = %s", (PAUSE_NOTE,))[0][0]).lifecycle
         assert database.accept(Pause("restored", 1, lifecycle=True)).position > 50
         assert read_pause(store)
+
+
+def test_restored_database_has_the_bucket_snapshots(zapfs):
+    with closing(mysql.MysqlStore(sql_server.shared().url(), 2)) as store:
+        store.bucket_create(bucket())
+        store.commit(inline(b"k", b"old"))
+        taken = store.snapshot_take(bucket_snapshot("s"))
+        store.commit(inline(b"k", b"new"))
+    zapfs.back_up()
+    assert zapfs("restore", on="restored") == 0, zapfs.output
+    with closing(mysql.MysqlStore(sql_server.shared().url("restored"), 2)) as store:
+        store.commit(inline(b"k", b"newer"))
+        assert store.snapshot_object(taken, b"k")[1].inline == b"old"
+        assert store.bucket_usage(BUCKET) == store.bucket_recount(BUCKET) == (1, 5, 0, 3)
 
 
 def test_snapshot_blocks_no_write_and_contains_none(zapfs):

@@ -67,7 +67,7 @@ def of_bucket(db: SqlSession, bucket_id: BucketId) -> list[Snapshot]:
 def get(db: SqlSession, bucket_id: BucketId, name: str) -> Snapshot:
     """Raises Missing."""
     found = _read(db, "s.bucket_id = ? AND s.name = ?", bucket_id, name)
-    return _one(each for each in found if each.name == name)  # MySQL ignores trailing spaces
+    return _one(each for each in found if each.name == name)  # MySQL before 8.0.17 ignores trailing spaces
 
 
 def by_id(db: SqlSession, snapshot_id: bytes) -> Snapshot:
