@@ -29,6 +29,7 @@ def test_the_commands_of_the_manual_print_what_it_says(server, photos):
         ["2026/sea.jpg"],
         ["2026/sea.jpg"],
     ]
+    assert "1 tagged" in printed[4]
     assert [line.split() for line in printed[3][1:]] == [
         ["2.0", "KiB", "1", "0", "B", "2025/"],
         ["2.9", "KiB", "2", "0", "B", "2026/"],

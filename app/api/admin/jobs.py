@@ -2,15 +2,28 @@
 
 import math
 from collections.abc import Callable, Mapping
+from dataclasses import asdict
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from pydantic import Field
 
 from app.api.admin.endpoints import AdminRequest, Endpoint, Shape
+from app.api.admin.search import FilterShape, search_filter
 from app.core.errors import CommandRefused
 from app.core.model import iso_time_or_empty
-from app.services.jobs.records import CLONE, COPY, MOVE, RESTORE, TAG, JobRequest, JobStatus, KeyReport, restore_arn
+from app.services.jobs.records import (
+    CLONE,
+    COPY,
+    DELETE,
+    MOVE,
+    RESTORE,
+    TAG,
+    JobRequest,
+    JobStatus,
+    KeyReport,
+    restore_arn,
+)
 
 if TYPE_CHECKING:
     from app.services.jobs.admin import Jobs
@@ -21,6 +34,7 @@ _WAIT_SECONDS_MAX: Final = 30
 _OPTIONS: Final = {
     **dict.fromkeys(("target_bucket", "base", "to", "overwrite", "defaults"), (COPY, MOVE)),
     **dict.fromkeys(("tags", "remove_tags"), (TAG,)),
+    "filter": (DELETE, COPY, MOVE, TAG),
 }
 """The operations that have each option."""
 _OWN_JOBS: Final = "no permission for the caller's own jobs, and an Allow for those of others"
@@ -28,7 +42,7 @@ _OWN_JOBS: Final = "no permission for the caller's own jobs, and an Allow for th
 
 class NewJobShape(Shape):
     """A job on `keys` and on all keys that begin with one of `prefixes`; the empty prefix selects the whole bucket.
-    `rate`: keys per second, 0 for no limit.
+    `rate`: keys per second, 0 for no limit. `filter`: only the objects below the prefixes that a search finds.
 
     For copy and move: `to` replaces `base` at the start of each key, in `target_bucket` (default: the same bucket).
     `overwrite`: replace existing objects. `defaults`: use the encryption, storage class, ACL and lock of the target
@@ -47,6 +61,7 @@ class NewJobShape(Shape):
     defaults: bool = False
     tags: dict[str, str] = Field({}, max_length=50)
     remove_tags: list[str] = Field([], max_length=50)
+    filter: FilterShape | None = None
 
 
 class BucketRestoreShape(Shape):
@@ -185,6 +200,9 @@ def _job_request(body: NewJobShape) -> JobRequest:
     fields: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in body}
     if body.operation in (COPY, MOVE):
         fields["target_bucket"] = body.target_bucket or body.bucket
+    if body.filter is not None and body.keys:
+        raise CommandRefused("InvalidInput", "filter applies only to prefixes, not to single keys")
+    fields["filter"] = {} if body.filter is None else asdict(search_filter(body.filter))
     return JobRequest(**fields)
 
 

@@ -215,7 +215,7 @@ METAVARS: Final[Mapping[str, str]] = {
     "to_prefix": "PREFIX",
     "keys_per_s": "NUMBER",
     **dict.fromkeys(("every", "keep", "lock"), "DURATION"),
-    "metadata": "KEY=VALUE",
+    **dict.fromkeys(("metadata", "has_tag"), "KEY=VALUE"),
     "context": "KEY=VALUE",
     "secret_key_file": "FILE",
     "authorities": "FILE",

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from os.path import commonprefix
 from typing import Any, Final
 
+from app.cli.admin.search_commands import FILTER_HELPS, FILTER_OPTIONS, filter_fields
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, given_fields, key_value_options, number_field
 from app.cli.output import format_table
 
@@ -30,6 +31,8 @@ JOB_ARGUMENTS: Final[Mapping[str, str]] = {
 _JOBS: Final = "/v1/jobs"
 _SELECTING: Final = ("prefix*", "object*")
 _PACING: Final = ("keys_per_s", "detach!")
+_FILTER_HELPS: Final = {name.replace("tag", "has_tag"): text for name, text in FILTER_HELPS.items()}
+_FILTERING: Final = tuple(option.replace("tag", "has_tag") for option in FILTER_OPTIONS)
 _PROBLEMS: Final = ("skipped", "failed")
 
 
@@ -45,7 +48,12 @@ def _selection(given: Arguments) -> dict[str, Any]:
 
 
 def _new_job(operation: str, options: Callable[[Arguments], RequestBody]) -> Callable[[Arguments], RequestBody]:
-    return lambda given: {"operation": operation, "bucket": given["bucket"], **_selection(given), **options(given)}
+    def content(given: Arguments) -> RequestBody:
+        wanted = filter_fields(given, tag_option="has_tag")
+        selected = _selection(given) | ({"filter": wanted} if wanted else {})
+        return {"operation": operation, "bucket": given["bucket"], **selected, **options(given)}
+
+    return content
 
 
 def _destination(given: Arguments) -> RequestBody:
@@ -137,7 +145,14 @@ _FOLLOWING: Final[Mapping[str, Any]] = {
 
 def _starting(text: str, content: Callable[[Arguments], RequestBody], *options: str) -> AdminCommand:
     return AdminCommand(
-        text, "POST", _JOBS, ("bucket",), (*_SELECTING, "all!", *options, *_PACING), content, **_FOLLOWING
+        text,
+        "POST",
+        _JOBS,
+        ("bucket",),
+        (*_SELECTING, "all!", *options, *_PACING),
+        content,
+        helps=_FILTER_HELPS,
+        **_FOLLOWING,
     )
 
 
@@ -145,17 +160,17 @@ def _deletion(given: Arguments) -> RequestBody:
     return {"operation": "delete-versions"} if given.get("all_versions") else {}
 
 
-_TRANSFERRING: Final = ("to_bucket", "to_prefix", "overwrite!", "defaults!")
+_TRANSFERRING: Final = ("to_bucket", "to_prefix", "overwrite!", "defaults!", *_FILTERING)
 _RESTORING: Final = (*_SELECTING, "delete_newer!", "dry_run!", *_PACING)
 _RESTORE: Final = "/v1/buckets/{bucket}/restore"
 _ONE: Final[Mapping[str, Any]] = {"names": ("job",), "check": _require_job}
 
 JOB_COMMANDS: Final[Mapping[str, AdminCommand]] = {
-    "delete": _starting("delete many objects", _new_job("delete", _deletion), "all_versions!"),
+    "delete": _starting("delete many objects", _new_job("delete", _deletion), "all_versions!", *_FILTERING),
     "undelete": _starting("remove the delete markers that hide objects", _new_job("undelete", given_fields())),
     "copy": _starting("copy many objects", _new_job("copy", _destination), *_TRANSFERRING),
     "move": _starting("move many objects", _new_job("move", _destination), *_TRANSFERRING),
-    "tag": _starting("set or remove tags of many objects", _new_job("tag", _tags), "tag*", "untag*"),
+    "tag": _starting("set or remove tags of many objects", _new_job("tag", _tags), "tag*", "untag*", *_FILTERING),
     "list": AdminCommand(
         "list your jobs, or all jobs that you may administer",
         "GET",

@@ -34,7 +34,7 @@ _SUMS: Final = ("objects", "bytes", "noncurrent_versions", "noncurrent_bytes")
 _MIGRATING: Final = "the bucket is being migrated, so objects that are only at the source are missing from the result"
 
 
-def filter_fields(given: Arguments) -> RequestBody:
+def filter_fields(given: Arguments, tag_option: str = "tag") -> RequestBody:
     """The filter of the options in FILTER_OPTIONS; empty without any. Raises ValueError."""
     if given.get("name") and given.get("iname"):
         raise ValueError("--name and --iname cannot be combined")
@@ -47,7 +47,7 @@ def filter_fields(given: Arguments) -> RequestBody:
         "older_than": ("modified_before", _moment),
         "storage_class": ("storage_class", str),
         "content_type": ("content_type", str),
-        "tag": ("tags", _pairs),
+        tag_option: ("tags", _pairs),
         "metadata": ("metadata", _pairs),
     }
     fields: dict[str, object] = {"ignore_case": True} if given.get("iname") else {}

@@ -39,7 +39,7 @@ class Plan(NamedTuple):
     source: KeySource
     operation: Operation
     inspect: Callable[[Item], None] = lambda item: None
-    nothing: str = "No object matches the given keys and prefixes."
+    nothing: str = "No object matches the given keys, prefixes and filter."
 
 
 def require_older(version: Version, job: JobDefinition, now_ms: int, subject: str = "The object") -> None:

@@ -1,6 +1,9 @@
 """Combines the source of keys and the operation of each kind of job."""
 
+from functools import partial
+
 from app.core.errors import LaterRelease, Missing
+from app.core.search import SearchFilter
 from app.core.snapshot_model import Snapshot, SnapshotDeleted
 from app.services.jobs.operations import Deletion, Plan, Tagging, Undeletion
 from app.services.jobs.records import CLONE, COPY, DELETE, DELETE_VERSIONS, MOVE, RESTORE, TAG, UNDELETE, JobDefinition
@@ -14,18 +17,19 @@ def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
     request, store = job.request, services.store
     selection = Selection(request.keys, request.prefixes)
     scans = BucketScans(store, services.guard, request.bucket, job.bucket_id)
+    objects = partial(scans.matches, SearchFilter(**request.filter)) if request.filter else scans.objects
     if request.operation in (DELETE, DELETE_VERSIONS):
-        scan = scans.objects if request.operation == DELETE else scans.versions
+        scan = objects if request.operation == DELETE else scans.versions
         return Plan(SelectedKeys(selection, scan), Deletion(job, services.deleter))
     if request.operation == UNDELETE:
         undeletion = Undeletion(job, store, services.deleter)
         return Plan(SelectedKeys(selection, scans.deleted), undeletion, nothing="None of the selected keys is deleted.")
     if request.operation == TAG:
-        return Plan(SelectedKeys(selection, scans.objects), Tagging(job, store, services.guard))
+        return Plan(SelectedKeys(selection, objects), Tagging(job, store, services.guard))
     if request.operation in (COPY, MOVE):
         selection = transfer_selection(request)
         transfer = Transfer(job, services, selection)
-        return Plan(SelectedKeys(selection, scans.objects), transfer, transfer.inspect)
+        return Plan(SelectedKeys(selection, objects), transfer, transfer.inspect)
     if request.operation not in (RESTORE, CLONE):
         raise LaterRelease(f"this release does not know the operation {request.operation}")
     snapshots = RestoreSnapshots(_snapshot(services, job.snapshot_id), _snapshot(services, job.undo_snapshot_id))

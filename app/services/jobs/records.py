@@ -78,7 +78,7 @@ class JobRequest:
     Copies: `to` replaces `base` at the start of each key. `overwrite`: existing objects are replaced. `defaults`:
     encryption, storage class, ACL and lock are those of `target_bucket` instead of the source's.
     Restores: from `snapshot`, or else to the time `at_ms`. `delete_newer`: keys that did not exist then are deleted.
-    `rate`: keys per second, 0 for no limit.
+    `rate`: keys per second, 0 for no limit. `filter`: the fields of a SearchFilter, which narrows the prefixes.
     """
 
     operation: str
@@ -97,6 +97,7 @@ class JobRequest:
     at_ms: int = 0
     delete_newer: bool = False
     dry_run: bool = False
+    filter: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

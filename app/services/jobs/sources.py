@@ -8,10 +8,12 @@ from typing import NamedTuple, Protocol
 from app.core.errors import S3Error
 from app.core.model import Bucket, Version
 from app.core.s3.listing import end_of_prefix
+from app.core.search import SearchFilter
 from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import Authorizer
 from app.services.context import RequestContext
 from app.services.jobs.records import JobFailed, Position
+from app.services.search import ScanLimits, Search, SearchQuery
 
 
 class Item(NamedTuple):
@@ -139,6 +141,18 @@ class BucketScans:
         bucket = self._authorize(call, "s3:ListBucket", keys)
         found = self._store.currents_scan(bucket.bucket_id, keys.start, True, keys.stop, limit)
         return Page([Item(each.key) for each in found], after_key(found[-1].key) if len(found) == limit else None)
+
+    def matches(self, wanted: SearchFilter, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+        """The keys that a search of the range's prefix finds."""
+        self._authorize(call, "s3:ListBucket", keys)
+        search = Search(self._store.scans(), self._guard, float, ScanLimits(seconds=0))  # one window at a time
+        hits, progress = search.find(call, SearchQuery(self._name, keys.prefix or b"", wanted, limit=limit), keys.start)
+        if progress.migrating:
+            raise JobFailed("A filter cannot be used while the bucket is being migrated: it would miss objects.")
+        following = progress.cursor if progress.cursor is not None and progress.cursor in keys else None
+        return Page(
+            [Item(hit.key) for hit in hits if hit.key in keys], None if following is None else Position(following)
+        )
 
     def versions(self, call: RequestContext, keys: KeyRange, seq: int, limit: int) -> Page:
         """Every version and delete marker."""

@@ -17,10 +17,20 @@ def test_overlapping_keys_and_prefixes_select_each_object_once(zapfs):
     assert (status.total, status.counts, list(zapfs.contents())) == (5, {"deleted": 5}, ["a0", "ab", "bb"])
 
 
+@pytest.mark.parametrize("rate", [0, 2])
+def test_a_filter_narrows_the_prefixes(zapfs, rate):
+    zapfs.fill("a/1.log", "a/2.txt", "a/old/3.log", "a/z/4.log", "a/z/5.log", "a/z/6.log", "b/7.log")
+    logs = {"prefixes": ("a/",), "filter": {"name": "*.log"}, "rate": rate}
+    moved = zapfs.run("move", target_bucket="bucket", base="a/", to="a/old/", **logs)
+    assert (moved.state, moved.counts) == ("succeeded", {"moved": 4})
+    assert zapfs.run("delete", **logs).counts == {"deleted": 5}
+    assert list(zapfs.contents()) == ["a/2.txt", "b/7.log"]
+
+
 def test_a_prefix_that_matches_nothing_fails_the_job(zapfs):
     zapfs.fill("a/1")
     status = zapfs.run("delete", prefixes=("b/",))
-    assert (status.state, status.error) == ("failed", "No object matches the given keys and prefixes.")
+    assert (status.state, status.error) == ("failed", "No object matches the given keys, prefixes and filter.")
 
 
 @pytest.mark.parametrize("options", [{"operation": "delete"}, {"operation": "tag", "tags": {"a": "b"}}])
