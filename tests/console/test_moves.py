@@ -9,6 +9,7 @@ import pytest
 
 from app.api.admin.console.objects import copies
 from app.api.admin.console.visit import ApiError
+from app.cli.admin.client import AdminClient, AdminCredentials
 from app.core.s3.inheritance import CONSOLE_MOVE, Rule
 from tests.support.console_user import Person, user_with_policy
 
@@ -103,7 +104,7 @@ def test_every_attribute_is_kept(person, s3, new_bucket, operation):
         target = new_bucket("b", ObjectLockEnabledForBucket=True)
         page = person.fill(f"{bucket}/copy/start", prefix="", key="k", to="k", bucket=target, do=operation)
         assert list(contents(s3, bucket)) == ([] if operation == "move" else ["k"])
-    assert "done=" in page.url, page.text
+    assert "done=" in page.url or "Job completed." in page.text, page.text
     assert attributes(s3, target) == expected
 
 
@@ -149,17 +150,13 @@ def test_move_is_refused_if_the_user_may_not_read_an_attribute(server, s3, new_b
     assert (list(contents(s3, bucket)), list(contents(s3, target))) == (["acl", "hold", "retention"], ["plain"])
 
 
-def test_source_is_kept_if_the_response_to_the_copy_is_cut_off():
-    methods = []
-
+def test_copy_fails_if_its_response_is_cut_off():
     def send_to_s3(method, target, headers=None, body=b""):
-        methods.append(method)
         found = {"content-length": "1", "etag": "e", "x-zapfs-attributes": "none"}
         return SimpleNamespace(headers=found, read=lambda: b"  ", close=lambda: None)
 
     with pytest.raises(ApiError, match="before the copy was confirmed"):
-        copies.move_object(SimpleNamespace(send_to_s3=send_to_s3), ("a", "k"), "e", ("b", "k"), {})
-    assert "DELETE" not in methods
+        copies.copy_object(SimpleNamespace(send_to_s3=send_to_s3), ("a", "k", ""), ("b", "k"))
 
 
 @pytest.mark.parametrize("action", ["move", "copy"])
@@ -175,7 +172,7 @@ def test_source_is_kept_if_the_response_to_the_copy_is_cut_off():
 def test_destination_within_the_selection_is_refused(person, s3, new_bucket, keys, form, action):
     bucket = new_bucket()
     before = put(s3, bucket, *keys)
-    assert "part of the selection" in person.fill(f"{bucket}/copy/start", **form, do=action, replace="on").text
+    assert "which is also selected" in person.fill(f"{bucket}/copy/start", **form, do=action, replace="on").text
     assert contents(s3, bucket) == before
 
 
@@ -241,4 +238,19 @@ def test_an_unreadable_object_has_a_page_and_is_not_counted_as_moved(server, s3,
     assert (page.status_code, old in page.text, "retired is disabled" in page.text) == (200, True, True)
     assert 'value="retired"' not in person.get(f"buckets/{bucket}/settings/encryption").text
     page = person.fill(f"{bucket}/copy/start", prefix="", key="k", to="other", do="move")
-    assert re.findall(r">(\d+ (?:succeeded|failed))<", page.text) == ["0 succeeded", "1 failed"]
+    assert re.findall(r">(\d+ (?:of 1 succeeded|failed))<", page.text) == ["0 of 1 succeeded", "1 failed"]
+
+
+def test_running_job_is_shown_only_to_its_submitter_who_can_stop_it(server, person, s3, new_bucket):
+    bucket = new_bucket()
+    keys = user_with_policy(server, "deleter", {"Action": "s3:*", "Resource": "*"})
+    admin = AdminClient(server.console, AdminCredentials(keys.access_key, keys.secret_key), "us-east-1")
+    slow = {"operation": "delete", "bucket": bucket, "keys": [str(number) for number in range(5_000)], "rate": 1}
+    address = f"buckets/{bucket}/job?id={admin.request('POST', '/v1/jobs', slow)['id']}"
+    submitter = Person(server, keys)
+    assert address in submitter.get(f"buckets/{bucket}").text
+    assert address not in person.get(f"buckets/{bucket}").text
+    assert person.get(address).status_code == 404
+    assert submitter.get(address, headers={"accept": "application/json"}).json()["ended"] is False
+    assert "The job was stopped." in submitter.fill(address.removeprefix("buckets/").replace("job?", "job/stop?")).text
+    assert address not in submitter.get(f"buckets/{bucket}").text

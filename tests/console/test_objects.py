@@ -204,7 +204,7 @@ def test_a_version_is_made_current_again(person: Person, s3, bucket: str):
 def test_folders_are_renamed_and_copied_without_replacing_what_is_there(person: Person, s3, bucket: str):
     put(s3, bucket, "old/a", "old/b", "new/b")
     moved = person.fill(f"{bucket}/copy/start", prefix="", folder="old/", to="new", do="move")
-    assert "An object with this key already exists." in moved.text
+    assert "The destination already exists." in moved.text
     assert keys_in(s3, bucket) == ["new/a", "new/b", "old/b"]
     person.fill(f"{bucket}/copy/start", prefix="", folder="old/", to="new/", do="move", replace="on")
     assert keys_in(s3, bucket) == ["new/a", "new/b"]

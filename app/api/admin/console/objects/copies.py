@@ -1,4 +1,4 @@
-"""Copies, moves or deletes one object of any size through S3."""
+"""Copies or deletes one object of any size through S3."""
 
 import re
 from base64 import b64decode
@@ -94,22 +94,17 @@ def ask_s3(visit: Visit, method: str, target: str, headers: Mapping[str, str] | 
 
 
 def copy_object(
-    visit: Visit,
-    source: tuple[str, str, str],
-    target: tuple[str, str],
-    headers: Mapping[str, str] | None = None,
-    *,
-    defaults: bool = False,
+    visit: Visit, source: tuple[str, str, str], target: tuple[str, str], headers: Mapping[str, str] | None = None
 ) -> None:
     """Copy (bucket, key, version) to (bucket, key) with all its attributes; returns only when S3 confirmed the copy.
 
-    `headers`: conditions, or new metadata with x-amz-metadata-directive. `defaults`: encryption, storage class, ACL and
-    lock are those of the destination bucket. Raises ApiError, also if an attribute cannot be kept.
+    `headers`: conditions, or new metadata with x-amz-metadata-directive. Raises ApiError, also if an attribute
+    cannot be kept.
     """
     bucket, key, version = source
     found = headers_of(visit, *source)
     acl = target_of(bucket, key, "acl", versionId=version)
-    kept = {} if defaults else kept_headers(found, lambda: ask_s3(visit, "GET", acl))
+    kept = kept_headers(found, lambda: ask_s3(visit, "GET", acl))
     name = quote(f"{bucket}/{key}", safe="/~") + (f"?versionId={version}" if version else "")
     asked = {"x-amz-copy-source": name, "x-amz-copy-source-if-match": found.get("etag", ""), **kept, **(headers or {})}
     if REDIRECT in found:
@@ -129,24 +124,6 @@ def _confirmed(result: Any) -> None:
     """S3 sends the status of long work before its end, so only the result document proves success."""
     if result is None:
         raise ApiError(502, "IncompleteResponse", say("objects.copying.unconfirmed"))
-
-
-def move_object(
-    visit: Visit,
-    source: tuple[str, str],
-    etag: str,
-    target: tuple[str, str],
-    headers: Mapping[str, str],
-    *,
-    defaults: bool = False,
-) -> None:
-    """Copy (bucket, key) to another bucket, then delete it. If somebody writes it meanwhile, both stay."""
-    copy_object(visit, (*source, ""), target, {**headers, "x-amz-copy-source-if-match": etag}, defaults=defaults)
-    try:
-        ask_s3(visit, "DELETE", target_of(*source), {"if-match": etag})
-    except ApiError as error:
-        reason = say("objects.copying.not_deleted", reason=error.message)
-        raise ApiError(409, error.code, say("objects.copying.changed") if error.status == 412 else reason) from None
 
 
 def _copy_parts(
@@ -205,12 +182,6 @@ def complete_upload(
     )
     document = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
     _confirmed(ask_s3(visit, "POST", target_of(*target, uploadId=upload), headers, document))
-
-
-def rename_object(visit: Visit, bucket: str, key: str, new_key: str, replace: bool) -> None:
-    """Give an object another key of its bucket, in one step."""
-    headers = {"x-amz-rename-source": quote(key, safe="~")} | ({} if replace else {"if-none-match": "*"})
-    ask_s3(visit, "PUT", target_of(bucket, new_key, "renameObject"), headers)
 
 
 def delete_each(visit: Visit, bucket: str, objects: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:

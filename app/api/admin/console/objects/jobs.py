@@ -1,119 +1,109 @@
-"""Background jobs that delete, copy or move many objects.
+"""The durable jobs of the admin API (docs/jobs.md) that delete, copy or move objects, as the console shows them."""
 
-A job runs in this process with the credentials of the user who started it. It stops when the process exits or the
-user's session ends. Completed changes are not rolled back.
-"""
-
-from collections import OrderedDict
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
-from secrets import token_urlsafe
-from typing import Any, Final
-
-import gevent
-from gevent.event import Event
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, urlencode
 
 from app.api.admin.console.texts import say
 from app.api.admin.console.visit import ApiError, Visit
-from app.core.errors import CommandRefused, S3Error, StoreError
+from app.core.errors import Unavailable
 
-_RUNNING_MAX: Final = 16  # in one process
-_RUNNING_OF_ONE_MAX: Final = 4  # of one person
-_KEPT_MAX: Final = 200  # with those that have ended
-_FAILURES_TOLD_MAX: Final = 100
-_PATIENCE_SECONDS: Final = 0.8  # small jobs end before the page is sent
+_PATIENCE_SECONDS: Final = 2  # small jobs end before the page is sent
+_OPERATIONS: Final = {
+    "delete": "delete",
+    "erase": "delete-versions",
+    "undelete": "undelete",
+    "copy": "copy",
+    "move": "move",
+}
+"""By the console's names of actions."""
+_ACTIONS: Final = {operation: action for action, operation in _OPERATIONS.items()}
+_NOT_DONE: Final = ("skipped", "failed")
 
 
-@dataclass(slots=True, eq=False)
-class Job:
+class Job(NamedTuple):
     """`action`: its texts are objects.jobs.<action>. `total`: objects to do, 0 if unknown. `done` counts those that
-    failed too. `error`: why it ended before all was done."""
+    failed too. `failures`: the first (key, reason). `error`: why it ended before all was done, or is waiting."""
 
     id: str
-    owner: str
     bucket: str
     action: str
-    total: int = 0
-    done: int = 0
-    failed: int = 0
-    failures: list[tuple[str, str]] = field(default_factory=list)
-    error: str = ""
-    stopping: bool = False
-    ended: Event = field(default_factory=Event)
+    total: int
+    done: int
+    failed: int
+    failures: Sequence[tuple[str, str]]
+    error: str
+    stopping: bool
+    ended: bool
+
+    @classmethod
+    def of(cls, job: Mapping[str, Any]) -> "Job":
+        """From the JSON of the admin API."""
+        return cls(
+            job["id"],
+            job["bucket"],
+            _ACTIONS[job["operation"]],
+            job["total"] or 0,
+            job["processed"],
+            sum(job["counts"].get(outcome, 0) for outcome in _NOT_DONE),
+            [(each["key"], each["reason"]) for each in job.get("problems", ())],
+            say("objects.jobs.stopped") if job["state"] == "cancelled" else job["error"],
+            job["cancelling"],
+            bool(job["finished"]),
+        )
 
     @property
     def succeeded(self) -> int:
         """The objects that were done without a failure."""
         return self.done - self.failed
 
-    def count(self, done: int, failures: Sequence[tuple[str, str]] = ()) -> None:
-        """Add to what was done; raises Stopped when the person does not want the rest. `failures`: (key, reason)."""
-        self.done += done
-        self.failed += len(failures)
-        self.failures += failures[: _FAILURES_TOLD_MAX - len(self.failures)]
-        if self.stopping:
-            raise Stopped
-
     def told(self) -> dict[str, Any]:
         """What scripts show."""
-        return {
-            "done": self.done,
-            "total": self.total,
-            "failed": self.failed,
-            "ended": self.ended.is_set(),
-        }
+        return {"done": self.done, "total": self.total, "failed": self.failed, "ended": self.ended}
 
 
-class Stopped(Exception):
-    """The person stopped a job."""
-
-
-_jobs: OrderedDict[str, Job] = OrderedDict()
-
-
-def start(visit: Visit, bucket: str, action: str, work: Callable[[Job], None], total: int = 0) -> Job:
-    """Start a job, and wait a moment for its end. Raises ApiError when too many run."""
-    owner = _owner(visit)
-    running = [job for job in _jobs.values() if not job.ended.is_set()]
-    if len(running) >= _RUNNING_MAX or sum(job.owner == owner for job in running) >= _RUNNING_OF_ONE_MAX:
-        raise ApiError(429, "TooManyJobs", say("objects.jobs.too_many"))
-    job = Job(token_urlsafe(9), owner, bucket, action, total)
-    _jobs[job.id] = job
-    while len(_jobs) > _KEPT_MAX:
-        del _jobs[next(old for old, each in _jobs.items() if each.ended.is_set())]
-    gevent.spawn(_run, job, work).join(_PATIENCE_SECONDS)
-    return job
+def start(visit: Visit, action: str, request: Mapping[str, Any]) -> Job:
+    """Submit a job, and wait a moment for its end. Raises ApiError, Unavailable."""
+    job = visit.admin("POST", "/v1/jobs", {"operation": _OPERATIONS[action], **request})
+    try:
+        return Job.of(visit.admin("GET", f"{_path(job['id'])}?wait={_PATIENCE_SECONDS}"))
+    except (ApiError, Unavailable):
+        return Job.of(job)  # it runs all the same, so an error page would invite a second one
 
 
 def find(visit: Visit, bucket: str, job_id: str) -> Job:
-    """A job of the person. Raises ApiError."""
-    job = _jobs.get(job_id)
-    if job is None or job.owner != _owner(visit) or job.bucket != bucket:
+    """A job of the user. Raises ApiError, Unavailable."""
+    try:
+        job = visit.admin("GET", _path(job_id)) if job_id.isalnum() else None
+    except ApiError as error:
+        if error.code != "NoSuchEntity":
+            raise
+        job = None
+    if job is None or not _is_shown(visit, bucket, job):
         raise ApiError(404, "NoSuchJob", say("objects.jobs.missing"))
-    return job
+    return Job.of(job)
+
+
+def stop(visit: Visit, job: Job) -> None:
+    """Cancel a job, unless it has ended. Raises ApiError, Unavailable."""
+    if not job.ended:
+        visit.admin("POST", f"{_path(job.id)}/cancel")
 
 
 def running(visit: Visit, bucket: str) -> list[Job]:
-    """The person's jobs in a bucket that have not ended."""
-    owner = _owner(visit)
-    return [job for job in _jobs.values() if job.owner == owner and job.bucket == bucket and not job.ended.is_set()]
-
-
-def _owner(visit: Visit) -> str:
-    return visit.caller.identity.arn
-
-
-def _run(job: Job, work: Callable[[Job], None]) -> None:
-    reason = say("site.bug")  # of any exception that is not named here
+    """The user's jobs in a bucket that have not ended. They are only a notice on the list of objects, which must also
+    work for users whose policies deny the admin API, and with gateways of an older release."""
     try:
-        work(job)
-        reason = ""
-    except Stopped:
-        reason = say("objects.jobs.stopped")
-    except (ApiError, S3Error, CommandRefused) as error:
-        reason = error.message or error.code
-    except StoreError as error:
-        reason = str(error)
-    finally:
-        job.error = reason
-        job.ended.set()
+        found = visit.admin_all(f"/v1/jobs?{urlencode({'bucket': bucket, 'unfinished': 'true'})}")["jobs"]
+    except (ApiError, Unavailable):
+        return []
+    return [Job.of(job) for job in found if _is_shown(visit, bucket, job)]
+
+
+def _path(job_id: str) -> str:
+    return f"/v1/jobs/{quote(job_id, safe='')}"
+
+
+def _is_shown(visit: Visit, bucket: str, job: Mapping[str, Any]) -> bool:
+    """Administrators also get the jobs of other users, and there are operations without a page."""
+    return (job["submitter"], job["bucket"]) == (visit.caller.identity.arn, bucket) and job["operation"] in _ACTIONS

@@ -15,7 +15,6 @@ async function count() {
   const versions = form.elements.erase?.checked;
   let objects = Number(form.dataset.objects);
   let bytes = Number(form.dataset.bytes);
-  form.elements.total.value = "";
   for (const folder of folders) {
     let mark = "";
     do {
@@ -29,7 +28,6 @@ async function count() {
     } while (mark);
   }
   show(versions ? texts.counted_versions : texts.counted, objects, bytes);
-  form.elements.total.value = objects;
 }
 
 function show(text, objects, bytes) {
