@@ -134,7 +134,7 @@ def test_changes_in_the_console_are_audited_without_any_setting(server, s3):
     person = Person(server)
     s3.put_object(Bucket="limited-hidden", Key="doomed")
     person.fill("limited-hidden/delete/start", prefix="", key="doomed")
-    wait_until(lambda: "DeleteObjects" in person.get("live/audit?resource=limited-hidden").text)
+    wait_until(lambda: "limited-hidden/jobs/delete" in person.get("live/audit?resource=limited-hidden").text)
 
 
 def test_names_that_differ_in_spaces_look_different():

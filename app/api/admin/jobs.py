@@ -160,6 +160,7 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
     wait = {"wait": f"seconds to wait for the job to finish, at most {_WAIT_SECONDS_MAX}"}
     own: dict[str, Any] = {"s3_permissions": _OWN_JOBS}
     creating: dict[str, Any] = {"body": NewJobShape, "response": JobShape, "status": 201, "s3_permissions": per_key}
+    creating["resource"] = _job_resource
     return [
         Endpoint("POST", "/jobs", "CreateJob", "Delete, undelete, copy, move or tag many objects.", create, **creating),
         Endpoint("GET", "/jobs", "ListJobs", "List jobs.", listed, response=JobsShape, query=filters, **own),
@@ -169,6 +170,11 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
         Endpoint("POST", "/jobs/{job}/cancel", "CancelJob", "Stop a job.", cancel, response=JobShape, **own),
         *_restore_endpoints(jobs),
     ]
+
+
+def _job_resource(_: str, __: Mapping[str, str], body: Any) -> str:
+    """It tells the reader of the audit log which bucket was changed, and how."""
+    return "*" if body is None else f"arn:aws:zapfs:::buckets/{body.bucket}/jobs/{body.operation}"
 
 
 def _restore_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
