@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
 
-from app.core.errors import Corrupt, LaterRelease
+from app.core.errors import Corrupt, LaterRelease, S3Error
 from app.core.snapshot_rules import snapshot_arn
 
 QUEUE: Final = "jobs"
@@ -41,12 +41,19 @@ class JobFailed(Exception):
     """The job cannot continue. The text is for its submitter."""
 
 
-class KeySkipped(Exception):
-    """A key is left as it is, because it is not what the job expected. The text is for the submitter."""
+class KeySkipped(S3Error):
+    """A key is left as it is, because it is not what the job expected. The message is for the submitter. As an S3Error
+    from a check, it tells the writer that nothing was committed."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__("PreconditionFailed", message)
 
 
-class AlreadyDone(Exception):
+class AlreadyDone(S3Error):
     """A key has the requested state already, as after an interrupted attempt."""
+
+    def __init__(self) -> None:
+        super().__init__("PreconditionFailed")
 
 
 @dataclass(frozen=True, slots=True)

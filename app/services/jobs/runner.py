@@ -29,15 +29,18 @@ from app.core.errors import (
     Unavailable,
 )
 from app.core.snapshot_model import SnapshotDeleted
+from app.services.background.pauses import read_pause
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.jobs.operations import Plan
 from app.services.jobs.plans import clean_up, plan_job
 from app.services.jobs.queue import JobQueue, QueuedJob
 from app.services.jobs.records import (
     CANCELLED,
+    CLONE,
     FAILED,
     INCOMPLETE,
     NO_CHANGE,
+    RESTORE,
     RUNNING,
     SKIPPED,
     SUCCEEDED,
@@ -57,7 +60,7 @@ PAGE_KEYS: Final = 500  # between two saves
 REPORTED_KEYS_MAX: Final = 100  # of a job's problems, and of the changes of a dry run
 RETRY_MS: Final = 5_000  # while a store is unavailable or full
 _RUNNING_MAX: Final = 4  # jobs of one process
-_KEYS_AT_ONCE: Final = 64  # of one job; they share group commits, as those of DeleteObjects do
+_KEYS_AT_ONCE: Final = 128  # of one job; they share group commits
 _TURN_MS: Final = 10_000  # after which a job lets waiting ones run
 _RENEW_SECONDS: Final = 2.0  # during a slow page; a cancellation is noticed then
 _ATTEMPTS_MAX: Final = 3  # of a key that is changed concurrently, or whose data cannot be read
@@ -190,6 +193,7 @@ class _Attempt:
             clean_up(self._runner.services, self._job_id, self._job)
             self._status = replace(self._status, interrupted=False)
         self._await_control_state()
+        self._require_unpaused()
         plan = plan_job(self._runner.services, self._job)
         while not self._status.cancelling:
             if not self._status.counted:
@@ -207,6 +211,17 @@ class _Attempt:
         is_behind = self._runner.state().version < self._job.submitter.version
         if is_behind and self._now_ms() < self._job.created_ms + _STATE_WAIT_MS:
             raise Unavailable("this node has not received the latest control state yet")
+
+    def _require_unpaused(self) -> None:
+        """Restoring a database pauses lifecycle rules. A job that it brings back may have been cancelled since, or be
+        the accident itself. Restores and clones destroy nothing."""
+        pause = read_pause(self._runner.services.store)
+        is_overtaken = pause is not None and pause.lifecycle and self._job.created_ms < pause.since_ms
+        if is_overtaken and self._job.request.operation not in (RESTORE, CLONE):
+            raise JobFailed(
+                "Deletions were paused after the job was submitted, as after restoring a backup (zapfs admin gc "
+                "status). Submit the job again if it is still needed."
+            )
 
     def _finish(self, state: str, error: str = "") -> None:
         self._save(replace(self._status, state=state, error=error, holder="", finished_ms=self._now_ms()))
@@ -292,7 +307,7 @@ class _Attempt:
             try:
                 return plan.operation.apply(self._call(), item), ""
             except KeySkipped as skipped:
-                return SKIPPED, _reason(skipped)
+                return SKIPPED, skipped.message[:_REASON_CHARS_MAX]
             except SnapshotDeleted:
                 raise
             except S3Error as error:

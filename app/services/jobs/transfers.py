@@ -99,7 +99,7 @@ class Transfer:
         try:
             self._destination(item.key)
         except KeySkipped as overlap:
-            raise JobFailed(f"{overlap} Nothing was changed.") from None
+            raise JobFailed(f"{overlap.message} Nothing was changed.") from None
 
     def _destination(self, key: bytes) -> bytes:
         destination = self._to + key[len(self._base) :]
