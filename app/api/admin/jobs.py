@@ -117,7 +117,7 @@ class JobSummaryShape(Shape):
     error: str
 
 
-class JobShape(JobSummaryShape):
+class JobReportShape(JobSummaryShape):
     """A job with its report. `problems`: the first 100 keys that were skipped or failed. `changes`: the first 100
     changes of a dry run."""
 
@@ -135,7 +135,7 @@ class JobsShape(Shape):
 def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
     """Nodes with the metadata database serve them. `jobs()` loads the service."""
 
-    def create(request: AdminRequest) -> JobShape:
+    def create(request: AdminRequest) -> JobReportShape:
         return _shape(jobs().submit(request.call, _job_request(request.body)))
 
     def listed(request: AdminRequest) -> JobsShape:
@@ -145,10 +145,10 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
         found = [job for job in found if query.get("bucket", "") in ("", job.bucket, job.target_bucket)]
         return JobsShape(jobs=[JobSummaryShape(**_summary(job)) for job in found], next=following)
 
-    def get(request: AdminRequest) -> JobShape:
+    def get(request: AdminRequest) -> JobReportShape:
         return _shape(jobs().get(request.call, request.path_parameters["job"], _wait_s(request.query)))
 
-    def cancel(request: AdminRequest) -> JobShape:
+    def cancel(request: AdminRequest) -> JobReportShape:
         return _shape(jobs().cancel(request.call, request.path_parameters["job"]))
 
     per_key = "the S3 permissions of the same requests for each key"
@@ -159,15 +159,20 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
     }
     wait = {"wait": f"seconds to wait for the job to finish, at most {_WAIT_SECONDS_MAX}"}
     own: dict[str, Any] = {"s3_permissions": _OWN_JOBS}
-    creating: dict[str, Any] = {"body": NewJobShape, "response": JobShape, "status": 201, "s3_permissions": per_key}
+    creating: dict[str, Any] = {
+        "body": NewJobShape,
+        "response": JobReportShape,
+        "status": 201,
+        "s3_permissions": per_key,
+    }
     creating["resource"] = _job_resource
     return [
         Endpoint("POST", "/jobs", "CreateJob", "Delete, undelete, copy, move or tag many objects.", create, **creating),
         Endpoint("GET", "/jobs", "ListJobs", "List jobs.", listed, response=JobsShape, query=filters, **own),
         Endpoint(
-            "GET", "/jobs/{job}", "GetJob", "Get a job and its report.", get, response=JobShape, query=wait, **own
+            "GET", "/jobs/{job}", "GetJob", "Get a job and its report.", get, response=JobReportShape, query=wait, **own
         ),
-        Endpoint("POST", "/jobs/{job}/cancel", "CancelJob", "Stop a job.", cancel, response=JobShape, **own),
+        Endpoint("POST", "/jobs/{job}/cancel", "CancelJob", "Stop a job.", cancel, response=JobReportShape, **own),
         *_restore_endpoints(jobs),
     ]
 
@@ -178,17 +183,17 @@ def _job_resource(_: str, __: Mapping[str, str], body: Any) -> str:
 
 
 def _restore_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
-    def restore(request: AdminRequest) -> JobShape:
+    def restore(request: AdminRequest) -> JobReportShape:
         return _shape(jobs().submit(request.call, _restore_request(request.path_parameters["bucket"], request.body)))
 
-    def clone(request: AdminRequest) -> JobShape:
+    def clone(request: AdminRequest) -> JobReportShape:
         bucket, options = request.path_parameters["bucket"], request.body.model_dump()
         return _shape(jobs().submit(request.call, JobRequest(CLONE, bucket, prefixes=("",), **options)))
 
     def resource(_: str, path_parameters: Mapping[str, str], body: Any) -> str:
         return restore_arn(path_parameters["bucket"], "" if body is None else body.snapshot)
 
-    common: dict[str, Any] = {"response": JobShape, "status": 201, "resource": resource}
+    common: dict[str, Any] = {"response": JobReportShape, "status": 201, "resource": resource}
     restoring = "Start a job that restores objects from a snapshot or to a point in time."
     cloning = "Start a job that clones a snapshot into a new bucket."
     return [
@@ -272,8 +277,8 @@ def _summary(job: JobStatus) -> dict[str, Any]:
     }
 
 
-def _shape(job: JobStatus) -> JobShape:
-    return JobShape(**_summary(job), problems=_outcomes(job.problems), changes=_outcomes(job.changes))
+def _shape(job: JobStatus) -> JobReportShape:
+    return JobReportShape(**_summary(job), problems=_outcomes(job.problems), changes=_outcomes(job.changes))
 
 
 def _outcomes(reports: tuple[KeyReport, ...]) -> list[KeyOutcomeShape]:

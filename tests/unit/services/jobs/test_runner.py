@@ -184,7 +184,9 @@ def test_a_job_of_a_later_release_is_left_to_other_nodes(zapfs):
     before = zapfs.fill("k")
     job_id = zapfs.submit("delete")
     definition = zapfs.store.tasks_scan(QUEUE, b"", 1)[0]
-    zapfs.store.tasks_put(QUEUE, [Task(*definition[:2], definition.body.replace(b'"rate"', b'"later_option":"x","rate"'))])
+    zapfs.store.tasks_put(
+        QUEUE, [Task(*definition[:2], definition.body.replace(b'"rate"', b'"later_option":"x","rate"'))]
+    )
     zapfs.runner.run(job_id)
     assert (zapfs.queue.status(job_id).is_finished, zapfs.contents()) == (False, before)
 
