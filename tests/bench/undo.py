@@ -271,9 +271,7 @@ class Drill:
             self.clear()
         with step("fsck"):
             self.server.stop()
-            checked = self.server.launch_raw(
-                ["fsck", "--data-dir", str(self.server.data_dir), *self.server.arguments], STEP_SECONDS_MAX
-            )
+            checked = self.server.launch_raw(["fsck", "--data-dir", str(self.server.data_dir)], STEP_SECONDS_MAX)
             require(checked.returncode == 0, f"fsck: {checked.stdout}{checked.stderr}")
         return results
 
@@ -297,10 +295,10 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if options.objects < 20:
         parser.error("--objects must be at least 20")
-    database = ["--metadata-url", options.metadata_url] if options.metadata_url else []
+    database = {"ZAPFS_METADATA_URL": options.metadata_url} if options.metadata_url else {}
     with (
         temporary_directory() as directory,
-        Server(directory / "data", options.workers, dev=True, arguments=database) as server,
+        Server(directory / "data", options.workers, dev=True, environment=database) as server,
     ):
         try:
             results = Drill(server, directory, options).run()
