@@ -10,6 +10,7 @@ PASSED_THROUGH = {
         config_get config_put config_delete""",
     "never decides what is read from the source": "bucket_get_cached",
     "usage counts local data": "bucket_usage owner_usage bucket_recount",
+    "a search reports that it covers only local objects": "scans",
     "multipart uploads are local": "upload_create upload_get part_commit upload_abort",
     "changes or inspects a version that is already local": """replication_amend tier_change content_return
         content_is_held""",
