@@ -16,7 +16,6 @@ from typing import Final, NoReturn
 
 from app.adapters import node_tls
 from app.adapters.cluster import state_file, state_machine
-from app.adapters.cluster.client import GRPC_QUIET
 from app.adapters.cluster.state_machine import ControlStateMachine, RaftLog
 from app.adapters.raft import Corrupt, NotBootstrapped, RaftError, RaftNode
 from app.api.internal.control import ControlService, ControlServiceDeps, start_server
@@ -24,6 +23,7 @@ from app.core.errors import StoreError
 from app.core.limits import LOG_FLUSH_SECONDS
 from app.ports.cluster import ReplicatedLog
 from app.runtime import process
+from app.runtime.process import silence_grpc
 from app.runtime.telemetry.log import Log
 from app.services.cluster.control_plane import CommandCodec, ControlPlane, HeartbeatRegistry, SilentNodeMonitor
 from roles.control import manager_bootstrap
@@ -133,7 +133,7 @@ class ManagerCore:
 def main(config: InheritedConfig) -> int:
     """Serve until stopped; returns the exit code. The reason for not starting is printed in one line."""
     process.die_with_parent(config.parent)
-    os.environ.setdefault(*GRPC_QUIET)
+    silence_grpc()
     for number in (
         signal.SIGINT,
         signal.SIGHUP,

@@ -134,8 +134,7 @@ def _serve(role: str, settings: Settings) -> int:
     from app.runtime import process
 
     run: Callable[[Settings], int]
-    # Read when gRPC is imported. Without it, the failed handshakes of any client would fill the log.
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    process.silence_grpc()
     gc.disable()  # what is imported stays: looking for garbage in it takes a sixth of the time
     if role == SERVER:
         from app.cli.serve import server

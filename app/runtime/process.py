@@ -122,3 +122,8 @@ def act_as_owner(file: Path) -> None:
             os.setgroups([])
             os.setgid(found.st_gid)
             os.setuid(found.st_uid)
+
+
+def silence_grpc() -> None:
+    """Stop gRPC's own log lines, which every lost connection and failed handshake causes. Call it before gRPC starts."""
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")

@@ -7,7 +7,6 @@
 Manual: docs/internals/cluster.md.
 """
 
-import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -42,6 +41,7 @@ from app.ports.cluster import ManagerNode, QuorumStatus
 from app.proto import control
 from app.proto import control_pb2 as pb
 from app.proto.control import LEADER_METADATA_KEY, READ_BARRIER, WATCH, RpcMethod, health_values, report_message
+from app.runtime.process import silence_grpc
 
 _OPTIONS: Final = (
     *node_tls.CHANNEL_OPTIONS,
@@ -58,8 +58,6 @@ _OPTIONS: Final = (
     # Clients of two clusters in one process must not share connections to the same address.
     ("grpc.use_local_subchannel_pool", 1),
 )
-GRPC_QUIET: Final = ("GRPC_VERBOSITY", "NONE")
-"""An environment variable that stops gRPC's own log lines about lost connections. It must be set before gRPC starts."""
 FOREIGN_CLUSTER: Final = "is not a manager of this cluster: cluster_secret differs"
 _prepared = False
 
@@ -71,7 +69,7 @@ OnTrouble = Callable[[str], object]
 
 def prepare_grpc() -> None:
     """Make gRPC cooperate with gevent in a patched process. Must be called before the first channel is created."""
-    os.environ.setdefault(*GRPC_QUIET)
+    silence_grpc()
     global _prepared  # gRPC is initialized once per process
     if not _prepared and monkey.is_module_patched("socket"):
         grpc_gevent.init_gevent()
