@@ -41,6 +41,10 @@ class SnapshotStore(Protocol):
         """The names of an account's buckets that have snapshots, in order. `owner`: its canonical id."""
         ...
 
+    def snapshot_latest(self) -> Snapshot | None:
+        """The newest snapshot of all buckets; None if there is none."""
+        ...
+
     def snapshots_expired(self, now_ms: int, limit: int) -> list[Snapshot]:
         """Snapshots of all buckets that have expired and are not locked, by the time of their expiry."""
         ...

@@ -34,6 +34,17 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
 
 _CONNECT_SECONDS_MAX: Final = 1.0
+_OF_GATEWAYS: Final = {
+    "CancelJob": "/jobs/{job}",
+    **dict.fromkeys(
+        (
+            *("CreateSnapshot", "ListSnapshots", "LockSnapshot", "DeleteSnapshot", "DiffSnapshots", "ReadSnapshot"),
+            *("PutSnapshotSchedule", "DeleteSnapshotSchedule", "RestoreBucket", "CloneSnapshot"),
+        ),
+        "/buckets/{bucket}/snapshots/{snapshot}",
+    ),
+}
+"""The resource of each action that any account can use, but whose endpoint a manager does not have."""
 
 
 class ConsoleDeps(NamedTuple):
@@ -160,6 +171,11 @@ def _may(deps: ConsoleDeps) -> MayCall:
     by_action = {endpoint.action: endpoint for endpoint in deps.endpoints}
 
     def may(caller: Caller, action: str, parameters: Mapping[str, str]) -> bool:
+        if action in _OF_GATEWAYS:
+            path = _OF_GATEWAYS[action]
+            if action == "RestoreBucket" and "snapshot" not in parameters:
+                path = "/buckets/{bucket}"
+            return deps.authenticator.may(Endpoint("GET", path, action, "", lambda _: None), caller, parameters)
         # What other nodes serve is shown to the operator's users who may do it everywhere, and decided there for all.
         elsewhere = Endpoint("GET", "/", action, "", lambda _: None, SYSTEM_SCOPE, resource=lambda *_: "*")
         return deps.authenticator.may(by_action.get(action, elsewhere), caller, parameters)

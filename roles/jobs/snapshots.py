@@ -13,6 +13,7 @@ from app.api.admin.snapshots import (
     older_gateway_endpoints,
     schedule_endpoints,
     snapshot_endpoints,
+    status_endpoints,
 )
 from app.core.errors import Corrupt
 from app.core.snapshot_model import Snapshot
@@ -48,6 +49,7 @@ def start_beside(work: BackgroundWork, running: WorkerProcess, deps: BackgroundD
         *snapshot_endpoints(snapshots, buckets),
         diff_endpoint(snapshots, diff, buckets, _cursors(sealer)),
         *schedule_endpoints(schedules, buckets, taking.run_now),
+        *status_endpoints(store.snapshot_latest, worker),
         *older_gateway_endpoints(partial(forget_gateway, store)),
     ]
     gauges: list[Callable[[], Readings]] = [*work.more_gauges, partial(_gauges, worker)]

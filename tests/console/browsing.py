@@ -15,3 +15,10 @@ def sign_in(page: Page, access_key: str = DEVELOPMENT.access_key, secret: str = 
     page.get_by_label("Secret key").fill(secret)
     page.get_by_role("button", name="Sign in").click()
     page.wait_for_url(lambda url: "/sign-in" not in url)
+
+
+def press(page: Page, name: str, *, confirm: bool = False) -> None:
+    """Press a button of the page and, with `confirm`, of its dialog."""
+    page.get_by_role("main").get_by_role("button", name=name, exact=True).click()
+    if confirm:
+        page.get_by_role("dialog").get_by_role("button", name=name, exact=True).click()

@@ -23,6 +23,13 @@ PAGES: Final = {
     "settings": "/buckets/photos/settings",
     "lifecycle": "/buckets/photos/settings/lifecycle",
     "policy": "/buckets/photos/settings/policy",
+    "snapshots": "/buckets/photos/snapshots",
+    "snapshot": "/buckets/photos/snapshots/before-cleanup?prefix=2026/",
+    "snapshot-changes": "/buckets/photos/snapshots/before-cleanup/changes",
+    "snapshot-manage": "/buckets/photos/snapshots/before-cleanup/manage",
+    "restore-preview": "/buckets/photos/snapshots/before-cleanup?prefix=2026/",
+    "restore": "/buckets/backups/snapshots/before-cleanup",
+    "jobs": "/jobs",
     "people": "/people/users",
     "user": "/people/users/maria",
     "access": "/access",
@@ -38,6 +45,8 @@ PAGES: Final = {
     "live": "/live",
     "requests": "/live/requests",
 }
+BUTTONS: Final = {"restore-preview": ["Restore this folder…"], "restore": ["Restore everything…", "Restore"]}
+"""For pages that are the response to a form."""
 SIZES: Final = {"wide": (1280, 800), "narrow": (390, 800)}
 PICTURE: Final = (
     b'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 320 200"><rect width="320" height="200" fill="#9fc5e8"/>'
@@ -60,6 +69,14 @@ def fill(server: Server) -> None:
     rule = {"ID": "old versions", "Status": "Enabled", "Filter": {"Prefix": ""}}
     rules = [rule | {"NoncurrentVersionExpiration": {"NoncurrentDays": 30}}]
     s3.put_bucket_lifecycle_configuration(Bucket="photos", LifecycleConfiguration={"Rules": rules})
+    for name in ("2026/drafts/poster.svg", "2026/plan.txt"):
+        s3.put_object(Bucket="photos", Key=name, Body=PICTURE)
+    server.admin("snapshot", "schedule", "set", "photos", "--every", "1d", "--keep", "30d", "--locked")
+    for bucket, prefix in {"photos": "2026/drafts/", "backups": "db/2026-12-0"}.items():
+        server.admin("snapshot", "create", bucket, "before-cleanup")
+        server.admin("job", "delete", bucket, "--prefix", prefix)
+    for name in ("2026/plan.txt", "2026/todo.txt"):
+        s3.put_object(Bucket="photos", Key=name, Body=b"Print the poster.")
     server.admin("user", "create", "maria")
     server.admin("user", "attach", "maria", "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess")
     server.admin("user", "create", "backup-job")
@@ -75,7 +92,11 @@ def take(browser: Browser, server: Server, folder: Path, names: list[str]) -> No
             path = PAGES[name]
             if path and "/console/buckets" not in page.url:
                 sign_in(page)
+            if name == "restore":
+                server.admin("job", "delete", "backups", "--prefix", "db/2026-12-1")
             page.goto(f"/console{path or '/sign-in'}")
+            for button in BUTTONS.get(name, ()):
+                page.get_by_role("button", name=button, exact=True).click()
             for size, (width, height) in SIZES.items():
                 page.set_viewport_size({"width": width, "height": height})
                 page.wait_for_timeout(300)  # what a script draws

@@ -241,7 +241,7 @@ def test_an_unreadable_object_has_a_page_and_is_not_counted_as_moved(server, s3,
     assert re.findall(r">(\d+ (?:of 1 succeeded|failed))<", page.text) == ["0 of 1 succeeded", "1 failed"]
 
 
-def test_running_job_is_shown_only_to_its_submitter_who_can_stop_it(server, person, s3, new_bucket):
+def test_running_job_is_shown_only_to_administrators_and_its_submitter_who_can_stop_it(server, person, s3, new_bucket):
     bucket = new_bucket()
     keys = user_with_policy(server, "deleter", {"Action": "s3:*", "Resource": "*"})
     admin = AdminClient(server.console, AdminCredentials(keys.access_key, keys.secret_key), "us-east-1")
@@ -250,7 +250,9 @@ def test_running_job_is_shown_only_to_its_submitter_who_can_stop_it(server, pers
     submitter = Person(server, keys)
     assert address in submitter.get(f"buckets/{bucket}").text
     assert address not in person.get(f"buckets/{bucket}").text
-    assert person.get(address).status_code == 404
-    assert submitter.get(address, headers={"accept": "application/json"}).json()["ended"] is False
+    stranger = Person(server, user_with_policy(server, "stranger", {"Action": "s3:*", "Resource": "*"}))
+    assert [each.get(address).status_code for each in (person, stranger)] == [200, 404]
+    assert [address in each.get("jobs").text for each in (submitter, person, stranger)] == [True, True, False]
+    assert 'id="progress"' in submitter.get(address).text
     assert "The job was stopped." in submitter.fill(address.removeprefix("buckets/").replace("job?", "job/stop?")).text
     assert address not in submitter.get(f"buckets/{bucket}").text

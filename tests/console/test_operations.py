@@ -3,7 +3,7 @@
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.console.browsing import sign_in
+from tests.console.browsing import press, sign_in
 from tests.console.http_client import csrf_of
 from tests.support.console_user import user_with_policy
 from tests.support.minio_server import ROOT_KEYS, MinioServer
@@ -32,12 +32,6 @@ def remote(server, minio, tmp_path_factory):
     keys = ("--access-key", ROOT_KEYS.access_key, "--secret-key-file", str(secret))
     server.admin("remote", "add", "other", minio.endpoint, *keys)
     return "other"
-
-
-def press(page: Page, name: str, *, confirm: bool = False) -> None:
-    page.get_by_role("main").get_by_role("button", name=name, exact=True).click()
-    if confirm:
-        page.get_by_role("dialog").get_by_role("button", name=name, exact=True).click()
 
 
 def test_a_bucket_is_migrated_from_minio_step_by_step(server, minio, root: Page, accessible):

@@ -97,6 +97,14 @@ class TestCatalog:
         store.snapshot_delete(second, 1)
         assert store.snapshot_take(snapshot("b")).number == 3
 
+    def test_the_latest_snapshot_is_the_newest_that_still_exists(self, store: MetadataStore) -> None:
+        assert store.snapshot_latest() is None
+        newer = store.snapshot_take(snapshot("a")._replace(created_ms=20))
+        older = store.snapshot_take(snapshot("b")._replace(created_ms=10))
+        assert store.snapshot_latest() == newer
+        store.snapshot_delete(newer, 30)
+        assert store.snapshot_latest() == older
+
     def test_a_lock_only_grows_and_binds_callers_with_an_outdated_value(self, store: MetadataStore) -> None:
         taken = store.snapshot_take(snapshot("s")._replace(expires_ms=50))
         store.snapshot_take(snapshot("permanent"))

@@ -209,6 +209,7 @@ def test_snapshots_wait_for_every_gateway_and_are_served_by_each(site: Site) -> 
         late,
     )
     assert eventually(lambda: "overdue for bucket undone" in str(site.cluster.status()["warnings"]), 120)
+    assert eventually(lambda: site.ask(0, "GET", "/v1/snapshots")["overdue"] == 1, 120)
 
     site.ask(1, "DELETE", "/v1/older-gateways/cut-off")
     alias = site.ask(0, "POST", path, {"name": "one"})["alias"]

@@ -81,6 +81,12 @@ def bucket_names(db: SqlSession, owner: str, limit: int) -> list[str]:
     return [name for (name,) in db.execute(statement, (owner, limit)).fetchall()]
 
 
+def latest(db: SqlSession) -> Snapshot | None:
+    """The newest snapshot of all buckets."""
+    where = "s.created_ms = (SELECT max(created_ms) FROM snapshot) ORDER BY s.number DESC LIMIT 1"
+    return next(iter(_read(db, where)), None)
+
+
 def expired(db: SqlSession, now_ms: int, limit: int) -> list[Snapshot]:
     """Snapshots that have expired and are not locked."""
     where = "s.expires_ms > 0 AND s.expires_ms <= ? AND s.locked_until_ms <= ? ORDER BY s.expires_ms LIMIT ?"

@@ -250,6 +250,9 @@ class SqlStore:
     def buckets_with_snapshots(self, owner: str, limit: int) -> list[str]:
         return self._database.read(snapshots.bucket_names, owner, limit)
 
+    def snapshot_latest(self) -> Snapshot | None:
+        return self._database.read(snapshots.latest)
+
     def snapshots_expired(self, now_ms: int, limit: int) -> list[Snapshot]:
         return self._database.read(snapshots.expired, now_ms, limit)
 

@@ -26,6 +26,7 @@ from app.services.limits import BucketSummaries
 from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.diff import SnapshotDiff
 from app.services.snapshots.schedules import Schedules, schedules_of
+from app.services.snapshots.worker import SnapshotWorker
 
 _SNAPSHOTS: Final = "/buckets/{bucket}/snapshots"
 _SNAPSHOT: Final = _SNAPSHOTS + "/{snapshot}"
@@ -114,6 +115,24 @@ class SnapshotSchedulesShape(Shape):
     """The schedules of a bucket, by interval."""
 
     schedules: list[SnapshotScheduleShape]
+
+
+class LatestSnapshotShape(Shape):
+    """The newest snapshot of all buckets."""
+
+    bucket: str
+    name: str
+    created: str
+
+
+class SnapshotStatusShape(Shape):
+    """`latest`: null without any snapshot. `overdue`: schedules whose snapshot is over 10 minutes late. `warning`: the
+    first of their buckets and the cause, otherwise ""."""
+
+    latest: LatestSnapshotShape | None
+    schedules: int
+    overdue: int
+    warning: str
 
 
 def _bucket(buckets: BucketSummaries, request: AdminRequest) -> Bucket:
@@ -258,6 +277,23 @@ def schedule_endpoints(schedules: Schedules, buckets: BucketSummaries, changed: 
 def _schedule_shape(schedule: Schedule) -> SnapshotScheduleShape:
     every, keep = duration_text(schedule.every_ms), duration_text(schedule.keep_ms)
     return SnapshotScheduleShape(every=every, keep=keep, locked=schedule.locked)
+
+
+def status_endpoints(latest: Callable[[], Snapshot | None], worker: SnapshotWorker) -> list[Endpoint]:
+    """The schedules are counted as of the worker's last step."""
+
+    def get(_: AdminRequest) -> SnapshotStatusShape:
+        last, newest = latest(), None
+        if last is not None:
+            newest = LatestSnapshotShape(bucket=last.bucket, name=last.name, created=iso_time(last.created_ms))
+        return SnapshotStatusShape(
+            latest=newest, schedules=worker.schedule_count, overdue=worker.overdue_count(), warning=worker.warning()
+        )
+
+    summary = "Get the newest snapshot of all buckets, and the number of overdue schedules."
+    return build_endpoints(
+        SYSTEM_FIELDS, ("GET", "/snapshots", "GetSnapshotStatus", summary, get, None, SnapshotStatusShape)
+    )
 
 
 def older_gateway_endpoints(forget: Callable[[str], None]) -> list[Endpoint]:

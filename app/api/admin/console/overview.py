@@ -88,4 +88,6 @@ _PANELS: Final[Mapping[str, Callable[[Visit], Any]]] = {
     "savings": lambda visit: visit.admin("GET", "/v1/savings")["savings"],
     "traffic": live.last_hour,
     "backup": _backup,
+    "snapshots": lambda visit: visit.admin("GET", "/v1/snapshots"),
+    "jobs": lambda visit: visit.admin("GET", "/v1/jobs?unfinished=true")["jobs"],
 }

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from app.api.admin.console import live, machine_steps, machines, overview
+from app.api.admin.console import jobs, live, machine_steps, machines, overview
 from app.api.admin.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
 from app.api.admin.console.buckets import index as buckets
 from app.api.admin.console.objects import changes, contents, details, uploads
@@ -11,6 +11,9 @@ from app.api.admin.console.objects import index as objects
 from app.api.admin.console.operations import backups, keys, migrations, remotes, replication, tiers
 from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys
 from app.api.admin.console.people import index as people
+from app.api.admin.console.snapshots import contents as snapshot_contents
+from app.api.admin.console.snapshots import index as snapshots
+from app.api.admin.console.snapshots import restores
 from app.api.admin.console.visit import Visit
 
 
@@ -69,8 +72,8 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/buckets/<bucket>/copy", changes.ask_where_to_copy),
     Page("POST", "/buckets/<bucket>/copy/start", changes.copy),
     Page("GET", "/buckets/<bucket>/count", changes.count_folder),
-    Page("GET", "/buckets/<bucket>/job", changes.show_job),
-    Page("POST", "/buckets/<bucket>/job/stop", changes.stop_job),
+    Page("GET", "/buckets/<bucket>/job", jobs.show_job),
+    Page("POST", "/buckets/<bucket>/job/stop", jobs.stop_job),
     Page("GET", "/buckets/<bucket>/object", details.show_object),
     Page("GET", "/buckets/<bucket>/object/compare", details.compare),
     Page("POST", "/buckets/<bucket>/object/share", details.share),
@@ -79,6 +82,16 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/buckets/<bucket>/object/lock", details.change_lock),
     Page("POST", "/buckets/<bucket>/object/restore", details.restore_version),
     Page("POST", "/buckets/<bucket>/object/erase", details.erase_version),
+    Page("GET", "/buckets/<bucket>/snapshots", snapshots.show_snapshots),
+    Page("POST", "/buckets/<bucket>/snapshots", snapshots.change_snapshots),
+    Page("GET", "/buckets/<bucket>/snapshots/<name>", snapshot_contents.show_objects),
+    Page("GET", "/buckets/<bucket>/snapshots/<name>/changes", snapshot_contents.show_changes),
+    Page("GET", "/buckets/<bucket>/snapshots/<name>/manage", snapshots.show_snapshot),
+    Page("POST", "/buckets/<bucket>/snapshots/<name>/manage", snapshots.change_snapshot),
+    Page("POST", "/buckets/<bucket>/restore", restores.preview),
+    Page("POST", "/buckets/<bucket>/restore/start", restores.restore),
+    Page("GET", "/jobs", jobs.show_jobs),
+    Page("POST", "/jobs", jobs.cancel_job),
     Page("GET", "/access", access.show_access),
     Page("GET", "/live", live.show_overview),
     Page("GET", "/live/requests", live.show_requests),
@@ -158,6 +171,7 @@ PAGES: Final[Sequence[Page]] = (
 MENU: Final[Sequence[Section]] = (
     Section("overview", "/overview", overview.is_visible),
     Section("buckets", "/buckets"),
+    Section("jobs", "/jobs"),
     Section("people", "/people", more=("/access",)),
     Section("migrations", "/migrations", _may("ListMigrations"), group="data"),
     Section("replication", "/replication", _may("GetReplicationStatus"), group="data"),

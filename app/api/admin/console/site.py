@@ -28,11 +28,13 @@ from app.api.admin.console.pages import Page
 from app.api.admin.console.provider_sign_in import ProviderSignIn
 from app.api.admin.console.sessions import COOKIE_CHARS_MAX, NAME, CookieSeal
 from app.api.admin.console.sign_in import SignIn
+from app.api.admin.console.snapshots.contents import READING_PAGES, show_alias
 from app.api.admin.console.sub_path import serve_below
 from app.api.admin.console.texts import LANGUAGE, say, texts_below
 from app.api.admin.console.visit import ApiError, ConsoleParts, SessionKey, Visit, done_text
 from app.core.errors import CommandRefused, S3Error, StoreError
 from app.core.limits import CONSOLE_FORM_BYTES_MAX, CONSOLE_SESSION_SECONDS
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.services.auth.viewers import Viewer
 from app.services.cluster.redundancy_history import has_stalled
 from app.services.context import Caller
@@ -116,6 +118,8 @@ class _Site:
             return self._to_sign_in()
         if request.method not in ("GET", "HEAD") and not compare_digest(_sent_csrf(), key.csrf):
             raise ApiError(403, "AccessDenied", say("site.form_too_old"))
+        if parameters.get("bucket", "").endswith(ALIAS_SUFFIX) and page.rule not in READING_PAGES:
+            return show_alias(self._visit(key), page.rule, parameters["bucket"])
         return page.show(self._visit(key), **parameters)
 
     def show_unknown(self, rest: str) -> Any:

@@ -93,24 +93,6 @@ def copy(visit: Visit, bucket: str) -> Any:
     return _run(visit, selection, action, target_bucket=target, base=base, to=to, **choices)
 
 
-def show_job(visit: Visit, bucket: str) -> Any:
-    """How far a job is."""
-    job = jobs.find(visit, bucket, request.args.get("id", ""))
-    if request.headers.get("Accept", "").startswith("application/json"):
-        return job.told()
-    back = list_address(bucket, request.args.get("prefix", ""))
-    return visit.page(
-        "objects/job.html", bucket=bucket, job=job, back=back, names=names, texts=texts_below("objects.script")
-    )
-
-
-def stop_job(visit: Visit, bucket: str) -> Any:
-    """Stop a job before its next step."""
-    job = jobs.find(visit, bucket, request.args.get("id", ""))
-    jobs.stop(visit, job)
-    return visit.go(_job_address(job, request.args.get("prefix", "")))
-
-
 def _chosen(bucket: str) -> Selection:
     selection = Selection.of_form(bucket)
     if not selection.keys and not selection.folders:

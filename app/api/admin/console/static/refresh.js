@@ -4,6 +4,7 @@ import { localTimes } from "./console.js";
 
 const first = document.querySelector("[data-live]");
 const SECONDS = Number(first?.dataset.live) || 8; // each turn is a few requests in the audit log
+const SOURCE = document.getElementById("live-source")?.href ?? location.href; // the response to a form names another page
 
 /** Make a node equal to another by changing only what differs: the focus and open details stay. */
 function follow(now, then) {
@@ -23,7 +24,7 @@ function follow(now, then) {
 
 async function refresh() {
   if (document.hidden || document.querySelector("dialog[open]")) return; // a question is about the button as it was
-  const answer = await fetch(location.href, { headers: { accept: "text/html" } });
+  const answer = await fetch(SOURCE, { headers: { accept: "text/html" } });
   if (!answer.ok || answer.redirected) return;
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");
   localTimes(page);
@@ -43,7 +44,7 @@ async function everyFewSeconds() {
   } catch {
     // the server restarts or the network is away: the next turn tries again
   }
-  setTimeout(everyFewSeconds, SECONDS * 1000);
+  if (document.querySelector("[data-live]")) setTimeout(everyFewSeconds, SECONDS * 1000);
 }
 
 if (first) setTimeout(everyFewSeconds, SECONDS * 1000);

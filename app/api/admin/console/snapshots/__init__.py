@@ -1,0 +1,1 @@
+"""The Snapshots tab of a bucket. Manual: docs/snapshots.md"""
