@@ -6,6 +6,7 @@ Each page is shown wide and narrow, light and dark, on a server with four disks 
 import os
 import shutil
 import sys
+from mimetypes import guess_type
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,6 +20,11 @@ PAGES: Final = {
     "overview": "/overview",
     "buckets": "/buckets",
     "objects": "/buckets/photos?prefix=2026/",
+    "search": "/buckets/photos/search?q=*.jpg&order=largest",
+    "search-form": "/buckets/photos/search",
+    "folder-sizes": "/buckets/photos/sizes?prefix=2026/",
+    "empty-bucket": "/buckets/photos/empty",
+    "archive": "/buckets/photos/object?key=2026/originals.zip",
     "object": "/buckets/photos/object?key=2026/harbour.svg",
     "settings": "/buckets/photos/settings",
     "lifecycle": "/buckets/photos/settings/lifecycle",
@@ -53,6 +59,29 @@ PICTURE: Final = (
     b'<circle cx="250" cy="50" r="22" fill="#ffd966"/><path d="M0 140h320v60H0z" fill="#3d6b9e"/>'
     b'<path d="M90 140l20-70 45 70z" fill="#fff"/><path d="M80 142h90l-14 18h-60z" fill="#7b3f00"/></svg>'
 )
+PHOTOS: Final = (
+    ("2025/winter/first-snow.jpg", 2_310),
+    ("2025/winter/frozen-lake.jpg", 3_120),
+    ("2026/family/birthday.jpg", 2_840),
+    ("2026/family/garden.jpg", 1_950),
+    ("2026/family/garden.jpg", 1_720),
+    ("2026/lisbon/alfama.jpg", 3_480),
+    ("2026/lisbon/tram-28.jpg", 4_150),
+    ("2026/lisbon/tram-28.jpg", 3_890),
+    ("2026/lisbon/river.mp4", 9_400),
+    ("2026/scans/passport.png", 860),
+    ("2026/summer/beach.jpg", 2_670),
+    ("2026/summer/sunset.jpg", 3_050),
+    ("2026/calendar.pdf", 1_240),
+    ("2026/cover.jpg", 780),
+    ("2026/harbour.svg", 0),
+    ("2026/harbour.svg", 0),
+    ("2026/interview.mp3", 2_200),
+    ("2026/locations.csv", 14),
+    ("2026/originals.zip", 6_300),
+    ("2026/timelapse.mp4", 4_700),
+)
+"""(key, KiB). A repeated key leaves a noncurrent version."""
 
 
 def fill(server: Server) -> None:
@@ -61,9 +90,10 @@ def fill(server: Server) -> None:
     for bucket in ("backups", "photos", "reports"):
         s3.create_bucket(Bucket=bucket)
     s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
-    for name in ("2025/winter.jpg", "2026/harbour.svg", "2026/harbour.svg", "2026/notes.txt", "2026/summer/beach.jpg"):
-        kind = {"svg": "image/svg+xml", "txt": "text/plain", "jpg": "image/jpeg"}[name[-3:]]
-        s3.put_object(Bucket="photos", Key=name, Body=PICTURE * (20 if kind == "image/jpeg" else 1), ContentType=kind)
+    for key, kib in PHOTOS:
+        body = PICTURE if key.endswith(".svg") else os.urandom(kib * 1024)
+        kind, storage = guess_type(key)[0] or "binary/octet-stream", "STANDARD_IA" if ".zip" in key else "STANDARD"
+        s3.put_object(Bucket="photos", Key=key, Body=body, ContentType=kind, StorageClass=storage)
     for day in range(1, 29):
         s3.put_object(Bucket="backups", Key=f"db/2026-12-{day:02}.tar", Body=os.urandom(200_000))
     rule = {"ID": "old versions", "Status": "Enabled", "Filter": {"Prefix": ""}}

@@ -162,7 +162,7 @@ def test_a_link_works_for_everybody_until_it_expires(person: Person, s3, bucket:
     name = "a b+c&d=é.txt"
     put(s3, bucket, name)
     page = person.fill(f"{bucket}/object/share", key=name, seconds="300")
-    link = unescape(re.search(r'data-copy="(.*?)"', page.text)[1])
+    link = unescape(re.search(r'data-copy="(http.*?)"', page.text)[1])
     answer = requests.get(link, timeout=30)
     assert answer.content == name.encode()
     assert "X-Amz-Expires=300" in link

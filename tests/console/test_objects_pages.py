@@ -28,8 +28,7 @@ def test_a_person_deletes_a_folder_and_brings_it_back(root: Page, server: Server
         root.get_by_text(re.compile(r"Objects deleted\.|Job completed\."))
     ).to_be_visible()  # the latter on a slow machine
     root.goto("/console/buckets/regretted")
-    root.get_by_label("Show deleted objects").check()
-    root.get_by_role("button", name="Apply").click()
+    root.get_by_role("link", name="Show deleted objects").click()
     root.get_by_role("checkbox", name="Select all on this page").check()
     root.get_by_role("button", name="Undelete").click()
     expect(root.get_by_text(re.compile(r"Objects restored\.|Job completed\."))).to_be_visible()

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 from app.api.admin.console import jobs, live, machine_steps, machines, overview
 from app.api.admin.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
 from app.api.admin.console.buckets import index as buckets
-from app.api.admin.console.objects import changes, contents, details, uploads
+from app.api.admin.console.objects import changes, contents, details, searches, uploads
 from app.api.admin.console.objects import index as objects
 from app.api.admin.console.operations import backups, keys, migrations, remotes, replication, tiers
 from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys
@@ -71,6 +71,16 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/buckets/<bucket>/undelete", changes.undelete),
     Page("POST", "/buckets/<bucket>/copy", changes.ask_where_to_copy),
     Page("POST", "/buckets/<bucket>/copy/start", changes.copy),
+    Page("POST", "/buckets/<bucket>/tag", changes.ask_for_tags),
+    Page("POST", "/buckets/<bucket>/tag/start", changes.tag),
+    Page("GET", "/buckets/<bucket>/empty", changes.ask_before_emptying),
+    Page("POST", "/buckets/<bucket>/empty", changes.empty),
+    Page("POST", "/buckets/<bucket>/folder", objects.create_folder),
+    Page("GET", "/buckets/<bucket>/search", searches.show_search),
+    Page("POST", "/buckets/<bucket>/search/step", searches.search_step),
+    Page("POST", "/buckets/<bucket>/search/count", searches.count_step),
+    Page("GET", "/buckets/<bucket>/sizes", searches.show_sizes),
+    Page("POST", "/buckets/<bucket>/sizes/step", searches.sizes_step),
     Page("GET", "/buckets/<bucket>/count", changes.count_folder),
     Page("GET", "/buckets/<bucket>/job", jobs.show_job),
     Page("POST", "/buckets/<bucket>/job/stop", jobs.stop_job),

@@ -1,46 +1,70 @@
-"""Deletes, copies and moves selected objects. A confirmation page precedes the job that does the work."""
+"""Deletes, copies, moves and tags selected objects. A confirmation page precedes the job that does the work."""
 
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote
+from urllib.parse import parse_qsl, quote, urlencode
 
 from flask import request
 
-from app.api.admin.console.objects import jobs, names
+from app.api.admin.console.objects import jobs, names, searches
 from app.api.admin.console.objects.index import list_address, versioning
 from app.api.admin.console.objects.jobs import Job
-from app.api.admin.console.objects.listings import Place, list_objects, list_versions
+from app.api.admin.console.objects.listings import Place, list_versions
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say, texts_below
 from app.api.admin.console.visit import ApiError, Visit
 
 _BUCKETS_OFFERED: Final = 200
+_SCATTERED_KEYS_MAX: Final = 50  # the size of each costs a request
 
 
 def ask_before_deleting(visit: Visit, bucket: str) -> Any:
     """The page that says what will be deleted. Its script counts what is in folders."""
     selection = _chosen(bucket)
-    return visit.page(
-        "objects/delete.html",
-        bucket=bucket,
-        selection=selection,
-        found=_sum(page for page in selection._replace(folders=()).pages(visit)),
-        versioning=versioning(visit, bucket),
-        back=list_address(bucket, selection.prefix),
-        names=names,
-        texts=texts_below("objects.script"),
-    )
+    too_many = selection.nested and len(selection.keys) > _SCATTERED_KEYS_MAX
+    found = None if too_many else _sum(selection._replace(folders=()).pages(visit))
+    return _confirmation(visit, "objects/delete.html", selection, found=found, versioning=versioning(visit, bucket))
 
 
 def count_folder(visit: Visit, bucket: str) -> Any:
-    """A few pages of a folder, counted: {objects, bytes, mark}. With `versions`, all versions."""
-    place, mark = Place(bucket, request.args.get("prefix", "")), request.args.get("mark", "")
-    objects = size = 0
-    for _ in range(5):
-        page = (list_versions if "versions" in request.args else list_objects)(visit, place, mark)
-        objects, size, mark = objects + len(page.found), size + sum(each.size for each in page.found), page.mark
-        if not mark:
-            break
-    return {"objects": objects, "bytes": size, "mark": mark}
+    """One step of the sum of a folder: {objects, bytes, mark, migrating}. With `versions`, of all versions."""
+    step = searches.folder_sizes(visit, bucket, request.args.get("prefix", ""), request.args.get("mark", ""))
+    objects, size, old, old_size = (
+        sum(each[name] or 0 for each in step["folders"])
+        for name in ("objects", "bytes", "noncurrent_versions", "noncurrent_bytes")
+    )
+    if "versions" in request.args:
+        objects, size = objects + old, size + old_size
+    return {"objects": objects, "bytes": size, "mark": step["cursor"], "migrating": step["migrating"]}
+
+
+def ask_before_emptying(visit: Visit, bucket: str, error: str = "") -> Any:
+    """The page on which the user types the name of the bucket."""
+    held = bool(list_versions(visit, Place(bucket), rows=1).found)
+    return visit.page("objects/empty.html", bucket=bucket, held=held, error=error)
+
+
+def empty(visit: Visit, bucket: str) -> Any:
+    """Delete all versions of all objects."""
+    if request.form.get("name", "").strip() != bucket:
+        return ask_before_emptying(visit, bucket, say("objects.emptying.wrong_name"))
+    return _run(visit, Selection(bucket, "", (), [""]), "erase")
+
+
+def ask_for_tags(visit: Visit, bucket: str, error: str = "") -> Any:
+    """The form with the tags to set and to remove."""
+    return _confirmation(visit, "objects/tag.html", _chosen(bucket), error=error)
+
+
+def tag(visit: Visit, bucket: str) -> Any:
+    """Set and remove tags of the selection."""
+    try:
+        tags = {key: value or "" for key, value in searches.pairs_of(request.form.get("tags", "")).items()}
+    except ValueError as error:
+        return ask_for_tags(visit, bucket, f"{say('objects.tagging.set')} {error}.")
+    removed = [line.strip() for line in request.form.get("remove", "").splitlines() if line.strip()]
+    if not tags and not removed:
+        return ask_for_tags(visit, bucket, say("objects.tagging.nothing"))
+    return _run(visit, _chosen(bucket), "tag", tags=tags, remove_tags=removed)
 
 
 def delete(visit: Visit, bucket: str) -> Any:
@@ -95,7 +119,8 @@ def copy(visit: Visit, bucket: str) -> Any:
 
 def _chosen(bucket: str) -> Selection:
     selection = Selection.of_form(bucket)
-    if not selection.keys and not selection.folders:
+    # A search without conditions matches the whole bucket, which is emptied only after its name was typed.
+    if not (searches.conditions_in(selection.search) if selection.matching else selection.keys or selection.folders):
         raise ApiError(400, "Nothing", say("objects.nothing_chosen"))
     return selection
 
@@ -113,24 +138,38 @@ def _copy_form(visit: Visit, selection: Selection, target: str, to: str, error: 
         if getattr(refused, "response", None) is None:
             raise
         buckets = []  # the person may know the name all the same
+    return _confirmation(visit, "objects/copy.html", selection, buckets=buckets, target=target, to=to, error=error)
+
+
+def _confirmation(visit: Visit, template: str, selection: Selection, **values: object) -> Any:
     return visit.page(
-        "objects/copy.html",
+        template,
         bucket=selection.bucket,
         selection=selection,
-        buckets=buckets,
-        target=target,
-        to=to,
-        error=error,
-        back=list_address(selection.bucket, selection.prefix),
+        conditions=searches.conditions_in(selection.search),
+        back=_origin(selection),
         names=names,
+        texts=texts_below("objects.script"),
+        **values,
     )
 
 
+def _origin(selection: Selection) -> str:
+    """The address of the page on which the selection was made."""
+    if not selection.search:
+        return list_address(selection.bucket, selection.prefix)
+    query = urlencode([("prefix", selection.prefix), *parse_qsl(selection.search)])
+    return f"/console/buckets/{selection.bucket}/search?{query}"
+
+
 def _run(visit: Visit, selection: Selection, action: str, **options: object) -> Any:
-    chosen = {"bucket": selection.bucket, "keys": [*selection.keys], "prefixes": [*selection.folders]}
+    chosen: dict[str, Any] = {"bucket": selection.bucket, "keys": [*selection.keys], "prefixes": [*selection.folders]}
+    if selection.matching:
+        wanted = searches.filter_of(searches.conditions_in(selection.search))
+        chosen |= {"prefixes": [selection.prefix], "filter": wanted}
     job = jobs.start(visit, action, chosen | options)
     if job.ended and not job.failed and not job.error:
-        return visit.go(list_address(selection.bucket, selection.prefix), f"objects_{action}")
+        return visit.go(_origin(selection), f"objects_{action}")
     return visit.go(_job_address(job, selection.prefix))
 
 

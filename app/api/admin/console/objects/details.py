@@ -24,7 +24,7 @@ from app.api.admin.console.objects.copies import (
     header_value,
     headers_of,
 )
-from app.api.admin.console.objects.index import list_address, versioning
+from app.api.admin.console.objects.index import list_address, place_values, versioning
 from app.api.admin.console.objects.listings import Found, Place, hiding_markers, list_versions, target_of
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say
@@ -108,10 +108,10 @@ def _page(visit: Visit, thing: Thing, **more: Any) -> Any:
             "until": headers.get("x-amz-object-lock-retain-until-date", ""),
             "hold": headers.get("x-amz-object-lock-legal-hold") == "ON",
         },
-        "crumbs": _crumbs(thing),
-        "names": names,
+        "standard": _STANDARD,
+        **place_values(visit, thing.bucket, thing.folder),
     }
-    return visit.page("objects/object.html", bucket=thing.bucket, **(values | more))
+    return visit.page("objects/object.html", **(values | more))
 
 
 def compare(visit: Visit, bucket: str) -> Any:
@@ -154,6 +154,7 @@ def _crumbs(thing: Thing) -> list[tuple[str, str]]:
 
 def _facts(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """(name of a text, value) of what S3 says about an object."""
+    headers = {"x-amz-storage-class": "STANDARD", **headers}  # S3 omits the default
     for name in _KNOWN:
         if name in headers:
             yield name.removeprefix("x-amz-").replace("-", "_"), headers[name]

@@ -15,6 +15,7 @@ _OPERATIONS: Final = {
     "undelete": "undelete",
     "copy": "copy",
     "move": "move",
+    "tag": "tag",
 }
 """By the console's names of actions."""
 _ACTIONS: Final = {operation: action for action, operation in _OPERATIONS.items()}

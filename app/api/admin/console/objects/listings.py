@@ -28,6 +28,7 @@ class Found(NamedTuple):
     latest: bool = True
     deleted: bool = False
     etag: str = ""
+    storage_class: str = ""
 
 
 class Listed(NamedTuple):
@@ -156,6 +157,7 @@ def _found(element: Any) -> Found:
         texts.get("IsLatest", "true") == "true",
         element.tag == "DeleteMarker",
         texts.get("ETag", ""),
+        texts.get("StorageClass", ""),
     )
 
 

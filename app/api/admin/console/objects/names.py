@@ -19,6 +19,20 @@ _SHOWN: Final = (
 _FILE_CHARACTERS: Final = re.compile(f"[\x00-\x1f\x7f-\x9f\\\\{_DIRECTIONS}]")
 _EDGE_SPACES: Final = re.compile(r"(?<![^/])\s+|\s+(?![^/])|\s{2,}")  # a page shows none of these, or one
 _DRIVE: Final = re.compile(r"^([A-Za-z]):")
+_ENDINGS: Final = {
+    "image": "avif bmp cr2 dng gif heic ico jpeg jpg nef png psd svg tif tiff webp",
+    "video": "avi m4v mkv mov mp4 mpeg mpg webm wmv",
+    "audio": "aac flac m4a mp3 ogg opus wav",
+    "archive": "7z br bz2 deb dmg gz img iso jar lz4 rar rpm tar tgz whl xz zip zst",
+    "text": "css csv doc docx htm html ini js json log md odt pdf py rtf sh sql toml tsv txt xls xlsx xml yaml yml",
+}
+_ICONS: Final = {ending: icon for icon, endings in _ENDINGS.items() for ending in endings.split()}
+
+
+def icon_of(key: str) -> str:
+    """The icon for an object. Listings have no content type, so the end of the name decides."""
+    _, dot, ending = key.rpartition(".")
+    return "folder" if key.endswith("/") else _ICONS.get(ending.lower() if dot else "", "file")
 
 
 def shown(name: str) -> str:

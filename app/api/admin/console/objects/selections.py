@@ -12,12 +12,15 @@ from app.api.admin.console.visit import Visit
 
 
 class Selection(NamedTuple):
-    """`keys` and `folders` begin with `prefix`, the folder in which they were chosen."""
+    """`keys` and `folders` begin with `prefix`, the folder in which they were chosen. `search`: the query of the
+    search page, if they were chosen there. `matching`: instead of keys and folders, all that this search finds."""
 
     bucket: str
     prefix: str
     keys: Sequence[str]
     folders: Sequence[str]
+    search: str = ""
+    matching: bool = False
 
     @classmethod
     def of_form(cls, bucket: str) -> "Selection":
@@ -26,7 +29,15 @@ class Selection(NamedTuple):
         keys, folders = (
             [prefix + names.received(name) for name in request.form.getlist(field)] for field in ("key", "folder")
         )
-        return cls(bucket, prefix, keys, folders)
+        search = request.form.get("search", "")
+        if "matching" in request.form:
+            return cls(bucket, prefix, (), (), search, matching=True)
+        return cls(bucket, prefix, keys, folders, search)
+
+    @property
+    def nested(self) -> bool:
+        """Whether keys lie in folders below `prefix`, as the results of a search do."""
+        return any("/" in key[len(self.prefix) :] for key in self.keys)
 
     @property
     def single(self) -> str:
@@ -41,12 +52,14 @@ class Selection(NamedTuple):
             ("prefix", names.sent(self.prefix)),
             *(("key", names.sent(key[begin:])) for key in self.keys),
             *(("folder", names.sent(folder[begin:])) for folder in self.folders),
+            *([("search", self.search)] if self.search else []),
+            *([("matching", "on")] if self.matching else []),
         ]
 
     def pages(self, visit: Visit) -> Iterator[Sequence[Found]]:
         """Every object chosen, and every object below a chosen folder."""
         if self.keys:
-            found = find_each(visit, Place(self.bucket, self.prefix, "/"), self.keys)
+            found = find_each(visit, Place(self.bucket, self.prefix, "" if self.nested else "/"), self.keys)
             yield list(found.values())
         for folder in self.folders:
             yield from all_pages(visit, Place(self.bucket, folder))

@@ -47,9 +47,10 @@ document.addEventListener("click", async (event) => {
   const button = event.target.closest("button[data-confirm], button[data-copy]");
   if (button?.dataset.copy !== undefined) {
     await copy(button.dataset.copy);
-    const before = button.textContent;
-    button.textContent = texts.copied;
-    setTimeout(() => { button.textContent = before; }, 1500);
+    const label = button.querySelector("span") ?? button;
+    label.dataset.before ??= label.textContent;
+    label.textContent = texts.copied;
+    setTimeout(() => { label.textContent = label.dataset.before; }, 1500);
   } else if (button && !button.dataset.agreed) {
     event.preventDefault();
     if (await ask(button.dataset.confirm, button.textContent.trim())) {

@@ -1,10 +1,13 @@
 // The list of a bucket's objects: choosing rows, and loading another list without leaving the page, so that uploads go
 // on.
 
-import { texts } from "./api.js";
+import { request, texts } from "./api.js";
 import { localTimes } from "./console.js";
+import { boxes, update } from "./objects_rows.js";
+import { scan, totalText } from "./objects_scan.js";
+import { size } from "./objects_sizes.js";
 
-const boxes = () => [...document.querySelectorAll("#rows tbody input[type=checkbox]")];
+const PARTS = ["path", "tabs", "list"]; // what depends on the folder
 
 /** A link to download each object, which appears when the row is in use. Made here, so that pages stay small. */
 function addDownloads() {
@@ -20,49 +23,58 @@ function addDownloads() {
   }
 }
 
-function update() {
-  const all = document.getElementById("all");
-  if (!all) return;
-  const count = boxes().filter((box) => box.checked).length;
-  all.hidden = false;
-  all.checked = count > 0 && count === boxes().length;
-  all.indeterminate = count > 0 && !all.checked;
-  document.getElementById("chosen").textContent = count ? texts.chosen.replace("{count}", count) : "";
-  for (const button of document.querySelectorAll("#acts button")) button.disabled = !count;
-  document.getElementById("acts").className = count ? "bar floating" : "bar away"; // without scripts it is in its place
+/** Fill in the sizes of the folders on this page, once all are known. */
+function measure() {
+  const list = document.getElementById("list");
+  const prefix = decodeURIComponent(list.dataset.folder);
+  const rows = new Map([...list.querySelectorAll("input[name=folder]")].map(
+    (box) => [prefix + decodeURIComponent(box.value), { cell: box.closest("tr").querySelector(".num"), bytes: 0 }]));
+  const total = { objects: 0, bytes: 0, noncurrent_bytes: 0 };
+  document.getElementById("measure").disabled = true;
+  scan({
+    step: (cursor) => request("POST", `/buckets/${list.dataset.bucket}/sizes/step`, { prefix, cursor }),
+    take({ folders }) {
+      for (const each of folders) {
+        for (const name in total) total[name] += each[name] ?? 0;
+        if (rows.has(each.folder)) rows.get(each.folder).bytes += each.bytes;
+      }
+    },
+    end() {
+      for (const { cell, bytes } of rows.values()) cell.textContent = size(bytes);
+      return totalText(total);
+    },
+  });
 }
 
 /** Show the list at an address of this bucket. */
 export async function show(address) {
   const answer = await fetch(address);
-  const found = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("list");
-  if (!found) {
+  const found = new DOMParser().parseFromString(await answer.text(), "text/html");
+  if (!found.getElementById("list")) {
     location.assign(address);
     return;
   }
-  document.getElementById("list").replaceWith(found);
-  localTimes(found);
+  for (const id of PARTS) document.getElementById(id).replaceWith(found.getElementById(id));
+  localTimes();
   addDownloads();
   update();
 }
 
-/** Show what has changed, unless the person is choosing something. */
+/** Show what has changed, unless the person is choosing or typing something. */
 export async function reload() {
-  if (!boxes().some((box) => box.checked)) await show(location.href);
+  const typing = document.activeElement?.matches("#list input:not([type=checkbox])");
+  if (!typing && !boxes().some((box) => box.checked)) await show(location.href);
 }
 
-document.addEventListener("change", (event) => {
-  if (event.target.id === "all") for (const box of boxes()) box.checked = event.target.checked;
-  if (event.target.closest("#rows")) update();
-});
 document.addEventListener("click", async (event) => {
-  const link = event.target.closest("#list a[href]");
+  if (event.target.id === "measure") measure();
+  const link = event.target.closest("#list a[href], #path a[href]");
   if (!link || event.ctrlKey || event.metaKey || event.shiftKey || link.pathname !== location.pathname) return;
   event.preventDefault();
   await show(link.href);
+  document.querySelector("main > .notice.good")?.remove(); // it was about the previous list
   history.pushState(null, "", link.href);
   window.scrollTo(0, 0);
 });
 window.addEventListener("popstate", () => show(location.href));
-window.addEventListener("pageshow", update);
 addDownloads();

@@ -1,0 +1,55 @@
+// Counts the objects in the selected folders, or the matches of a search, while the user reads what will happen.
+
+import { request, texts } from "./api.js";
+import { fill, patiently, reasonOf } from "./objects_scan.js";
+import { size } from "./objects_sizes.js";
+
+const plan = document.getElementById("plan");
+const form = plan.closest("form");
+const sum = document.getElementById("sum");
+const base = `/buckets/${plan.dataset.bucket}`;
+const prefix = decodeURIComponent(form.elements.prefix.value);
+const folders = [...form.querySelectorAll("input[name=folder]")].map((field) => prefix + decodeURIComponent(field.value));
+let round = 0;
+
+/** For each scan, a function that requests one step. */
+function scans(versions) {
+  if (form.elements.matching) {
+    return [(cursor) => request("POST", `${base}/search/count`, { prefix, query: form.elements.search.value, cursor })];
+  }
+  if (!plan.dataset.objects) return []; // the page shows no size
+  return folders.map((folder) => async (mark) => {
+    const query = new URLSearchParams({ prefix: folder, mark, ...(versions && { versions: "on" }) });
+    const found = await request("GET", `${base}/count?${query}`);
+    return { ...found, cursor: found.mark };
+  });
+}
+
+async function count() {
+  const mine = ++round; // a later call replaces this one
+  const versions = form.elements.erase?.checked;
+  const steps = scans(versions);
+  let [objects, bytes, migrating] = [Number(plan.dataset.objects ?? 0), Number(plan.dataset.bytes ?? 0), false];
+  const show = (text, more) => { sum.textContent = fill(text, { count: objects, size: size(bytes), ...more }); };
+  if (!steps.length) return;
+  try {
+    for (const step of steps) {
+      let cursor = "";
+      do {
+        show(texts.counting);
+        const found = await patiently(() => step(cursor));
+        if (mine !== round) return;
+        objects += found.objects;
+        bytes += found.bytes;
+        ({ cursor, migrating } = found);
+      } while (cursor);
+    }
+    const counted = objects === 1 ? texts.counted_one : texts.counted;
+    show(migrating ? texts.count_migrating : versions ? texts.counted_versions : counted);
+  } catch (error) {
+    if (mine === round) show(texts.count_failed, { reason: reasonOf(error) });
+  }
+}
+
+form.elements.erase?.addEventListener("change", count);
+count();
