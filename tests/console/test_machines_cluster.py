@@ -88,6 +88,10 @@ def upload_and_download(root: Page) -> None:
     expect(root.get_by_role("link", name="sea.bin", exact=True)).to_be_visible()
     answer = root.request.get("/console/buckets/photos/content?key=sea.bin")
     assert answer.body() == CONTENT
+    root.get_by_role("link", name="Largest objects").click()
+    expect(root.get_by_role("row", name="sea.bin")).to_contain_text("293 KiB")
+    root.get_by_role("link", name="Folder sizes").click()
+    expect(root.get_by_text("Total with subfolders: 1 object, 293 KiB.")).to_be_visible()
 
 
 def stop_gateway_in_use(cluster: LocalCluster) -> None:

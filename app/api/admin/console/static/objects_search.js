@@ -21,7 +21,8 @@ function rowOf(hit) {
   const row = document.importNode(document.getElementById("row").content.firstElementChild, true);
   const [box, link] = row.querySelectorAll("input, a");
   box.value = hit.sent;
-  box.ariaLabel = link.textContent = hit.shown;
+  box.ariaLabel = hit.shown;
+  link.append(...hit.shown.split(/(?<=\/)/).flatMap((part) => [part, document.createElement("wbr")]));
   link.href = `${ROOT}/buckets/${bucket}/object?key=${encodeURIComponent(hit.key)}`;
   setIcon(row, hit.icon);
   row.cells[2].textContent = size(hit.size);
@@ -47,6 +48,7 @@ function end(cursor) {
   next.hidden = !cursor;
   next.onclick = () => {
     [earlier, hits, next.hidden] = [count, [], true];
+    body.replaceChildren();
     take({ objects: [] });
     window.scrollTo(0, 0);
     start(cursor);
