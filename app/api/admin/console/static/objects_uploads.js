@@ -111,10 +111,9 @@ for (const input of inputs) {
   });
 }
 document.getElementById("uploading").hidden = false;
-document.getElementById("uploading").addEventListener("click", (event) => {
-  const button = event.target.closest("button");
-  if (button) document.getElementById(button.dataset.opens).click();
-});
+for (const button of document.querySelectorAll("#uploading [data-opens]")) {
+  button.addEventListener("click", () => document.getElementById(button.dataset.opens).click());
+}
 
 async function report(promise) {
   try {
