@@ -89,7 +89,7 @@ def test_the_whole_folder_is_sorted(person: Person):
         ("tags=project = sea%0D%0A&metadata=Author", ["sea.txt"]),
     ],
 )
-def test_conditions(person: Person, query: str, expected: list[str]):
+def test_each_condition_narrows_the_search(person: Person, query: str, expected: list[str]):
     found, cursor = [], ""
     while True:
         step = person.ask("sought/search/step", {"query": query, "cursor": cursor}).json()
