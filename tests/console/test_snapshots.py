@@ -178,7 +178,7 @@ def test_a_user_limited_to_a_prefix_restores_within_it(server, s3, admin, page: 
     )
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto("/console/buckets/shared/snapshots")
-    expect(page.get_by_role("main").get_by_role("button")).to_have_count(0)
+    expect(page.get_by_role("main").get_by_role("button")).to_have_text(["Copy S3 URI"])
     follow(page, "Changes")
     expect(page.get_by_role("row")).to_contain_text(["Key", "ann/docs/a"])
     expect(page.get_by_role("main")).not_to_contain_text("bob")
