@@ -42,6 +42,7 @@ REPLICATED = {
     "fileHosts": {"devices": 2, "redundancy": "2+1"},
     "settings": {"node_tls": "require", "backup_access_key": "backups"},
 }
+CONSOLE = EXAMPLES[3]
 VALUES = [{}, *EXAMPLES, EVERYTHING, REPLICATED]
 SECRET_SETTINGS = {name for name, setting in SETTINGS.items() if setting.metadata["secret"]}
 SECRETS_OF = {  # beside the token for metrics
@@ -53,6 +54,10 @@ SECRETS_OF = {  # beside the token for metrics
     "apply": {"root_access_key", "root_secret_key"},
     "test": {"root_access_key", "root_secret_key"},
 }
+
+
+def console_with(**changes: Any) -> dict[str, Any]:
+    return CONSOLE | {"consoleIngress": CONSOLE["consoleIngress"] | changes}
 
 
 def pods(objects: list[dict[str, Any]]) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -68,7 +73,9 @@ def test_helm_finds_nothing_to_complain_about() -> None:
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize("values", VALUES, ids=["defaults", "server", "cluster", "tls", "everything", "replicated"])
+@pytest.mark.parametrize(
+    "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "everything", "replicated"]
+)
 def test_kubernetes_accepts_what_is_rendered(values: dict[str, Any]) -> None:
     objects = helm.manifests(values)
     for each in objects:
@@ -100,7 +107,9 @@ def service_monitor(made: dict[str, Any]) -> None:
         assert each["authorization"] == {"credentials": {"name": "zapfs-secrets", "key": "metrics_token"}}
 
 
-@pytest.mark.parametrize("values", VALUES, ids=["defaults", "server", "cluster", "tls", "everything", "replicated"])
+@pytest.mark.parametrize(
+    "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "everything", "replicated"]
+)
 def test_pods_have_no_more_rights_and_secrets_than_they_need(values: dict[str, Any]) -> None:
     for component, spec in pods(helm.manifests(values)):
         assert spec["automountServiceAccountToken"] is False
@@ -188,6 +197,14 @@ def test_settings_arrive_as_they_were_given(tmp_path: Path) -> None:
         ({"fileHosts": {"redundancy": "4+2"}}, "fileHosts.redundancy: 4+2 needs 6 devices, but the file hosts have 3"),
         ({"settings": {"node_tls": "maybe"}}, "settings.node_tls: must be off, prefer or require"),
         ({"ingress": {"enabled": True}}, "ingress.hosts: name at least one host"),
+        (console_with(host=""), "consoleIngress.host: name the host"),
+        (console_with(path="/console"), "consoleIngress.path: the chart appends /console"),
+        (console_with(tlsSecret=""), "consoleIngress.tlsSecret: name the Secret"),
+        (console_with(trustedProxies=[]), "consoleIngress.trustedProxies: list the addresses"),
+        (CONSOLE | {"networkPolicy": {}}, "networkPolicy.consoleFrom: select the pods"),
+        (CONSOLE | {"ingress": {"hosts": ["*.example.com"]}}, "consoleIngress.host: S3 is served at *.example.com"),
+        (CONSOLE | {"settings": {"s3_domain": "a.test, Example.com"}}, "S3 is served at *.Example.com"),
+        (CONSOLE | {"settings": {"public_s3_url": "https://console.example.com:8082"}}, "S3 is served at console."),
         ({"tls": {"certManager": {"enabled": True}}}, "tls.certManager.issuer.name: name the Issuer"),
         ({"settings": {"ZAPFS_OIDC_CLIENT_SECRET": "a"}}, "settings.ZAPFS_OIDC_CLIENT_SECRET: this is a secret"),
         ({"tls": {"certManager": {"enabled": True, "issuer": {"name": "letsencrypt"}}}}, "would have no name"),
@@ -342,6 +359,42 @@ def test_only_pods_behind_the_ingress_trust_its_proxies_and_links_lead_to_it() -
         assert settings["public_s3_url"] == "https://s3.example.com"
     (policy,) = (each for each in objects if (each["kind"], each["metadata"]["name"]) == ("NetworkPolicy", "zapfs-s3"))
     assert policy["spec"]["ingress"][0]["from"] == EXAMPLES[1]["networkPolicy"]["s3From"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "component", "proxies"),
+    [("cluster", "manager", ["10.42.0.0/16"]), ("server", "server", ["10.0.0.1/32", "10.42.0.0/16"])],
+)
+def test_the_console_ingress_publishes_only_the_console(mode: str, component: str, proxies: list[str]) -> None:
+    objects = helm.manifests(
+        console_with(path="/storage/") | {"mode": mode, "settings": {"trusted_proxies": "10.0.0.1/32"}}
+    )
+    own = {each["kind"]: each["spec"] for each in objects if each["metadata"]["name"] == "zapfs-console"}
+    (rule,) = own["Ingress"]["rules"]
+    assert [(each["path"], each["backend"]["service"]["name"]) for each in rule["http"]["paths"]] == [
+        ("/storage/console", "zapfs-admin")
+    ]
+    assert own["Ingress"]["tls"] == [{"secretName": "console-tls", "hosts": [rule["host"]]}]
+    assert own["NetworkPolicy"]["podSelector"]["matchLabels"]["app.kubernetes.io/component"] == component
+    peers = CONSOLE["networkPolicy"]["consoleFrom"]
+    assert own["NetworkPolicy"]["ingress"] == [{"ports": [{"port": "admin"}], "from": peers}]
+    (files,) = (each["data"] for each in objects if each["kind"] == "ConfigMap")
+    (container,) = dict(pods(objects))[component]["containers"]
+    (path,) = (each["value"] for each in container["env"] if each["name"] == "ZAPFS_CONFIG")
+    settings = tomllib.loads(files[Path(path).name])
+    assert settings["public_console_url"] == "https://console.example.com/storage"
+    assert settings["trusted_proxies"] == proxies
+
+
+def test_publishing_the_console_restarts_only_the_managers() -> None:
+    def templates(objects: list[dict[str, Any]]) -> dict[str, Any]:
+        running = (each for each in objects if each["kind"] in ("StatefulSet", "Deployment"))
+        return {each["metadata"]["name"]: each["spec"]["template"] for each in running}
+
+    closed = helm.manifests({"consoleIngress": None})  # as after --reuse-values
+    assert not [each for each in closed if each["metadata"]["name"] == "zapfs-console"]
+    before, after = templates(closed), templates(helm.manifests(CONSOLE))
+    assert [name for name in before if before[name] != after[name]] == ["zapfs-manager"]
 
 
 def test_a_private_issuer_signs_the_names_of_the_services() -> None:

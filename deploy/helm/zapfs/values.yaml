@@ -195,6 +195,29 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "300"
     nginx.ingress.kubernetes.io/proxy-send-timeout: "300"
 
+consoleIngress:
+  # Create an Ingress for the web console. It does not publish the admin API. Also set networkPolicy.consoleFrom
+  enabled: false
+  # Name of the IngressClass
+  className: ""
+  # Host name of the console. It must not be a host name of S3
+  host: ""
+  # Serve the console below this path: with `/storage`, at /storage/console/
+  path: ""
+  # Secret with the certificate for that name. It is required
+  tlsSecret: ""
+  # Addresses or networks of the ingress controller: `[10.42.0.0/16]`. They are required
+  trustedProxies: []
+  # These let uploads and the session cookie pass through ingress-nginx
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-body-size: "0"
+    nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-buffer-size: 16k
+    nginx.ingress.kubernetes.io/proxy-busy-buffers-size: 16k
+    nginx.ingress.kubernetes.io/proxy-read-timeout: "300"
+    nginx.ingress.kubernetes.io/proxy-send-timeout: "300"
+
 tls:
   # Secret of type `kubernetes.io/tls`, to terminate TLS in the pods. If empty, the pods do not use TLS
   secret: ""
@@ -227,6 +250,8 @@ networkPolicy:
   enabled: true
   # NetworkPolicyPeers that can reach S3. If empty, all peers can. With settings.trusted_proxies, list only the proxy
   s3From: []
+  # NetworkPolicyPeers that select the ingress controller of consoleIngress. They can reach the admin port
+  consoleFrom: []
   # NetworkPolicyPeers that can also reach the admin API, the web console and the metrics
   operationsFrom:
     - namespaceSelector:

@@ -20,6 +20,9 @@ The parts that all pods and containers have in common. Each template takes a dic
 {{- $annotations := deepCopy (.values.podAnnotations | default dict) -}}
 {{- if has .component (list "server" "manager" "file" "gateway") -}}
 {{- $settings := print (include "zapfs.settings" (list .root "zapfs")) (include "zapfs.secretSettings" .root) -}}
+{{- if and (eq .component "manager") (include "zapfs.consoleUrl" .root) -}}
+{{- $settings = print $settings (include "zapfs.settings" (list .root "manager")) -}}
+{{- end -}}
 {{- $annotations = merge $annotations (dict "checksum/settings" (sha256sum $settings | trunc 16)) -}}
 {{- end -}}
 labels:

@@ -23,8 +23,8 @@ oidc_client_secret: oidc_client_secret
 
 {{/*
 The settings as TOML, in which strings, numbers, booleans and lists are written as in JSON: (list $ FILE).
-FILE is zapfs for the pods that serve S3, manager for the managers, and internal for the others. Only the first are behind
-the Ingress, so the others trust no proxy. A setting that requires a secret is left out where that secret is not mounted.
+FILE is zapfs for the pods that serve S3, manager for the managers, and internal for the others. Only pods behind an
+Ingress trust a proxy. A setting that requires a secret is left out where that secret is not mounted.
 */}}
 {{- define "zapfs.settings" -}}
 {{- $ := index . 0 -}}
@@ -53,6 +53,11 @@ the Ingress, so the others trust no proxy. A setting that requires a secret is l
 {{- with include "zapfs.ingressUrl" $ -}}
 {{- $settings = merge $settings (dict "public_s3_url" .) -}}
 {{- end -}}
+{{- if and (include "zapfs.consoleUrl" $) (eq (index . 1) (ternary "zapfs" "manager" (eq $.Values.mode "server"))) -}}
+{{- $_ := set $settings "public_console_url" (include "zapfs.consoleUrl" $) -}}
+{{- $proxies := concat (include "zapfs.words" $settings.trusted_proxies | fromJsonArray) $.Values.consoleIngress.trustedProxies -}}
+{{- $_ = set $settings "trusted_proxies" (uniq $proxies) -}}
+{{- end -}}
 {{- range $name, $value := $settings }}
 {{ $name }} = {{ toJson $value }}
 {{- end }}
@@ -67,8 +72,46 @@ the Ingress, so the others trust no proxy. A setting that requires a secret is l
 {{- with $hosts }}{{ ternary "http" "https" (empty $.Values.ingress.tlsSecret) }}://{{ first . }}{{ end -}}
 {{- end -}}
 
+{{/* The value of a setting that is a list or a comma-separated string, as a JSON list. */}}
+{{- define "zapfs.words" -}}
+{{- . | default list | join "," | nospace | splitList "," | compact | toJson -}}
+{{- end -}}
+
+{{/* public_console_url; empty without the console's Ingress. After --reuse-values, consoleIngress can be missing. */}}
+{{- define "zapfs.consoleUrl" -}}
+{{- with .Values.consoleIngress }}{{ if .enabled }}https://{{ .host }}{{ .path | default "" | trimSuffix "/" }}{{ end }}{{ end -}}
+{{- end -}}
+
+{{/* A page in a bucket on the console's host name could act as a signed-in user. */}}
+{{- define "zapfs.checkConsole" -}}
+{{- $console := .Values.consoleIngress -}}
+{{- $settings := .Values.settings | default dict -}}
+{{- if not $console.host -}}
+{{- fail "consoleIngress.host: name the host of the console, such as console.example.com" -}}
+{{- else if regexMatch "^/console(/|$)|/console/?$" ($console.path | default "") -}}
+{{- fail "consoleIngress.path: the chart appends /console; remove it from the path" -}}
+{{- else if not $console.tlsSecret -}}
+{{- fail "consoleIngress.tlsSecret: name the Secret with the host's certificate; without TLS, secret keys would be sent unencrypted" -}}
+{{- else if not $console.trustedProxies -}}
+{{- fail "consoleIngress.trustedProxies: list the addresses of the ingress controller; otherwise the session cookie is not marked Secure" -}}
+{{- else if and .Values.networkPolicy.enabled (not .Values.networkPolicy.consoleFrom) -}}
+{{- fail "networkPolicy.consoleFrom: select the pods of the ingress controller, which otherwise cannot reach the console" -}}
+{{- else if hasKey $settings "public_console_url" -}}
+{{- fail "settings.public_console_url: this setting is determined by consoleIngress; remove it" -}}
+{{- end -}}
+{{- $s3 := append (.Values.ingress.hosts | default list) (urlParse ($settings.public_s3_url | default "")).hostname -}}
+{{- range include "zapfs.words" $settings.s3_domain | fromJsonArray }}{{ $s3 = concat $s3 (list . (print "*." .)) }}{{ end -}}
+{{- range $s3 -}}
+{{- $name := lower . | trimSuffix "." -}}
+{{- if or (eq $name $console.host) (and (hasPrefix "*." $name) (hasSuffix (trimPrefix "*" $name) $console.host)) -}}
+{{- fail (printf "consoleIngress.host: S3 is served at %s, where an uploaded page could act as a signed-in user; choose another host" .) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Mistakes that a schema cannot name. */}}
 {{- define "zapfs.check" -}}
+{{- if include "zapfs.consoleUrl" . }}{{ include "zapfs.checkConsole" . }}{{ end -}}
 {{- $own := dict
   "node_id" "the pods' names" "data_dir" "the chart" "raft_dir" "the chart" "managers" "managers.replicas"
   "devices" "fileHosts.devices" "zone" "fileHosts.zones" "bootstrap" "the chart" "join_manager" "the chart"
