@@ -184,10 +184,11 @@
   roles:
     - role: zapfs
   tasks:
-    - name: Show the S3 address
+    - name: Show the addresses of S3 and the console
       ansible.builtin.debug:
         msg:
           - "S3: {{ zapfs_urls | join(' ') }}"
+          - "Console: {{ zapfs_console }}"
           - "The root credentials are zapfs_root_access_key and zapfs_root_secret_key in {{ zapfs_secrets_file }}"
           - "{{ zapfs_made.encrypted | ternary('Read the file with ansible-vault view', 'The file is not encrypted: run ansible-vault encrypt') }}"
       run_once: true # noqa: run-once[task]
