@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from app.cli.admin.client import AdminClient, AdminCredentials
 from app.cli.serve.local_cluster import (
     GATEWAY,
     MANAGER,
@@ -19,14 +20,24 @@ from app.cli.serve.local_cluster import (
     claim_directory,
     write_plan,
 )
-from tests.console.browsing import sign_in
+from tests.console.browsing import press, sign_in
 from tests.support.ports import own_ports
 from tests.support.server import pids_of_group
+from tests.support.waiting import wait_until
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
 
 SHAPE = ClusterSize(managers=1, gateways=2, hosts=2, devices=1)
 CONTENT = os.urandom(300_000)  # larger than what the database keeps
+SECTIONS = {
+    "Jobs": "1 of 1 succeeded",
+    "Migration": "No buckets have been migrated yet.",
+    "Replication": "No bucket is replicated yet.",
+    "Tiers": "There are no tiers yet.",
+    "Remotes": "There are no remotes yet.",
+    "KMS keys": "Create",
+    "Backups": "Database backups",
+}
 
 
 @contextmanager
@@ -59,12 +70,15 @@ def root(cluster: LocalCluster, browser: Browser) -> Iterator[Page]:
 
 
 def test_a_manager_shows_objects_and_drains_a_host(
-    cluster: LocalCluster, root: Page, accessible: Callable[[Page], None]
+    cluster: LocalCluster, browser: Browser, root: Page, accessible: Callable[[Page], None]
 ) -> None:
     plan = cluster.plan
     gateway = RawClient(*plan.of_kind(GATEWAY)[1].bind("s3_bind"), Credentials(plan.access_key, plan.secret_key))
     assert gateway.call("PUT", "/photos").status == 200
     upload_and_download(root)
+    restore_from_snapshot(root, gateway, accessible)
+    visit_every_section(root)
+    snapshot_in_another_account(cluster, browser)
     stop_gateway_in_use(cluster)
     root.goto("/console/buckets/photos")
     expect(root.get_by_role("link", name="sea.bin", exact=True)).to_be_visible()
@@ -92,6 +106,58 @@ def upload_and_download(root: Page) -> None:
     expect(root.get_by_role("row", name="sea.bin")).to_contain_text("293 KiB")
     root.get_by_role("link", name="Folder sizes").click()
     expect(root.get_by_text("Total with subfolders: 1 object, 293 KiB.")).to_be_visible()
+
+
+def take_snapshot(page: Page, bucket: str) -> None:
+    page.goto(f"/console/buckets/{bucket}")
+    page.get_by_role("link", name="Snapshots").click()
+    press(page, "Take snapshot")
+    expect(page.get_by_text("Snapshot taken.")).to_be_visible()
+
+
+def restore_from_snapshot(root: Page, gateway: RawClient, accessible: Callable[[Page], None]) -> None:
+    take_snapshot(root, "photos")
+    assert gateway.call("DELETE", "/photos/sea.bin").status == 204
+    root.get_by_role("link", name="Browse and restore").click()
+    press(root, "Restore everything…")
+    press(root, "Restore")
+    expect(root.get_by_text("Job completed.")).to_be_visible()
+    expect(root.get_by_role("button", name="Undo this restore")).to_be_visible()
+    assert gateway.call("GET", "/photos/sea.bin").body == CONTENT
+    root.goto("/console/overview")
+    expect(root.get_by_role("region", name="Last snapshot").get_by_role("link")).to_have_text("photos")
+    expect(root.get_by_role("region", name="Running jobs")).to_contain_text("None")
+    accessible(root)
+
+
+def visit_every_section(root: Page) -> None:
+    """Each page shows something that it read from a manager or a gateway."""
+    for section, text in SECTIONS.items():
+        root.get_by_role("banner").get_by_role("link", name=section).click()
+        expect(root.get_by_role("heading", level=1)).to_contain_text(section)
+        expect(root.get_by_role("main")).to_contain_text(text)
+        expect(root.get_by_role("alert")).to_have_count(0)
+    for path in ("migrations/new", "buckets/photos/settings/replication"):
+        assert root.request.get(f"/console/{path}").status == 200
+
+
+def snapshot_in_another_account(cluster: LocalCluster, browser: Browser) -> None:
+    plan = cluster.plan
+    url = "http://{}:{}".format(*plan.of_kind(MANAGER)[0].bind("admin_bind"))
+    admin = AdminClient(url, AdminCredentials(plan.access_key, plan.secret_key), "us-east-1")
+    key = admin.request("POST", "/v1/accounts", {"name": "tenant"})
+    keys = Credentials(key["access_key"], key["secret_key"])
+    for node in plan.of_kind(GATEWAY):  # each learns of the account on its own
+        client = RawClient(*node.bind("s3_bind"), keys)
+        wait_until(lambda client=client: client.call("GET", "/").status == 200)
+    assert client.call("PUT", "/rented").status == 200
+    with browser.new_context(base_url=url) as context:
+        page = context.new_page()
+        sign_in(page, keys.access_key, keys.secret_key)
+        take_snapshot(page, "rented")
+        page.get_by_role("link", name="Jobs").click()
+        expect(page.get_by_text("There are no jobs.")).to_be_visible()
+        assert page.request.get("/console/buckets/photos/snapshots").status == 404
 
 
 def stop_gateway_in_use(cluster: LocalCluster) -> None:

@@ -64,7 +64,7 @@ def test_a_limited_user_sees_neither_the_overview_nor_its_menu_entry(server, pag
     page.goto("/console/overview")
     expect(page).to_have_url(re.compile("/console/buckets$"))
     expect(page.get_by_role("navigation", name="Main navigation").get_by_role("link")).to_have_text(
-        ["Buckets", "Users"]
+        ["Buckets", "Jobs", "Users"]
     )
 
 

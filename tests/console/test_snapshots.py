@@ -1,9 +1,10 @@
 """Snapshots and jobs in a browser: as root, and as a user limited to one prefix."""
 
+import re
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 
 from app.cli.admin.client import AdminClient, AdminCredentials
 from tests.console.browsing import press, sign_in
@@ -104,6 +105,25 @@ def test_changes_are_listed_and_newer_objects_are_deleted_only_on_request(s3, ad
     press(root, "Delete them instead")
     finish(root, "Restore and delete")
     assert contents(s3, "changes") == {ODD: b"old", "same": b"old"}
+
+
+def test_the_preview_offers_the_restore_once_a_slow_dry_run_has_finished(s3, admin, root: Page):
+    fill(s3, "patient", "a")
+    admin.request("POST", "/v1/buckets/patient/snapshots", {"name": "one"})
+    s3.delete_object(Bucket="patient", Key="a")
+
+    def without_report(route: Route) -> None:
+        response = route.fetch()
+        page, count = re.subn(
+            r'(?s)<div id="job".*</main>', '<div id="job" data-live="1"></div></main>', response.text()
+        )
+        route.fulfill(response=response, body=page if count else "")
+
+    root.route("**/patient/restore", without_report)
+    root.goto("/console/buckets/patient/snapshots/one")
+    press(root, "Restore everything…")
+    finish(root, "Restore")
+    assert contents(s3, "patient") == {"a": b"old"}
 
 
 def test_schedules_locks_clones_and_deletion(s3, admin, root: Page, accessible):

@@ -13,6 +13,7 @@ from app.api.admin.console.texts import say
 from app.api.admin.console.visit import ApiError, Visit
 
 _ROWS: Final = 25  # finished jobs after which no further page is read
+_UNFINISHED_MAX: Final = 64  # all that one account can have
 _PAGES_MAX: Final = 10  # a page of the API can consist of jobs that the user may not see
 
 
@@ -24,7 +25,9 @@ def show_jobs(visit: Visit) -> Any:
         found, following = found + page["jobs"], page["next"]
         if not following or len(found) >= _ROWS:
             break
-    return visit.page("jobs/list.html", jobs=found, following=following)
+    unfinished = [job for job in found if not job["finished"]]
+    shown = unfinished[:_UNFINISHED_MAX] + [job for job in found if job["finished"]]
+    return visit.page("jobs/list.html", jobs=shown, omitted=len(found) - len(shown), following=following)
 
 
 @refusals_shown_on(show_jobs)

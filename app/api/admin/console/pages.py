@@ -1,5 +1,6 @@
 """The table of the console's pages, and its menu."""
 
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -39,6 +40,8 @@ class Section(NamedTuple):
 
     def holds(self, path: str) -> bool:
         """Whether a page is in this section. `path`: of the address, with /console."""
+        if re.fullmatch("/console/buckets/[^/]+/job", path):
+            path = "/console/jobs"
         return path.startswith(tuple(f"/console{each}" for each in (self.path, *self.more)))
 
 
