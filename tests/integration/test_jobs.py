@@ -58,7 +58,8 @@ def test_a_user_with_only_s3_permissions_runs_and_sees_only_own_jobs(server, s3,
     put(s3, bucket, "mine", "theirs")
     of_root = run(server, "/v1/jobs", operation="tag", bucket=bucket, prefixes=[""], tags={"a": "b"})
     allowed = {"Action": "s3:DeleteObject", "Resource": f"arn:aws:s3:::{bucket}/mine"}
-    user = replace(server, credentials=user_with_policy(server, f"jobs-{bucket}", allowed))
+    no_admin = {"Effect": "Deny", "Action": "admin:*", "Resource": "*"}
+    user = replace(server, credentials=user_with_policy(server, f"jobs-{bucket}", allowed, no_admin))
     job = run(user, "/v1/jobs", operation="delete", bucket=bucket, keys=["mine", "theirs"])
     assert (job["state"], job["counts"], job["problems"][0]["key"]) == (
         "incomplete",
@@ -67,6 +68,7 @@ def test_a_user_with_only_s3_permissions_runs_and_sees_only_own_jobs(server, s3,
     )
     assert [each["id"] for each in ask(user, "GET", f"/v1/jobs?bucket={bucket}")[1]["jobs"]] == [job["id"]]
     assert ask(user, "GET", f"/v1/jobs/{of_root['id']}")[0] == 404
+    assert [ask(user, "POST", f"/v1/jobs/{each['id']}/cancel")[0] for each in (job, of_root)] == [200, 404]
     assert ask(user, "POST", f"/v1/buckets/{bucket}/restore", b'{"snapshot": "any"}')[0] == 403
     assert re.search(r"^zapfs_job_key_problems_total [1-9]", server.admin_get("/metrics")[1], re.MULTILINE)
 

@@ -228,7 +228,9 @@ class AdminAuthenticator:
             "*" if endpoint.resource is not None and not path_parameters else endpoint.arn(account_id, named, None)
         )
         decision = evaluate(context, AuthorizationRequest(f"admin:{endpoint.action}", resource, account_id))
-        return decision.effect is not Effect.EXPLICIT_DENY if endpoint.s3_permissions else decision.allowed
+        if endpoint.s3_permissions:
+            return not endpoint.deniable or decision.effect is not Effect.EXPLICIT_DENY
+        return decision.allowed
 
     def _throttle_guesses(self, access_key: str, verify: Callable[[], Caller]) -> Caller:
         """What `verify` returns. Failed logins are counted by address and key; above a limit `verify` is not called."""
@@ -281,7 +283,7 @@ def require_permissions(
     target = AuthorizationRequest("", endpoint.arn(account_id, path_parameters, body), account_id)
     for permission in _authorization_requests(endpoint, target, path_parameters, body):
         is_optional = endpoint.s3_permissions and permission.action == f"admin:{endpoint.action}"
-        if not is_optional or evaluate(context, permission).effect is Effect.EXPLICIT_DENY:
+        if not is_optional or (endpoint.deniable and evaluate(context, permission).effect is Effect.EXPLICIT_DENY):
             require_allowed(context, permission)
 
 

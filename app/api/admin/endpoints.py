@@ -93,7 +93,7 @@ class Endpoint:
     `resource`: None for "arn:aws:zapfs:::" followed by the path.
     `operation`: operationId in the OpenAPI document, needed where several endpoints share an action.
     `s3_permissions`: the S3 permissions that the handler itself requires. If set, a call needs no Allow for the admin
-    action, but a Deny of it still applies.
+    action, but a Deny of it still applies unless `deniable` is False.
     """
 
     method: str
@@ -113,6 +113,7 @@ class Endpoint:
     body_bytes_max: int = 1 << 20
     operation: str = ""
     s3_permissions: str = ""
+    deniable: bool = True
 
     @property
     def rule(self) -> str:
@@ -260,7 +261,8 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
     )
     permission = f"The permission in policies is admin:{endpoint.action}."
     if endpoint.s3_permissions:
-        permission = f"It needs {endpoint.s3_permissions}. A policy can deny it as admin:{endpoint.action}."
+        denial = f" A policy can deny it as admin:{endpoint.action}." if endpoint.deniable else ""
+        permission = f"It needs {endpoint.s3_permissions}.{denial}"
     operation: dict[str, Any] = {
         "operationId": endpoint.operation or endpoint.action,
         "summary": endpoint.summary,

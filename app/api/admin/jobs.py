@@ -158,12 +158,14 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
         "after": "`next` of a page",
     }
     wait = {"wait": f"seconds to wait for the job to finish, at most {_WAIT_SECONDS_MAX}"}
-    own: dict[str, Any] = {"s3_permissions": _OWN_JOBS}
+    # The console deletes, copies and moves through jobs, also for users whose policies deny admin:*.
+    own: dict[str, Any] = {"s3_permissions": _OWN_JOBS, "deniable": False}
     creating: dict[str, Any] = {
         "body": NewJobShape,
         "response": JobReportShape,
         "status": 201,
         "s3_permissions": per_key,
+        "deniable": False,
     }
     creating["resource"] = _job_resource
     return [
