@@ -285,15 +285,25 @@ class Quotas:
     def _require(self, scope: Scope, limits: Limits, known: _KnownUsage, size: int, objects: int) -> None:
         held = known.usage.total_bytes + known.bytes
         if limits.bytes and size and held + size > limits.bytes:
-            raise self._refusal(scope, "bytes", limits.bytes)
+            raise self._refusal(scope, "bytes", limits.bytes, _snapshots_hint(known.usage))
         if limits.objects and objects and known.usage.objects + known.objects + objects > limits.objects:
             raise self._refusal(scope, "objects", limits.objects)
 
-    def _refusal(self, scope: Scope, unit: str, limit: int) -> S3Error:
+    def _refusal(self, scope: Scope, unit: str, limit: int, hint: str = "") -> S3Error:
         self._refused(scope.kind, unit)
         return S3Error(
-            "QuotaExceeded", f"The quota of the {scope.kind} is {limit} {unit}: this request would exceed it."
+            "QuotaExceeded", f"The quota of the {scope.kind} is {limit} {unit}: this request would exceed it.{hint}"
         )
+
+
+def _snapshots_hint(usage: Usage) -> str:
+    """No listing shows these bytes, and deleting objects does not release them."""
+    if not usage.snapshot_bytes:
+        return ""
+    return (
+        f" Snapshots hold {usage.snapshot_bytes} bytes. Raise the quota (zapfs admin limit set), or delete snapshots "
+        "that are no longer needed."
+    )
 
 
 # Limits as administrators set them.

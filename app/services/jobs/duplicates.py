@@ -35,7 +35,7 @@ _INITIATOR: Final = "arn:aws:zapfs:::jobs/"
 
 class Duplicate(NamedTuple):
     """The version to write. `attributes`: complete except for the encryption, which follows from the source's.
-    `check`: the precondition on the key."""
+    `check`: the precondition on the key. `ignores_quota`: the write is allowed above a quota."""
 
     bucket: Bucket
     key: bytes
@@ -43,6 +43,7 @@ class Duplicate(NamedTuple):
     attributes: Attributes
     write: Write
     check: VersionCheck
+    ignores_quota: bool = False
 
 
 class Duplicator:
@@ -73,13 +74,17 @@ class Duplicator:
         (content,) = self._reader.stored_contents(source)
         with self._content(call, source, content, wanted) as pending:
             version = self._version(call, source, wanted, pending.ref_id, xor_ids(pending.ref_id, source.ref_id))
-            self._new_objects.quotas.reserve(call, wanted.bucket, version.size, 1)
+            self._reserve_quota(call, source, wanted)
             unlocked, announce = replacing_check(call, wanted.bucket), write_tasks(call, wanted.bucket, wanted.write)
             pending.commit(
                 lambda written, uploaded, pinned: self._store.commit(
                     Commit(version, written, wanted.check, uploaded, pinned, unlocked, announce)
                 )
             )
+
+    def _reserve_quota(self, call: RequestContext, source: Version, wanted: Duplicate) -> None:
+        if not wanted.ignores_quota:
+            self._new_objects.quotas.reserve(call, wanted.bucket, source.size, 1)
 
     def _current(self, wanted: Duplicate) -> Version | None:
         try:
@@ -122,7 +127,7 @@ class Duplicator:
         bucket, new_id = wanted.bucket, self._writer.sources.new_id
         mask = bytes(_TIME_BYTES) + blake2b(new_id(), digest_size=10).digest()
         version = self._version(call, source, wanted, new_id(), mask)
-        self._new_objects.quotas.reserve(call, bucket, version.size, 1)
+        self._reserve_quota(call, source, wanted)
         upload = Upload(version.ref_id, bucket.bucket_id, wanted.key, wanted.owner, call.now_ms, version.attributes)
         self._store.upload_create(replace(upload, initiator=f"{wanted.owner} {_INITIATOR}{call.request_id}"))
         try:

@@ -202,7 +202,9 @@ class Restoration:
                 raise AlreadyDone
             _require_expected(found, item)
 
-        return Duplicate(bucket, item.key, owner, attributes, SNAPSHOT_RESTORE, check)
+        # The bucket is already charged for this data. Only an object of a tier is stored a second time.
+        ignores_quota = not self._is_clone and source.attributes.tier is None
+        return Duplicate(bucket, item.key, owner, attributes, SNAPSHOT_RESTORE, check, ignores_quota)
 
     def _owner_and_attributes(self, call: RequestContext, bucket: Bucket, source: Version) -> tuple[str, Attributes]:
         """An object is private in a clone, and where the bucket's present settings forbid its ACL. The storage class

@@ -242,13 +242,30 @@ def test_deleting_the_snapshot_fails_the_job_and_leaves_only_whole_objects(zapfs
     zapfs.zapfs.check()
 
 
-def test_a_restore_obeys_the_quota(zapfs):
-    zapfs.put("k", b"x" * 100)
+@pytest.mark.parametrize("versioned", [False, True])
+def test_a_restore_of_shared_data_is_exempt_from_quotas_but_a_clone_is_not(zapfs, versioned):
+    if versioned:
+        zapfs.enable_versioning()
+    zapfs.put("single", b"x" * 100)
+    zapfs.put("parts", [b"y" * 100])
+    before = zapfs.contents()
+    zapfs.snapshot()
+    zapfs.run("delete")
+    zapfs.limits = {"bucket/bucket": Limits(bytes=200, objects=2), "bucket/clone": Limits(bytes=99)}
+    zapfs.update_state()
+    assert (restore(zapfs).counts, zapfs.contents()) == ({"restored": 2}, before)
+    assert zapfs.run("clone", snapshot="before", target_bucket="clone").counts == {"failed": 2}
+
+
+def test_a_restore_of_tiered_data_obeys_the_quota_and_names_the_way_out(zapfs):
+    zapfs.put("k", b"x" * 100, {"x-amz-storage-class": "COLD"})
+    zapfs.tiers.work()
     zapfs.snapshot()
     zapfs.delete("k")
     zapfs.limits = {"bucket/bucket": Limits(bytes=150)}
     zapfs.update_state()
-    assert (restore(zapfs).problems[0].reason[:13], zapfs.contents()) == ("QuotaExceeded", {})
+    reason = restore(zapfs).problems[0].reason
+    assert (reason[:13], "Snapshots hold 100 bytes. Raise the quota" in reason) == ("QuotaExceeded", True)
 
 
 def test_a_restore_needs_the_snapshot_permissions_and_those_of_each_key(zapfs):
