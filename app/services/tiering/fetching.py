@@ -11,7 +11,6 @@ from app.core.model import BodyPiece, Checksum, Version
 from app.services.context import SYSTEM, RequestContext, RequestFacts
 from app.services.s3.copy import SpanBody
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.outgoing import md5_of
 from app.services.storage.reader import ByteStream, FrameDecryptor, ObjectReader, StoredContent
 from app.services.storage.storage_classes import StorageOptions
 from app.services.storage.writer import ObjectWriter, PendingContent
@@ -55,7 +54,7 @@ class TierFetcher:
                 raise
             data_key = None
         if data_key is None or not content.size:
-            expected, stream = md5_of(read), read()
+            expected, stream = _md5(read()), read()
             return ByteStream(_with_md5(stream, expected), stream.close)
         decryptor, stream = FrameDecryptor(data_key, content.ref_id, content.size, 0, content.size), read()
         return ByteStream(_decryptable(stream, decryptor), stream.close)
@@ -66,6 +65,15 @@ def _decryptable(stream: ByteStream, decryptor: FrameDecryptor) -> Iterator[Body
         for piece in stream:
             decryptor.open(piece)
             yield piece
+
+
+def _md5(stream: ByteStream) -> bytes:
+    """Unlike outgoing.md5_of, it passes on the remote's errors, by which callers tell them from local ones."""
+    digest = hashlib.md5(usedforsecurity=False)
+    with closing(stream):
+        for piece in stream:
+            digest.update(piece)  # type: ignore[arg-type] # never a file span
+    return digest.digest()
 
 
 def _with_md5(stream: ByteStream, expected: bytes) -> Iterator[BodyPiece]:

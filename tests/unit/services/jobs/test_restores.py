@@ -104,6 +104,17 @@ def test_tiered_data_is_fetched_and_the_restored_object_moves_to_the_tier_again(
     zapfs.tiers.check()
 
 
+@ENCRYPTIONS
+def test_an_unreachable_tier_fails_only_its_own_keys(zapfs, encryption):
+    zapfs.put("cold", headers={**encryption, "x-amz-storage-class": "COLD"})
+    zapfs.put("local")
+    zapfs.tiers.work()
+    zapfs.snapshot()
+    zapfs.run("delete")
+    zapfs.tiers.remote.fails["get_object"] = 10**6
+    assert (restore(zapfs).counts, zapfs.contents()) == ({"failed": 1, "restored": 1}, {"local": b"local"})
+
+
 def test_contents_with_many_chunks_are_pinned_and_leave_no_intent(zapfs, monkeypatch):
     data, pinned = noise(9 * MIB), []
     zapfs.put("parts", [data], SSE_S3)
