@@ -48,7 +48,8 @@ def build_job_services(host: JobHost, wake: Callable[[], object], counts: JobCou
     """`wake`: makes the runner take a turn."""
     running, deps = host.running, host.deps
     services, queue, state = _object_services(host), JobQueue(deps.store), deps.cluster.state
-    settings = RunnerSettings(host.holder, gevent.sleep, partial(running.log.failure, "job failed"), counts)
+    failed, minio = partial(running.log.failure, "job failed"), running.config.settings.minio_compatibility
+    settings = RunnerSettings(host.holder, gevent.sleep, failed, counts, minio)
     runner = JobRunner(queue, services, state, settings)
     running.at_end(runner.close)
     ownership, defaults = AclResolver(AccountDirectory(deps.cluster)), bucket_defaults(running.config.settings)

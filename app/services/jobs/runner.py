@@ -69,12 +69,14 @@ _REASON_CHARS_MAX: Final = 500
 
 
 class RunnerSettings(NamedTuple):
-    """`holder`: this node's name in leases. `pause(seconds)`: sleeps. `failed`: reports an unexpected exception."""
+    """`holder`: this node's name in leases. `pause(seconds)`: sleeps. `failed`: reports an unexpected exception.
+    `minio`: the setting minio_compatibility."""
 
     holder: str
     pause: Callable[[float], object]
     failed: Callable[[BaseException], object]
     counts: JobCounts
+    minio: bool = False
 
 
 class _LeaseLost(Exception):
@@ -234,7 +236,8 @@ class _Attempt:
         if self._caller is None or self._caller[0] is not state:
             self._caller = state, current_caller(self._job.submitter, state)
         require_unexpired(self._caller[1], now_ms)
-        return RequestContext(self._caller[1], self._job_id, now_ms, RequestTrace(), self._facts)
+        call = RequestContext(self._caller[1], self._job_id, now_ms, RequestTrace(), self._facts)
+        return call._replace(minio=self._runner.settings.minio)
 
     def _count_page(self, plan: Plan) -> None:
         status = self._status

@@ -112,6 +112,8 @@ class Transfer:
         key, request = self._destination(item.key), self._request
         if not 0 < len(key) <= limits.KEY_BYTES_MAX:
             raise S3Error("InvalidRequest", f"The new key must have 1 to {limits.KEY_BYTES_MAX} bytes.")
+        if call.minio and key.startswith(b"/"):  # clients would get `/a` in place of `a`, whatever the policies for `a`
+            raise S3Error("InvalidArgument", "With minio_compatibility, a new key cannot begin with a slash.")
         if request.operation != MOVE:
             self._copy(call, *self._source(call, item.key), key)
             return "copied"

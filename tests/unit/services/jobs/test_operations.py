@@ -11,6 +11,14 @@ from tests.support.job_server import SSE_C, SSE_KMS
 HEADERS = {"content-type": "text/x", "x-amz-meta-a": "b", "x-amz-tagging": "c=d", "x-amz-storage-class": "STANDARD_IA"}
 
 
+@pytest.mark.parametrize("operation", ["copy", "move"])
+def test_with_minio_compatibility_no_key_with_a_leading_slash_is_created(zapfs, operation):
+    before = zapfs.fill("k")
+    zapfs.runner.settings = zapfs.runner.settings._replace(minio=True)
+    status = zapfs.run(operation, keys=("k",), to="/secret/")
+    assert ("slash" in status.problems[0].reason, zapfs.contents()) == (True, before)
+
+
 def test_overlapping_keys_and_prefixes_select_each_object_once(zapfs):
     zapfs.fill("a", "a/1", "a/b/2", "a0", "ab", "b", "bb", "é/1")
     status = zapfs.run("delete", prefixes=("a/", "a/b/", "é"), keys=("a/1", "b", "a", "b"))
