@@ -22,6 +22,7 @@ from app.services.jobs.sources import Item, KeySource, require_same_bucket
 from app.services.s3.objects import DeleteRequest, ObjectDeleter
 
 DELETED: Final = "deleted"
+ABSENT: Final = "absent"
 _CLOCK_SKEW_MS: Final = 900_000  # as for signatures; a later date was written by a wrong clock
 
 
@@ -63,8 +64,8 @@ class Deletion:
     def apply(self, call: RequestContext, item: Item) -> str:
         place = None if item.version is None else version_ref_of(item.version)
         target = ObjectRef(self._job.request.bucket, item.key, place)
-        delete_if_present(call, self._deleter, target, lambda found: self._check(call, found))
-        return DELETED
+        is_deleted = delete_if_present(call, self._deleter, target, lambda found: self._check(call, found))
+        return DELETED if is_deleted else ABSENT
 
     def _check(self, call: RequestContext, found: Version | None) -> None:
         assert found is not None
@@ -73,8 +74,9 @@ class Deletion:
         require_older(found, self._job, call.now_ms)
 
 
-def delete_if_present(call: RequestContext, deleter: ObjectDeleter, target: ObjectRef, check: VersionCheck) -> None:
-    """As DeleteObject, but an absent object gets no further delete marker. `check` never gets None."""
+def delete_if_present(call: RequestContext, deleter: ObjectDeleter, target: ObjectRef, check: VersionCheck) -> bool:
+    """As DeleteObject, but an absent object gets no further delete marker. `check` never gets None. Returns whether
+    the object existed."""
 
     def check_present(found: Version | None) -> None:
         if found is None:
@@ -84,7 +86,8 @@ def delete_if_present(call: RequestContext, deleter: ObjectDeleter, target: Obje
     try:
         deleter.delete(call, DeleteRequest(target, check_present))
     except AlreadyDone:
-        return
+        return False
+    return True
 
 
 class Undeletion:

@@ -19,6 +19,12 @@ def test_with_minio_compatibility_no_key_with_a_leading_slash_is_created(zapfs, 
     assert ("slash" in status.problems[0].reason, zapfs.contents()) == (True, before)
 
 
+def test_a_key_that_does_not_exist_is_not_reported_as_deleted(zapfs):
+    zapfs.fill("k")
+    status = zapfs.run("delete", keys=("k", "mistyped"))
+    assert (status.state, status.counts) == ("succeeded", {"deleted": 1, "absent": 1})
+
+
 def test_overlapping_keys_and_prefixes_select_each_object_once(zapfs):
     zapfs.fill("a", "a/1", "a/b/2", "a0", "ab", "b", "bb", "é/1")
     status = zapfs.run("delete", prefixes=("a/", "a/b/", "é"), keys=("a/1", "b", "a", "b"))
