@@ -209,7 +209,7 @@ def _restore_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
 def _job_request(body: NewJobShape) -> JobRequest:
     for option, operations in _OPTIONS.items():
         if getattr(body, option) and body.operation not in operations:
-            raise CommandRefused("InvalidInput", f"{option} applies only to {' and '.join(operations)}")
+            raise CommandRefused("InvalidInput", f"{option} applies only to {', '.join(operations)}, not to {body.operation}")
     fields: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in body}
     if body.operation in (COPY, MOVE):
         fields["target_bucket"] = body.target_bucket or body.bucket
@@ -267,14 +267,15 @@ def _wait_s(query: Mapping[str, str]) -> float:
 
 def _summary(job: JobStatus) -> dict[str, Any]:
     same = ("operation", "bucket", "target_bucket", "snapshot", "undo_snapshot", "dry_run", "state", "error")
+    processed = sum(job.counts.values())  # it includes keys that were written after the count
     return {name: getattr(job, name) for name in same} | {
         "id": job.job_id,
         "submitter": job.arn,
         "cancelling": job.cancelling and not job.is_finished,
         "created": iso_time_or_empty(job.created_ms),
         "finished": iso_time_or_empty(job.finished_ms),
-        "total": job.total if job.counted else None,
-        "processed": sum(job.counts.values()),
+        "total": max(job.total, processed) if job.counted else None,
+        "processed": processed,
         "counts": dict(job.counts),
     }
 

@@ -13,6 +13,7 @@ from app.core.model import Bucket, Versioning, iso_basic, iso_time
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.headers import check_tags
 from app.core.snapshot_model import ORIGIN_RESTORE, Snapshot
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.services.auth.authorization import AuthorizationRequest, evaluate
 from app.services.context import RequestContext
 from app.services.jobs.queue import UNFINISHED_MAX, JobQueue, QueuedJob
@@ -201,6 +202,8 @@ class Jobs:
 
 
 def _check_request(request: JobRequest) -> None:
+    if request.bucket.endswith(ALIAS_SUFFIX) or request.target_bucket.endswith(ALIAS_SUFFIX):
+        raise _invalid("A job cannot use the alias of a snapshot. Restore or clone the snapshot instead.")
     names = (*request.keys, *request.prefixes)
     if not names:
         raise _invalid("Specify at least one key or prefix. The empty prefix selects the whole bucket.")

@@ -25,6 +25,12 @@ def test_a_key_that_does_not_exist_is_not_reported_as_deleted(zapfs):
     assert (status.state, status.counts) == ("succeeded", {"deleted": 1, "absent": 1})
 
 
+def test_a_job_on_the_alias_of_a_snapshot_names_the_alternatives(zapfs):
+    zapfs.snapshot()
+    with pytest.raises(CommandRefused, match="Restore or clone"):
+        zapfs.submit("copy", bucket="bucket--before-s3alias", target_bucket="bucket")
+
+
 def test_overlapping_keys_and_prefixes_select_each_object_once(zapfs):
     zapfs.fill("a", "a/1", "a/b/2", "a0", "ab", "b", "bb", "é/1")
     status = zapfs.run("delete", prefixes=("a/", "a/b/", "é"), keys=("a/1", "b", "a", "b"))
