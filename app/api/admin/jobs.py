@@ -209,7 +209,9 @@ def _restore_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
 def _job_request(body: NewJobShape) -> JobRequest:
     for option, operations in _OPTIONS.items():
         if getattr(body, option) and body.operation not in operations:
-            raise CommandRefused("InvalidInput", f"{option} applies only to {', '.join(operations)}, not to {body.operation}")
+            raise CommandRefused(
+                "InvalidInput", f"{option} applies only to {', '.join(operations)}, not to {body.operation}"
+            )
     fields: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in body}
     if body.operation in (COPY, MOVE):
         fields["target_bucket"] = body.target_bucket or body.bucket
