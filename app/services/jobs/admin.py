@@ -12,6 +12,7 @@ from app.core.errors import CommandRefused, Missing, S3Error
 from app.core.model import Bucket, Versioning, iso_basic, iso_time
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.headers import check_tags
+from app.core.s3.versions import MIGRATION_CONFIG
 from app.core.snapshot_model import ORIGIN_RESTORE, Snapshot
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.services.auth.authorization import AuthorizationRequest, evaluate
@@ -227,6 +228,9 @@ def _check_time(request: JobRequest, bucket: Bucket, now_ms: int) -> None:
         text = (
             f"Restoring to a point in time requires versioning, which is not enabled on {bucket.name}. Use a snapshot."
         )
+        raise CommandRefused("InvalidBucketState", text)
+    if MIGRATION_CONFIG in bucket.configs:
+        text = f"The bucket {bucket.name} is being migrated, so it cannot be restored. Finish the migration first."
         raise CommandRefused("InvalidBucketState", text)
     if not bucket.created_ms - 1000 <= request.at_ms < now_ms:
         raise _invalid(

@@ -10,6 +10,7 @@ from app.core.cluster import Limits
 from app.core.cluster.state import SSE_S3_KEY
 from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.core.s3.headers import NO_WRITE_OPTIONS
+from app.core.s3.versions import MIGRATION_CONFIG
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import CopyRequest, RenameRequest
@@ -316,6 +317,13 @@ def test_a_clone_never_goes_into_an_existing_bucket(zapfs):
     zapfs.snapshot()
     with pytest.raises(S3Error, match="BucketAlreadyOwnedByYou"):
         zapfs.submit("clone", snapshot="before", target_bucket=zapfs.bucket("other").name)
+
+
+def test_a_dry_run_is_refused_like_the_restore_while_the_bucket_is_being_migrated(zapfs):
+    zapfs.enable_versioning()
+    zapfs.store.bucket_amend(zapfs.bucket().bucket_id, lambda old: replace(old, configs={MIGRATION_CONFIG: b"{}"}))
+    with pytest.raises(CommandRefused, match="being migrated"):
+        zapfs.submit("restore", at_ms=zapfs.zapfs.now_ms, dry_run=True)
 
 
 def test_a_versioned_bucket_is_restored_to_a_point_in_time(zapfs):
