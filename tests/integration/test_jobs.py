@@ -51,6 +51,8 @@ def test_a_command_fails_when_a_key_is_skipped_and_names_it(server, s3, bucket):
         server.admin("job", "copy", bucket, "--prefix", "a/", "--to-prefix", "b/")
     with pytest.raises(ServerFailed, match=r": 2\n.*must not be empty"):
         server.admin("job", "delete", bucket, "--prefix", "")
+    with pytest.raises(ServerFailed, match=r": 2\n.*--name can be given only once"):
+        server.admin("job", "delete", bucket, "--all", "--name", "*.tmp", "--name", "*")
     assert list(contents(s3, bucket)) == ["a/1", "a/2", "b/1", "b/2"]
 
 

@@ -32,7 +32,8 @@ _JOBS: Final = "/v1/jobs"
 _SELECTING: Final = ("prefix*", "object*")
 _PACING: Final = ("keys_per_s", "detach!")
 _FILTER_HELPS: Final = {name.replace("tag", "has_tag"): text for name, text in FILTER_HELPS.items()}
-_FILTERING: Final = tuple(option.replace("tag", "has_tag") for option in FILTER_OPTIONS)
+_FILTERING: Final = tuple(f"{name}*" for name in _FILTER_HELPS)
+_SINGLE_CONDITIONS: Final = tuple(option for option in FILTER_OPTIONS if not option.endswith("*"))
 _PROBLEMS: Final = ("skipped", "failed")
 
 
@@ -47,9 +48,19 @@ def _selection(given: Arguments) -> dict[str, Any]:
     return selected | dict(number_field(given, "keys_per_s", "rate"))
 
 
+def _filter(given: Arguments) -> RequestBody:
+    """A repeated condition is rejected, because using only the last one would select more objects than intended."""
+    single = {}
+    for name in _SINGLE_CONDITIONS:
+        single[name], *others = given.get(name) or [None]
+        if others:
+            raise ValueError(f"--{name.replace('_', '-')} can be given only once")
+    return filter_fields({**given, **single}, tag_option="has_tag")
+
+
 def _new_job(operation: str, options: Callable[[Arguments], RequestBody]) -> Callable[[Arguments], RequestBody]:
     def content(given: Arguments) -> RequestBody:
-        wanted = filter_fields(given, tag_option="has_tag")
+        wanted = _filter(given)
         selected = _selection(given) | ({"filter": wanted} if wanted else {})
         return {"operation": operation, "bucket": given["bucket"], **selected, **options(given)}
 
