@@ -13,9 +13,11 @@ import errno
 import fcntl
 import os
 import sqlite3
+import traceback
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 
@@ -107,6 +109,20 @@ def store_error(error: sqlite3.Error) -> StoreError:
     return Unavailable(text)
 
 
+def _call_operation(operation: Callable[..., T], *args: object) -> T:
+    try:
+        return operation(*args)
+    except Exception as error:
+        _release_cursors(error)
+        raise
+
+
+def _release_cursors(error: Exception) -> None:
+    """Drop the local variables of a failed operation. Its traceback would keep an unread result open, and with it a
+    read transaction: that connection would not see later commits, and could not write (SQLITE_BUSY_SNAPSHOT)."""
+    traceback.clear_frames(error.__traceback__ and error.__traceback__.tb_next)
+
+
 class SqliteDatabase:
     """database.Database on SQLite. `path`: a migrated database."""
 
@@ -127,8 +143,11 @@ class SqliteDatabase:
             raise Unavailable("the metadata store is closed")
         try:
             return query(self._reader, *args, **kwargs)
-        except sqlite3.Error as error:
-            raise store_error(error) from error
+        except Exception as error:
+            _release_cursors(error)
+            if isinstance(error, sqlite3.Error):
+                raise store_error(error) from error
+            raise
 
     def read_aside(self, query: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Database.read_aside. Runs in a native thread with a connection of its own."""
@@ -138,7 +157,7 @@ class SqliteDatabase:
             self._aside = connect(self._path, reader=True), ThreadPool(1)
         connection, native = self._aside
         try:
-            return native.call(lambda: query(connection, *args, **kwargs))
+            return native.call(_call_operation, partial(query, connection, *args, **kwargs))
         except sqlite3.Error as error:
             raise store_error(error) from error
 
@@ -423,8 +442,8 @@ class GroupCommit:
 
     def _call(self, queued: _QueuedOperation) -> Any:
         if queued.aside:
-            return self._native.call(queued.operation, self._db, *queued.args)
-        return queued.operation(self._db, *queued.args)
+            return self._native.call(_call_operation, queued.operation, self._db, *queued.args)
+        return _call_operation(queued.operation, self._db, *queued.args)
 
     def _commit(self, copy: LogCopy | None, position: int) -> None:
         """Commit, and release the lock at once: another process may be waiting for it."""
