@@ -24,12 +24,11 @@ from app.core.backup.destination import Destination, parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
-from app.core.garbage_collection import PAUSE_NOTE
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
-from app.services.background.pauses import read_pause
+from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
 from app.services.backup.jobs import Job, Jobs
@@ -98,7 +97,7 @@ class ServerBackups:
             self._state.record_success()  # what failed before concerns the original, or was refused as isolated
         pause = read_pause(self._source.store)
         if pause is not None and pause.reason == RESTORE_PAUSE:
-            self._source.store.note_put(PAUSE_NOTE, None)
+            end_pause(self._source.store)
         self._source.store.note_put(ISOLATION_NOTE, None)
 
     def step(self) -> None:

@@ -15,13 +15,13 @@ from typing import Final
 from app.core import limits
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, StoreError
-from app.core.garbage_collection import FORMATS_NOTE_PREFIX, PAUSE_NOTE, READS_NOTE_PREFIX, Pause
+from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX, Pause
 from app.core.model import BlobId, ChunkId, FoundBlob, GcCounts, RefId, id_time_ms
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore, ChunkStoreStats, ReadTracker
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.counting import RowCounter
-from app.services.background.pauses import add_pause, read_pause
+from app.services.background.pauses import add_pause, end_pause, read_pause
 from app.services.background.quarantine import Quarantine, Warn
 from app.services.context import ClockAndIds
 
@@ -215,7 +215,7 @@ class GarbageCollector:
             self._settings.clock.confirm()
         if orphans and not self._settings.clock.jump_ms():  # a wrong date would confirm future orphans too
             self._quarantine.confirm(self._sources.now_ms())
-        self._store.note_put(PAUSE_NOTE, None)
+        end_pause(self._store)
         remaining = self.safety().warnings()
         if remaining:
             raise CommandRefused("StillPaused", "; ".join(remaining))

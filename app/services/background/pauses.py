@@ -1,8 +1,13 @@
 """The pause of garbage collection that operators and recovery procedures set. Manual: docs/garbage-collection.md."""
 
+from contextlib import suppress
+from typing import Final
+
 from app.core.errors import Missing
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.ports.metadata import MetadataStore
+
+_ENDED_NOTE: Final = "gc/ended-pause"
 
 
 def read_pause(store: MetadataStore) -> Pause | None:
@@ -17,3 +22,22 @@ def add_pause(store: MetadataStore, pause: Pause) -> None:
     """Pause garbage collection. An earlier pause keeps its reason, and never gets weaker. Raises StoreError."""
     earlier = read_pause(store) or pause
     store.note_put(PAUSE_NOTE, earlier._replace(lifecycle=earlier.lifecycle or pause.lifecycle).encode())
+
+
+def end_pause(store: MetadataStore) -> None:
+    """Resume garbage collection. A pause of lifecycle rules is remembered for the jobs that have not noticed it yet.
+    Raises StoreError."""
+    pause = read_pause(store)
+    if pause is not None and pause.lifecycle:
+        store.note_put(_ENDED_NOTE, pause.encode())
+    store.note_put(PAUSE_NOTE, None)
+
+
+def were_deletions_paused(store: MetadataStore, after_ms: int, now_ms: int) -> bool:
+    """Whether a pause of lifecycle rules began after `after_ms`, even if it has ended. Raises StoreError."""
+    pause = read_pause(store)  # read first, because `end_pause` removes it last
+    if pause is not None and pause.lifecycle and after_ms < pause.since_ms:
+        return True
+    with suppress(Missing):
+        return after_ms < Pause.decode(store.note_get(_ENDED_NOTE)).since_ms <= now_ms
+    return False

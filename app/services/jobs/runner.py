@@ -29,7 +29,7 @@ from app.core.errors import (
     Unavailable,
 )
 from app.core.snapshot_model import SnapshotDeleted
-from app.services.background.pauses import read_pause
+from app.services.background.pauses import were_deletions_paused
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.jobs.operations import Plan
 from app.services.jobs.plans import clean_up, plan_job
@@ -217,12 +217,11 @@ class _Attempt:
     def _require_unpaused(self) -> None:
         """Restoring a database pauses lifecycle rules. A job that it brings back may have been cancelled since, or be
         the accident itself. Restores and clones destroy nothing."""
-        pause = read_pause(self._runner.services.store)
-        is_overtaken = pause is not None and pause.lifecycle and self._job.created_ms < pause.since_ms
+        is_overtaken = were_deletions_paused(self._runner.services.store, self._job.created_ms, self._now_ms())
         if is_overtaken and self._job.request.operation not in (RESTORE, CLONE):
             raise JobFailed(
-                "Deletions were paused after the job was submitted, as after restoring a backup (zapfs admin gc "
-                "status). Submit the job again if it is still needed."
+                "Deletions were paused after the job was submitted, as after restoring a backup. Submit the job "
+                "again if it is still needed."
             )
 
     def _finish(self, state: str, error: str = "") -> None:

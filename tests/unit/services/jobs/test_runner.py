@@ -10,7 +10,7 @@ from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.core.garbage_collection import Pause
 from app.core.model import Task
 from app.services.auth.authentication import caller_of_session
-from app.services.background.pauses import add_pause
+from app.services.background.pauses import add_pause, end_pause
 from app.services.jobs import admin, runner
 from app.services.jobs.queue import KEPT_MS, expire_jobs
 from app.services.jobs.records import QUEUE
@@ -172,10 +172,13 @@ def test_unfinished_jobs_are_limited_and_finished_ones_are_listed_in_pages_until
     assert zapfs.store.tasks_count(QUEUE) == 2  # the definition and status of the unfinished job
 
 
-def test_a_deletion_that_a_restored_backup_brings_back_does_not_resume(zapfs):
+@pytest.mark.parametrize("resumed", [False, True])
+def test_a_deletion_that_a_restored_backup_brings_back_does_not_resume(zapfs, resumed):
     before = zapfs.fill("k")
     job_id = zapfs.submit("delete")
     add_pause(zapfs.store, Pause("the database was restored", zapfs.call().now_ms, lifecycle=True))
+    if resumed:
+        end_pause(zapfs.store)
     assert (zapfs.finish(job_id).state, zapfs.contents()) == ("failed", before)
     assert zapfs.run("delete").state == "succeeded"
 
