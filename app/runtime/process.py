@@ -125,5 +125,5 @@ def act_as_owner(file: Path) -> None:
 
 
 def silence_grpc() -> None:
-    """Stop gRPC's own log lines, which every lost connection and failed handshake causes. Call it before gRPC starts."""
+    """Stop gRPC from logging every lost connection and failed handshake. Call it before gRPC starts."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
