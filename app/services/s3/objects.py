@@ -481,8 +481,8 @@ class Objects:
         found = self._store.parts_scan(version.ref_id, after_number, limit) if version.part_count else []
         found = [part for part in found if part.start + part.size <= version.size]
         if found and found[-1].start == version.size:  # empty, so its position does not show when it was added
-            last = max(part.number for part in self._reader.all_parts(version))
-            return [part for part in found if part.number <= last]
+            own = {part.number for part in self._store.parts_scan(version.ref_id, 0, version.part_count)}
+            return [part for part in found if part.number in own]
         return found
 
 
