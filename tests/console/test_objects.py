@@ -243,6 +243,7 @@ def test_uploads_are_compared_with_the_checksum_of_the_browser(person: Person, s
         headers = {"x-csrf": person.csrf, "x-crc32": told, "accept": "application/json"}
         return person.post(f"buckets/{bucket}/upload?key=k%2Bé.txt&type=", data=b"body", headers=headers).status_code
 
+    assert person.post(f"buckets/{bucket}/upload?key=k&type=", headers={"x-csrf": person.csrf}).status_code == 400
     assert send(1) == 400
     assert send(zlib.crc32(b"body")) == 200
     found = s3.get_object(Bucket=bucket, Key="k+é.txt")

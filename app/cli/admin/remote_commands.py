@@ -39,7 +39,10 @@ def _secret_key(given: Arguments) -> str:
     """From a file, or standard input; never from the command line, which other users of the machine can see."""
     file = given.get("secret_key_file")
     if file and file != "-":
-        return read_file(file, parse_secret)
+        try:
+            return read_file(file, parse_secret)
+        except OSError as error:  # `--secret-key SECRET` abbreviates the option, so the name may be the secret itself
+            raise ValueError(f"--secret-key-file takes the name of a readable file: {error.strerror}") from None
     if sys.stdin.isatty():
         return getpass(f"secret key of {given['access_key']}: ").strip()
     return parse_secret(sys.stdin.readline())

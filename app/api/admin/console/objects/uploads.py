@@ -76,6 +76,8 @@ def _type_of_file(asked: Any) -> str:
 
 def _pass_on(visit: Visit, target: str, headers: dict[str, str]) -> str:
     """Send the body on as it arrives. S3 compares it with the checksum that the browser made. Returns the ETag."""
+    if not request.headers.get("x-crc32"):
+        raise ApiError(400, "InvalidRequest", "The upload has no checksum (x-crc32). Reload the page and try again.")
     headers |= {"content-length": str(request.content_length or 0), "x-amz-checksum-crc32": request.headers["x-crc32"]}
     answer = visit.send_to_s3("PUT", target, headers, request.stream)
     answer.close()
