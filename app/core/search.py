@@ -64,7 +64,8 @@ class FolderSize(NamedTuple):
 
 class ScanBounds(NamedTuple):
     """The part of a filter that the database evaluates. Bounds are inclusive. `in_key`, `in_attributes`: lower-case
-    ASCII text that the key and the stored attributes contain in any letter case; "" for no condition."""
+    ASCII text that the key and the stored attributes contain in any letter case; "" for no condition. `exact_in_key`:
+    bytes that the key contains, which is much faster to check."""
 
     size_min: int = 0
     size_max: int = NUMBER_MAX
@@ -73,6 +74,7 @@ class ScanBounds(NamedTuple):
     storage_class: str = ""
     in_key: str = ""
     in_attributes: str = ""
+    exact_in_key: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,14 +124,17 @@ class SearchFilter:
 
     def bounds(self) -> ScanBounds:
         """What the database can evaluate."""
+        literal = _longest_literal(self.name)
+        is_exact = not self.ignore_case or literal.lower() == literal.upper()
         return ScanBounds(
             self.size_min,
             self.size_max,
             self.modified_min_ms,
             self.modified_max_ms,
             self.storage_class.upper(),
-            _longest_literal(self.name),
+            "" if is_exact else literal.lower(),
             max(self._attribute_literals(), key=len, default=""),
+            literal.encode() if is_exact else b"",
         )
 
     def _attribute_literals(self) -> Iterable[str]:
@@ -138,7 +143,7 @@ class SearchFilter:
             if name.isascii():
                 yield f"{json.dumps(name)}:{json.dumps(value) if value and value.isascii() else ''}".lower()
         if self.content_type and not _matcher(self.content_type, True)(DEFAULT_CONTENT_TYPE):
-            yield json.dumps(_longest_literal(self.content_type))[1:-1]
+            yield json.dumps(_longest_literal(self.content_type).lower())[1:-1]
 
     def matches(self, version: Version) -> bool:
         """Whether every condition holds."""
@@ -200,7 +205,7 @@ def _matcher(pattern: str, ignore_case: bool) -> Callable[[str], bool]:
 
 
 def _longest_literal(pattern: str) -> str:
-    """The longest ASCII text that every match of the pattern contains, in lower case."""
+    """The longest ASCII text that every match of the pattern contains."""
     plain = _CHARACTER_SET.sub("*", unicodedata.normalize("NFC", pattern))
     longest: str = max(_LITERAL.findall(plain), key=len, default="")
-    return longest.lower()
+    return longest

@@ -25,6 +25,7 @@ from tests.support.server import Server
 BUCKET = "large"
 SCANS = {
     "find --name": ("find", BUCKET, "--name", "*77777*"),
+    "find --iname": ("find", BUCKET, "--iname", "*photo-077777*"),
     "find --iname, most names match, --sort largest": ("find", BUCKET, "--iname", "*.JPG", "--sort", "largest"),
     "find --sort newest": ("find", BUCKET, "--sort", "newest"),
     "find --tag": ("find", BUCKET, "--tag", "project=none"),
@@ -129,8 +130,9 @@ def main() -> None:
                 for title in ("find --name", "du"):
                     alone += get_latencies(server, partial(time.sleep, 1))
                     beside += get_latencies(server, partial(server.admin, *SCANS[title]))
-            before, during = (statistics.quantiles(times, n=100)[-1] * 1000 for times in (alone, beside))
-            print(f"GET p99: {before:.2f} ms alone, {during:.2f} ms beside a scan, ratio {during / before:.2f}")
+            for percent in (50, 99):
+                before, during = (statistics.quantiles(times, n=100)[percent - 1] * 1000 for times in (alone, beside))
+                print(f"GET p{percent}: {before:.2f} ms alone, {during:.2f} ms beside a scan: {during / before:.2f}")
             server.stop()
 
 

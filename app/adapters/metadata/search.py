@@ -14,7 +14,8 @@ from app.ports.search import KeyRange
 _RANGE: Final = "bucket_id = :bucket_id AND key >= :start AND key < :stop"
 # MySQL's lower() leaves binary strings unchanged. Only ASCII letters matter, so any one-byte character set does.
 _WITHIN: Final = (
-    f"FROM obj_head WHERE {_RANGE} AND size BETWEEN :size_min AND :size_max "
+    f"FROM obj_head WHERE {_RANGE} AND (:exact_in_key = x'' OR instr(key, :exact_in_key) > 0) "
+    "AND size BETWEEN :size_min AND :size_max "
     "AND modified_ms BETWEEN :modified_min_ms AND :modified_max_ms "
     "AND (:storage_class = '' OR storage_class = :storage_class) "
     "AND (:in_key = '' OR instr(lower(/*! CONVERT( */ key /*! USING latin1) */), :in_key) > 0) "
