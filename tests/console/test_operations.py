@@ -132,9 +132,7 @@ def test_a_backup_shows_its_result(root: Page, accessible, tmp_path):
     root.goto("/console/backups")
     root.get_by_label("Destination").fill(str(tmp_path / "backup"))
     press(root, "Back up now")
-    expect(root.get_by_role("region", name="Server backups").get_by_text("Completed", exact=True)).to_be_visible(
-        timeout=60_000
-    )
+    expect(root.get_by_role("region", name="Server backups")).to_contain_text("Completed Backup", timeout=60_000)
     assert list((tmp_path / "backup").iterdir())
     accessible(root)
 
