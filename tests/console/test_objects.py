@@ -178,6 +178,25 @@ def test_deleting_a_folder_tells_what_can_be_restored(person: Person, s3, bucket
     assert "deleted objects can be restored" in person.fill(f"{bucket}/delete", prefix="", key="dirt").text
 
 
+def test_a_deletion_that_is_no_longer_restorable_is_confirmed_again(person: Person, s3, bucket: str):
+    put(s3, bucket, "old")
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    assert 'name="restorable"' in person.fill(f"{bucket}/delete", prefix="", key="old").text
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
+    again = person.fill(f"{bucket}/delete/start", prefix="", key="old", restorable="on").text
+    assert keys_in(s3, bucket) == ["old"]
+    assert "Nothing was deleted" in again
+    assert 'name="restorable"' not in again
+
+
+def test_all_versions_of_a_selected_key_are_counted(person: Person, s3, bucket: str):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    put(s3, bucket, "k", "k", "k", "k2", Body=b"12")
+    s3.delete_object(Bucket=bucket, Key="k")
+    counted = person.get(f"buckets/{bucket}/count?key=k").json()
+    assert (counted["objects"], counted["bytes"], counted["mark"]) == (3, 6, "")
+
+
 def test_deleted_objects_are_listed_brought_back_and_deleted_for_good(person: Person, s3, bucket: str):
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     put(s3, bucket, "x", "x2", "d/y")

@@ -8,7 +8,7 @@ from flask import request
 from app.api.admin.console.objects import jobs, names, searches
 from app.api.admin.console.objects.index import list_address, versioning
 from app.api.admin.console.objects.jobs import Job
-from app.api.admin.console.objects.listings import Place, list_versions
+from app.api.admin.console.objects.listings import ROWS, Place, list_versions
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say, texts_below
 from app.api.admin.console.visit import ApiError, Visit
@@ -17,16 +17,20 @@ _BUCKETS_OFFERED: Final = 200
 _SCATTERED_KEYS_MAX: Final = 50  # the size of each costs a request
 
 
-def ask_before_deleting(visit: Visit, bucket: str) -> Any:
+def ask_before_deleting(visit: Visit, bucket: str, error: str = "") -> Any:
     """The page that says what will be deleted. Its script counts what is in folders."""
     selection = _chosen(bucket)
     too_many = selection.nested and len(selection.keys) > _SCATTERED_KEYS_MAX
     found = None if too_many else _sum(selection._replace(folders=()).pages(visit))
-    return _confirmation(visit, "objects/delete.html", selection, found=found, versioning=versioning(visit, bucket))
+    state = versioning(visit, bucket)
+    return _confirmation(visit, "objects/delete.html", selection, found=found, versioning=state, error=error)
 
 
 def count_folder(visit: Visit, bucket: str) -> Any:
-    """One step of the sum of a folder: {objects, bytes, mark, migrating}. With `versions`, of all versions."""
+    """One step of the sum of a folder: {objects, bytes, mark, migrating}. With `versions`, of all versions. With `key`
+    instead of `prefix`, of the versions of that key."""
+    if "key" in request.args:
+        return _count_versions(visit, bucket, request.args["key"], request.args.get("mark", ""))
     step = searches.folder_sizes(visit, bucket, request.args.get("prefix", ""), request.args.get("mark", ""))
     objects, size, old, old_size = (
         sum(each[name] or 0 for each in step["folders"])
@@ -35,6 +39,14 @@ def count_folder(visit: Visit, bucket: str) -> Any:
     if "versions" in request.args:
         objects, size = objects + old, size + old_size
     return {"objects": objects, "bytes": size, "mark": step["cursor"], "migrating": step["migrating"]}
+
+
+def _count_versions(visit: Visit, bucket: str, key: str, mark: str) -> dict[str, Any]:
+    page = list_versions(visit, Place(bucket, key), mark, ROWS)
+    own = [each for each in page.found if each.key == key]
+    sizes = [each.size for each in own if not each.deleted]
+    following = page.mark if len(own) == len(page.found) else ""  # otherwise longer names follow
+    return {"objects": len(sizes), "bytes": sum(sizes), "mark": following, "migrating": False}
 
 
 def ask_before_emptying(visit: Visit, bucket: str, error: str = "") -> Any:
@@ -68,7 +80,10 @@ def tag(visit: Visit, bucket: str) -> Any:
 
 
 def delete(visit: Visit, bucket: str) -> Any:
-    """Delete the selection; with `erase` in the form, all versions of it."""
+    """Delete the selection; with `erase` in the form, all versions of it. `restorable`: the page promised that
+    versioning keeps the objects."""
+    if "restorable" in request.form and "erase" not in request.form and versioning(visit, bucket) != "Enabled":
+        return ask_before_deleting(visit, bucket, say("objects.deleting.versioning_changed"))
     return _run(visit, _chosen(bucket), "erase" if "erase" in request.form else "delete")
 
 

@@ -9,7 +9,8 @@ const form = plan.closest("form");
 const sum = document.getElementById("sum");
 const base = `/buckets/${plan.dataset.bucket}`;
 const prefix = decodeURIComponent(form.elements.prefix.value);
-const folders = [...form.querySelectorAll("input[name=folder]")].map((field) => prefix + decodeURIComponent(field.value));
+const chosen = (name) => [...form.querySelectorAll(`input[name=${name}]`)].map((field) => prefix + decodeURIComponent(field.value));
+const uncounted = sum.textContent;
 let round = 0;
 
 /** For each scan, a function that requests one step. */
@@ -17,9 +18,11 @@ function scans(versions) {
   if (form.elements.matching) {
     return [(cursor) => request("POST", `${base}/search/count`, { prefix, query: form.elements.search.value, cursor })];
   }
-  if (!plan.dataset.objects) return []; // the page shows no size
-  return folders.map((folder) => async (mark) => {
-    const query = new URLSearchParams({ prefix: folder, mark, ...(versions && { versions: "on" }) });
+  if (!plan.dataset.objects && !versions) return []; // the page shows no size
+  const places = chosen("folder").map((folder) => ({ prefix: folder }));
+  if (versions) places.push(...chosen("key").map((key) => ({ key })));
+  return places.map((place) => async (mark) => {
+    const query = new URLSearchParams({ ...place, mark, ...(versions && { versions: "on" }) });
     const found = await request("GET", `${base}/count?${query}`);
     return { ...found, cursor: found.mark };
   });
@@ -29,9 +32,13 @@ async function count() {
   const mine = ++round; // a later call replaces this one
   const versions = form.elements.erase?.checked;
   const steps = scans(versions);
-  let [objects, bytes, migrating] = [Number(plan.dataset.objects ?? 0), Number(plan.dataset.bytes ?? 0), false];
+  const known = versions ? {} : plan.dataset; // the current versions of the selected keys
+  let [objects, bytes, migrating] = [Number(known.objects ?? 0), Number(known.bytes ?? 0), false];
   const show = (text, more) => { sum.textContent = fill(text, { count: objects, size: size(bytes), ...more }); };
-  if (!steps.length) return;
+  if (!steps.length) {
+    sum.textContent = uncounted;
+    return;
+  }
   try {
     for (const step of steps) {
       let cursor = "";
@@ -41,7 +48,8 @@ async function count() {
         if (mine !== round) return;
         objects += found.objects;
         bytes += found.bytes;
-        ({ cursor, migrating } = found);
+        cursor = found.cursor;
+        migrating ||= found.migrating;
       } while (cursor);
     }
     const counted = objects === 1 ? texts.counted_one : texts.counted;
