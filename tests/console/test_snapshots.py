@@ -82,6 +82,19 @@ def test_a_deleted_folder_is_restored_and_the_restore_is_undone(s3, root: Page, 
     assert contents(s3, "folders") == {"other": b"new", "unrelated": b"new"}
 
 
+def test_a_restore_deletes_nothing_if_its_dry_run_showed_no_deletion(server, s3, admin):
+    fill(s3, "stale", "docs/a")
+    admin.request("POST", "/v1/buckets/stale/snapshots", {"name": "one"})
+    s3.delete_object(Bucket="stale", Key="docs/a")
+    person, fields = Person(server), {"snapshot": "one", "prefix": "", "folder": "docs/", "delete_newer": "on"}
+    review = person.post("buckets/stale/restore", data={"csrf": person.csrf, **fields}).text
+    report = "buckets/stale/job?offer&id=" + re.search(r"job\?id=(\w+)", review)[1]
+    wait_until(lambda: 'name="no_deletions"' in person.get(report).text)
+    s3.put_object(Bucket="stale", Key="docs/later", Body=b"new")
+    person.fill("stale/restore/start", **fields, no_deletions="on")
+    assert contents(s3, "stale") == {"docs/a": b"old", "docs/later": b"new"}
+
+
 def test_changes_are_listed_and_newer_objects_are_deleted_only_on_request(s3, admin, root: Page, accessible):
     fill(s3, "changes", ODD, "same")
     admin.request("POST", "/v1/buckets/changes/snapshots", {"name": "one"})

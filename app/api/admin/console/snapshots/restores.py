@@ -39,9 +39,11 @@ def preview(visit: Visit, bucket: str) -> Any:
 
 @of_bucket
 def restore(visit: Visit, bucket: str) -> Any:
-    """Start the restore. Its page offers to undo it, for which the address carries the selection if it fits."""
+    """Start the restore. Its page offers to undo it, for which the address carries the selection if it fits.
+    `no_deletions`: the dry run showed none, so objects that were created since then are kept."""
     selection = _selection(bucket)
-    job = _submit(visit, selection, delete_newer="delete_newer" in request.form, dry_run=False)
+    delete_newer = "delete_newer" in request.form and "no_deletions" not in request.form
+    job = _submit(visit, selection, delete_newer=delete_newer, dry_run=False)
     folder = [("prefix", selection.prefix)]
     whole = job_address(job, folder + selection.fields()[1:])
     return visit.go(whole if len(whole) <= _ADDRESS_CHARS_MAX else job_address(job, folder))
