@@ -10,6 +10,7 @@ from playwright.sync_api import Page, expect
 
 from app.api.admin.console.health import Banner
 from app.api.admin.console.machines import Verdict
+from app.api.admin.console.operations.backups import with_attempts
 from app.config.values import console_url
 from app.core.errors import Unavailable
 from tests.console.browsing import sign_in
@@ -51,6 +52,20 @@ def test_a_new_user_follows_the_first_steps_below_a_path(server, page: Page, acc
     page.get_by_role("button", name="Sign out").click()
     expect(page).to_have_url(re.compile("/storage/console/sign-in$"))
     assert [url for url in requested if not url.startswith("/storage/")] == []
+
+
+def test_manual_and_failed_backups_are_reported():
+    def job(state: str, started_ms: int, error: str = "", kind: str = "backup") -> dict:
+        return {"kind": kind, "state": state, "started_ms": started_ms, "error": error}
+
+    def shown(destination: str, *jobs: dict) -> tuple[int, str]:
+        status = with_attempts({"destination": destination, "last_ms": 0, "jobs": jobs})
+        return status["last_ms"], status["failure"]
+
+    assert shown("") == (0, "")
+    assert shown("", job("running", 4), job("done", 3, kind="prune"), job("failed", 2, "full")) == (0, "full")
+    assert shown("", job("done", 2), job("failed", 1, "full")) == (2, "")
+    assert shown("/scheduled", job("done", 2)) == (0, "")
 
 
 def test_a_proxy_may_remove_the_path(signed_in):

@@ -10,6 +10,7 @@ import gevent
 
 from app.api.admin.console import live, machines
 from app.api.admin.console.charts import usage_charts
+from app.api.admin.console.operations.backups import with_attempts
 from app.api.admin.console.texts import say
 from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import StoreError
@@ -77,7 +78,7 @@ def _buckets(visit: Visit) -> Mapping[str, Any]:
 def _backup(visit: Visit) -> Mapping[str, Any]:
     """Of the whole server or, in a cluster, of its database. `last_ms`: 0 for none, None if unknown."""
     if not visit.parts.cluster:
-        return dict(visit.admin("GET", "/v1/server-backups"))
+        return with_attempts(visit.admin("GET", "/v1/server-backups"))
     return {"last_ms": None, "destination": "", **(visit.admin("GET", "/v1/cluster")["metadata"].get("backup") or {})}
 
 
