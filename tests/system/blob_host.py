@@ -24,7 +24,8 @@ from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.storage import stores
 from roles.storage.node_credentials import node_identity
-from tests.support.server import ROOT, ServerFailed, clean_environment
+from tests.support.server import ROOT, ServerFailed, clean_environment, pids_of_group
+from tests.support.waiting import wait_until
 
 CLUSTER = "c" * 32
 START_SECONDS_MAX = 30.0
@@ -86,11 +87,12 @@ class BlobHost:
         return FileHostClient(f"127.0.0.1:{self.port}", NodeIdentity(me.key, "n2", me.now_ms, time.monotonic))
 
     def kill(self) -> None:
-        """SIGKILL to every process at once."""
+        """SIGKILL to every process at once. Returns when all have exited: the workers hold the listening socket."""
         process, self.process = self.process, None
         if process is not None:
             os.killpg(process.pid, signal.SIGKILL)
             process.wait(10)
+            wait_until(lambda: not pids_of_group(process.pid))
 
     def _wait(self) -> None:
         """Until every device is up in a worker."""

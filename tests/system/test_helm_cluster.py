@@ -22,7 +22,7 @@ import pytest
 
 from app.adapters.metadata import mysql
 from tests.support import helm
-from tests.support.server import ROOT, clean_environment
+from tests.support.server import ROOT, clean_environment, pids_of_group
 from tests.support.sql_server import Mariadb
 from tests.support.waiting import eventually
 
@@ -266,7 +266,9 @@ def test_the_pods_make_a_cluster_and_a_manager_without_its_volume_comes_back(nam
     assert before in managers(namespace)
     assert lost.process is not None
     os.killpg(lost.process.pid, signal.SIGKILL)
+    group = lost.process.pid
     lost.process.wait()
+    assert eventually(lambda: not pids_of_group(group))
     shutil.rmtree(lost.root / "data")
     namespace.start(lost.name)
     assert eventually(lambda: namespace.ready(lost.name), WAIT_SECONDS), namespace.logs()

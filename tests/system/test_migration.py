@@ -2,7 +2,6 @@
 
 import os
 import re
-import signal
 import subprocess
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -76,8 +75,7 @@ def test_versions_locks_and_settings_move_in_while_clients_work_and_the_server_d
     with pytest.raises(ClientError, match="PreconditionFailed"):
         here.put_object(Bucket=name, Key="k/02", Body=b"", IfNoneMatch="*")
     target.admin("migrate", "resume", "from-a")
-    assert target.process is not None
-    os.killpg(target.process.pid, signal.SIGKILL)
+    target.kill()
     here = target.start().client()
     assert eventually(lambda: is_copied(target, "from-a")), target.log_tail()
     report = target.admin("migrate", "verify", "from-a")
