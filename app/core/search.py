@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from app.core.errors import S3Error
 from app.core.model import Attributes, Version
+from app.core.s3.encryption import SSE_C
 from app.core.s3.headers import DEFAULT_CONTENT_TYPE
 
 PATTERN_CHARS_MAX: Final = 256
@@ -166,7 +167,7 @@ class SearchFilter:
     def matches_attributes(self, attributes: Attributes) -> bool:
         """Whether the content type, tags and metadata match. The headers of an SSE-C object match nothing: reading
         them needs its key."""
-        if self.reads_headers and attributes.encryption is not None and attributes.encryption.scheme == "SSE-C":
+        if self.reads_headers and attributes.encryption is not None and attributes.encryption.scheme == SSE_C:
             return False
         content_type = attributes.headers.get("content-type", DEFAULT_CONTENT_TYPE).partition(";")[0].strip()
         if self.content_type and not _matcher(self.content_type, True)(content_type):

@@ -13,6 +13,7 @@ from app.core.model import Bucket, Version, Versioning
 from app.core.s3.listing import end_of_prefix
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.core.search import HITS_MAX, FolderSize, Hit, Order, ScanBounds, SearchFilter, best_hits
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.search import KeyRange, ObjectScans
 from app.services.auth.authorization import Authorizer
 from app.services.context import RequestContext
@@ -104,7 +105,7 @@ class Search:
         return sorted(sums.values()), counts_old, _progress(bucket, examined, window, keys)
 
     def _authorize(self, call: RequestContext, name: str, prefix: bytes) -> Bucket:
-        if name.endswith("-s3alias"):
+        if name.endswith(ALIAS_SUFFIX):
             raise S3Error("InvalidRequest", "Snapshots cannot be searched. List or clone the snapshot instead.")
         return self._authorizer.authorize(_as_listing(call, prefix), name, "s3:ListBucket").bucket
 
@@ -137,7 +138,7 @@ class Search:
             return [
                 Hit(one.key, one.size, one.modified_ms, one.attributes.storage_class, one.etag)
                 for one in self._scans.versions(window, bounds)
-                if wanted.matches(one) and may_match(self._authorizer, call, bucket, wanted, one)
+                if wanted.matches(one) and _may_match(self._authorizer, call, bucket, wanted, one)
             ]
         if not wanted.name:
             return self._scans.hits(window, bounds, query.order, query.limit)
@@ -148,7 +149,7 @@ class Search:
         return [hit for hit in found if wanted.matches_name(hit.key)]
 
 
-def may_match(
+def _may_match(
     authorizer: Authorizer, call: RequestContext, bucket: Bucket, wanted: SearchFilter, version: Version
 ) -> bool:
     """Whether the caller may read the attributes of an object that the filter asks about."""
