@@ -23,7 +23,7 @@ async function move() {
   try {
     await refresh();
   } catch {
-    // The server restarts or the network is away: the next turn tries again.
+    // The server is unreachable. The next refresh retries.
   }
   setTimeout(move, SECONDS * 1000);
 }

@@ -42,7 +42,7 @@ async function everyFewSeconds() {
   try {
     await refresh();
   } catch {
-    // the server restarts or the network is away: the next turn tries again
+    // The server is unreachable. The next refresh retries.
   }
   if (document.querySelector("[data-live]")) setTimeout(everyFewSeconds, SECONDS * 1000);
 }
