@@ -1,5 +1,6 @@
 """Measures work in a unit that does not depend on the speed or load of the machine."""
 
+import gc
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -14,10 +15,13 @@ def lines_executed(action: Callable[[], object]) -> int:
         count += event == "line"
         return trace
 
-    previous = sys.gettrace()
+    previous, collecting = sys.gettrace(), gc.isenabled()
+    gc.disable()  # a collection runs callbacks and finalizers, whose lines would be counted
     sys.settrace(trace)
     try:
         action()
     finally:
         sys.settrace(previous)
+        if collecting:
+            gc.enable()
     return count
