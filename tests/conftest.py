@@ -2,11 +2,15 @@
 
 import gc
 import os
+import re
+import sys
+from importlib.metadata import packages_distributions
 from pathlib import Path
 from typing import Any
 
 import gevent
 import pytest
+from packaging.utils import canonicalize_name
 from xdist.scheduler import LoadScopeScheduling
 
 from tests.support import environment
@@ -24,8 +28,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=["quick", "system"], help="run only the tests of `make test` or `test-system`")
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
     environment.isolate()
+    if config.getoption("suite") == "quick":
+        _hide_packages_of_other_suites()
+
+
+def _hide_packages_of_other_suites() -> None:
+    """Make the quick suite fail here as it would on a machine where only `make test` has run."""
+    pins = re.findall(r"^([\w.-]+)==", (Path(__file__).parent / "requirements.txt").read_text(), re.MULTILINE)
+    others = set(map(canonicalize_name, pins))
+    modules: dict[str, Any] = sys.modules
+    for module, distributions in packages_distributions().items():
+        if others.issuperset(map(canonicalize_name, distributions)):
+            modules.setdefault(module, None)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

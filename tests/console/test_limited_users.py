@@ -11,7 +11,8 @@ from playwright.sync_api import expect
 from app.api.admin.console.objects import names
 from app.core.auth import sigv4
 from tests.console.browsing import sign_in
-from tests.support.console_user import Person, user_with_policy
+from tests.support.console_user import Person
+from tests.support.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT
 from tests.support.waiting import wait_until
 

@@ -7,7 +7,8 @@ import pytest
 from playwright.sync_api import Page, Route, expect
 
 from tests.console.browsing import sign_in
-from tests.support.console_user import Person, user_with_policy
+from tests.support.console_user import Person
+from tests.support.iam_users import user_with_policy
 from tests.support.server import Server
 
 MANY = 205

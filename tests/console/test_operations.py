@@ -5,7 +5,7 @@ from playwright.sync_api import Page, expect
 
 from tests.console.browsing import press, sign_in
 from tests.console.http_client import csrf_of
-from tests.support.console_user import user_with_policy
+from tests.support.iam_users import user_with_policy
 from tests.support.minio_server import ROOT_KEYS, MinioServer
 from tests.support.server import Server
 from tests.support.waiting import wait_until

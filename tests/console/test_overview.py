@@ -14,7 +14,7 @@ from app.api.admin.console.operations.backups import with_attempts
 from app.config.values import console_url
 from app.core.errors import Unavailable
 from tests.console.browsing import sign_in
-from tests.support.console_user import user_with_policy
+from tests.support.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.shell import Shell
 

@@ -1,13 +1,11 @@
 """A user of the console without a browser, and forms as a browser would submit them."""
 
-import json
 import re
 from html.parser import HTMLParser
 from time import sleep
 from typing import Any
 from urllib.parse import quote, urljoin
 
-import boto3
 import requests
 
 from tests.support.server import DEVELOPMENT, Server
@@ -50,21 +48,6 @@ class Person(requests.Session):
     def submit(self, form: "Form", **changes: Any) -> requests.Response:
         """Submit a form; a change to None clears a check box."""
         return self.post(form.action, data=form.fields | changes)
-
-
-def iam_client(server: Server) -> Any:
-    keys = {"aws_access_key_id": DEVELOPMENT.access_key, "aws_secret_access_key": DEVELOPMENT.secret_key}
-    return boto3.client("iam", endpoint_url=server.endpoint, region_name="us-east-1", **keys)
-
-
-def user_with_policy(server: Server, name: str, *allowed: dict) -> Credentials:
-    """The key of a new user with these Allow statements."""
-    iam = iam_client(server)
-    iam.create_user(UserName=name)
-    policy = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **statement} for statement in allowed]}
-    iam.put_user_policy(UserName=name, PolicyName="p", PolicyDocument=json.dumps(policy))
-    key = iam.create_access_key(UserName=name)["AccessKey"]
-    return Credentials(key["AccessKeyId"], key["SecretAccessKey"])
 
 
 def _sent(value):
