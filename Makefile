@@ -60,11 +60,12 @@ lint: $(TEST) ## run ruff, mypy, the import contracts and ansible-lint
 	$(BIN)/lint-imports
 	PATH="$$(cd $(BIN) && pwd):$$PATH"; cd ansible && ansible-lint --offline -q
 
-bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and nginx; writes tables into build/
+bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and nginx; writes into build/; needs root
 	$(BIN)/python -m tests.bench.versions
 	$(BIN)/python -m tests.bench.start
 	$(BIN)/python -m tests.bench.peers
 	$(BIN)/python -m tests.bench
+	$(BIN)/python -m tests.bench.layouts
 
 chaos: $(TEST) ## inject faults into a cluster under load and verify the data: make chaos SEED=1 SEEDS=20
 	$(BIN)/python -m tests.chaos.cluster --seed $(SEED) --seeds $(SEEDS)

@@ -4,6 +4,7 @@ Requests are written and signed before the clock starts, so that what is measure
 Knows HTTP just well enough to check every answer: status, length, and of a sample the MD5. Must not know S3.
 """
 
+import base64
 import hashlib
 import select
 import socket
@@ -11,6 +12,7 @@ import ssl
 import struct
 import sys
 import time
+import zlib
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -19,7 +21,7 @@ from mmap import mmap
 MIB = 1024 * 1024
 STAMP_EVERY_BYTES = MIB  # content that never repeats within a chunk leaves nothing to deduplicate
 SAMPLE_EVERY = 64  # answers between two whose MD5 is checked, where bodies are small
-SAMPLE_BYTES_MAX = 64 * 1024
+SAMPLE_BYTES_MAX = 128 * 1024
 PIECE_BYTES = 64 * 1024  # encrypted at once
 LAST_CHUNK = b"\r\n0\r\n\r\n"
 STEP_SECONDS_MAX = 30.0  # no answer at all for this long ends the run as broken
@@ -37,7 +39,8 @@ class Load:
     `answer_bytes` (-1 = any, also in chunks); `digests[i]` is the hex MD5 of what `heads[i]` reads. No request begins
     after `seconds`,
     nor, with `once`, when every head was used. With `etag_is_md5` each connection's last body is checked by its ETag.
-    With `tls` connections are encrypted.
+    With `tls` connections are encrypted. With `checks_all` every answer is compared with its digest, not a sample.
+    `ports`: that of each connection, if they do not all go to `port`.
     """
 
     host: str
@@ -53,6 +56,35 @@ class Load:
     seed: int = 0
     etag_is_md5: bool = False
     tls: ssl.SSLContext | None = None
+    checks_all: bool = False
+    ports: Sequence[int] = ()
+
+
+class Body:
+    """Incompressible content that is different after each `renew`, and always has the same CRC32.
+
+    A request can therefore be signed with its checksum beforehand. Each stamp ends with its own CRC32, so replacing one
+    stamp with another leaves the CRC32 of the whole unchanged.
+    """
+
+    def __init__(self, size: int, seed: int, number: int = 0) -> None:
+        pattern = hashlib.shake_128(str(seed).encode()).digest(min(size, MIB))
+        self.view = memoryview(bytearray(pattern) * -(-size // MIB))[:size]
+        self._number = number
+        self._serial = 0
+        self.renew()
+
+    def renew(self) -> memoryview:
+        """The next content."""
+        self._serial += 1
+        for at in range(0, len(self.view) - 15, STAMP_EVERY_BYTES):
+            stamp = struct.pack("<III", self._number, self._serial, at // STAMP_EVERY_BYTES)
+            struct.pack_into("<12sI", self.view, at, stamp, zlib.crc32(stamp))
+        return self.view
+
+    def crc32(self) -> str:
+        """In Base64."""
+        return base64.b64encode(zlib.crc32(self.view).to_bytes(4)).decode()
 
 
 @dataclass(slots=True)
@@ -96,23 +128,18 @@ class Lane:
 
     def __init__(self, load: Load, number: int) -> None:
         self.load = load
-        raw = socket.create_connection((load.host, load.port), 10)
+        raw = socket.create_connection((load.host, load.ports[number] if load.ports else load.port), 10)
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.sock = Encrypted(raw, load.tls) if load.tls else raw
         self.sock.setblocking(False)
         self.input = memoryview(mmap(-1, MIB))  # begins with a page: some processors receive 5 times slower elsewhere
-        self.body = bytearray(self._pattern(number)) if load.body_bytes else bytearray()
+        self.body = Body(load.body_bytes, load.seed, number)
         self.output: list[memoryview] = []
         self.index = 0
         self.begun = 0.0
-        self.serial = number << 40
         self.checked = 0
         self.last_head = b""
         self._await_head()
-
-    def _pattern(self, number: int) -> bytes:
-        seed = hashlib.sha256(f"{self.load.seed}/{number}".encode()).digest()
-        return hashlib.shake_128(seed).digest(min(self.load.body_bytes, MIB)) * -(-self.load.body_bytes // MIB)
 
     def _await_head(self) -> None:
         self.filled = 0
@@ -124,11 +151,8 @@ class Lane:
         """Send the next request; False when the socket takes no more now."""
         self.index, self.begun = index, now
         self.output = [memoryview(self.load.heads[index])]
-        if self.body:
-            self.serial += 1
-            for at in range(0, self.load.body_bytes - 7, STAMP_EVERY_BYTES):
-                struct.pack_into("<Q", self.body, at, self.serial + at)
-            self.output.append(memoryview(self.body)[: self.load.body_bytes])
+        if self.load.body_bytes:
+            self.output.append(self.body.renew())
         return self.push()
 
     def push(self) -> bool:
@@ -209,7 +233,7 @@ class Lane:
 
     def check_last_body(self) -> None:
         """The ETag of the last PUT is the MD5 of what was sent. Raises WrongAnswer."""
-        digest = hashlib.md5(memoryview(self.body)[: self.load.body_bytes], usedforsecurity=False).hexdigest()
+        digest = hashlib.md5(self.body.view, usedforsecurity=False).hexdigest()
         self.checked += 1
         if digest.encode() not in self.last_head:
             raise WrongAnswer(f"the ETag is not the MD5 of the body: {self.last_head!r}")
@@ -259,7 +283,8 @@ class Run:
         lane = self.lanes[fd]
         if event & select.EPOLLOUT and lane.push():
             self.poll.modify(fd, select.EPOLLIN)
-        if event & ~select.EPOLLOUT and lane.pull(self.sampling and self.turn % SAMPLE_EVERY == 0):
+        sample = self.load.checks_all or (self.sampling and self.turn % SAMPLE_EVERY == 0)
+        if event & ~select.EPOLLOUT and lane.pull(sample):
             now = time.monotonic()
             self.tally.latencies.append(now - lane.begun)
             self._next(fd, now)

@@ -10,13 +10,13 @@ import ssl
 import statistics
 import threading
 import traceback
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from multiprocessing.context import ForkContext, ForkProcess
 from multiprocessing.synchronize import Barrier
 
-from tests.bench.client import MIB, Load, Run, Tally
+from tests.bench.client import MIB, Body, Load, Run, Tally
 from tests.bench.machine import ResidentWatch, cpu_seconds
 from tests.support.wire.signer import UNSIGNED, Signer
 
@@ -29,7 +29,9 @@ HEADS_BYTES_MAX = 4_000 * MIB  # bodies below those names
 @dataclass(frozen=True, slots=True)
 class Shot:
     """A measurement to make: `method` on `targets` (shared by all processes) or, when there are none, on names below
-    `prefix` of each process's own. `signer` None sends plain HTTP. The rest as in `Load`."""
+    `prefix` of each process's own. `signer` None sends plain HTTP. With `once` each target is requested once.
+    `ranges`: the Range header of each target. `crc32` sends the checksum of each body. Connections are spread evenly
+    over `ports`, if there are any. The rest as in `Load`."""
 
     port: int
     method: str
@@ -44,6 +46,12 @@ class Shot:
     answer_bytes: int = -1
     names_each: Sequence[int] = ()
     tls: ssl.SSLContext | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+    ranges: Sequence[str] = ()
+    crc32: bool = False
+    once: bool = False
+    checks_all: bool = False
+    ports: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +114,9 @@ def measure_together(shots: Sequence[Shot], server_pids: Sequence[int]) -> list[
     if failures:
         raise RuntimeError("\n".join(failures))
     done = [[outcome for outcome in crew if not isinstance(outcome, str)] for crew in outcomes]
-    return [_score([tally for tally, _ in crew], spent, sum(cpu for _, cpu in crew), watch.peak_bytes) for crew in done]
+    return [
+        score_of([tally for tally, _ in crew], spent, sum(cpu for _, cpu in crew), watch.peak_bytes) for crew in done
+    ]
 
 
 def _crew(context: ForkContext, shot: Shot, count: int, barrier: Barrier) -> list[tuple[ForkProcess, Connection]]:
@@ -138,15 +148,28 @@ def names_of(body_bytes: int) -> int:
 
 def heads_of(shot: Shot, who: int) -> list[bytes]:
     """The signed request heads of one process."""
+    own = {"host": f"127.0.0.1:{shot.port}", **shot.headers}
+    if shot.crc32:
+        own["x-amz-checksum-crc32"] = Body(shot.body_bytes, _seed(shot, who)).crc32()
+    if shot.ranges:
+        asked = zip(_share(shot, shot.targets, who), _share(shot, shot.ranges, who), strict=True)
+        return [_head(shot, target, own | {"range": wanted}) for target, wanted in asked]
     if shot.targets:
-        return [_head(shot, target) for target in shot.targets]
+        return [_head(shot, target, own) for target in _share(shot, shot.targets, who)]
     names = shot.names_each[who] if shot.names_each else names_of(shot.body_bytes)
-    return [_head(shot, f"{shot.prefix}/{who}/{number:06}") for number in range(names)]
+    return [_head(shot, f"{shot.prefix}/{who}/{number:06}", own) for number in range(names)]
 
 
-def _head(shot: Shot, target: str) -> bytes:
-    host = {"host": f"127.0.0.1:{shot.port}"}
-    headers = shot.signer.sign(shot.method, target, host, UNSIGNED) if shot.signer else host
+def _seed(shot: Shot, who: int) -> int:
+    return hash((shot.prefix, who))
+
+
+def _share(shot: Shot, values: Sequence[str], who: int) -> Sequence[str]:
+    return values[who :: processes_for(shot.connections)] if shot.once else values
+
+
+def _head(shot: Shot, target: str, own: Mapping[str, str]) -> bytes:
+    headers = shot.signer.sign(shot.method, target, own, UNSIGNED) if shot.signer else own
     if shot.body_bytes:
         headers = {**headers, "content-length": str(shot.body_bytes)}
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
@@ -166,9 +189,11 @@ def _member(shot: Shot, who: int, count: int, barrier: Barrier, results: Connect
             body_bytes=shot.body_bytes,
             answer_bytes=shot.answer_bytes,
             tls=shot.tls,
-            digests=shot.digests,
-            once=bool(shot.names_each),
-            seed=hash((shot.prefix, who)),
+            digests=_share(shot, shot.digests, who),
+            once=shot.once or bool(shot.names_each),
+            checks_all=shot.checks_all,
+            ports=[shot.ports[(who * share + lane) % len(shot.ports)] for lane in range(share)] if shot.ports else (),
+            seed=_seed(shot, who),
             etag_is_md5=shot.signer is not None and shot.body_bytes > 0,
         )
         run = Run(load)
@@ -182,7 +207,8 @@ def _member(shot: Shot, who: int, count: int, barrier: Barrier, results: Connect
         results.send(traceback.format_exc())
 
 
-def _score(tallies: Sequence[Tally], cpu_s: float, client_cpu_s: float, resident_peak_bytes: int) -> Score:
+def score_of(tallies: Sequence[Tally], cpu_s: float, client_cpu_s: float, resident_peak_bytes: int) -> Score:
+    """The score of all tallies of one shot."""
     latencies = sorted(value for tally in tallies for value in tally.latencies)
     seconds = max(tally.ended_s for tally in tallies) - min(tally.begun_s for tally in tallies)
     return Score(

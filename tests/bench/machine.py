@@ -7,22 +7,40 @@ import contextlib
 import os
 import platform
 import threading
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-TICKS = os.sysconf("SC_CLK_TCK")
 SAMPLE_SECONDS = 0.1
 
 
 def cpu_seconds(pids: Iterable[int]) -> float:
     """User and system time of the processes until now."""
-    total = 0
+    total = 0.0
     for pid in pids:
         with contextlib.suppress(OSError):
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            total += int(fields[11]) + int(fields[12])
-    return total / TICKS
+            total += time.clock_gettime(~pid << 3 | 2)  # as clock_getcpuclockid; /proc only counts ticks of 10 ms
+    return total
+
+
+def proportional_bytes(pids: Iterable[int]) -> int:
+    """The total PSS of the processes: shared pages are divided among the processes that share them."""
+    total = 0
+    for pid in pids:
+        with contextlib.suppress(OSError, IndexError):
+            total += int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0]) * 1024
+    return total
+
+
+def descendants(pids: Iterable[int]) -> list[int]:
+    """These processes and all that they started."""
+    found = list(pids)
+    for pid in found:
+        for children in Path(f"/proc/{pid}/task").glob("*/children"):
+            with contextlib.suppress(OSError):
+                found += map(int, children.read_text().split())
+    return found
 
 
 def resident_bytes(pid: int) -> int:

@@ -9,6 +9,7 @@ import statistics
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Protocol
 
 from tests.bench.client import MIB
@@ -128,12 +129,17 @@ STEPS: dict[str, Callable[[Side], Score]] = {
 def in_turn(sides: Sequence[Side], names: Sequence[str], rounds: int) -> Iterator[tuple[str, list[Found]]]:
     """Each step for every side, in another order each round."""
     for name in names:
-        scores: list[list[Score]] = [[] for _ in sides]
-        for turn in range(rounds):
-            order = range(len(sides))
-            for which in order if turn % 2 == 0 else reversed(order):
-                scores[which].append(STEPS[name](sides[which]))
-        yield name, [_median(each) for each in scores]
+        yield name, take_turns([partial(STEPS[name], side) for side in sides], rounds)
+
+
+def take_turns(steps: Sequence[Callable[[], Score]], rounds: int) -> list[Found]:
+    """The medians of each step. The order is reversed in every other round."""
+    scores: list[list[Score]] = [[] for _ in steps]
+    for turn in range(rounds):
+        order = range(len(steps))
+        for which in order if turn % 2 == 0 else reversed(order):
+            scores[which].append(steps[which]())
+    return [_median(each) for each in scores]
 
 
 def _median(scores: Sequence[Score]) -> Found:

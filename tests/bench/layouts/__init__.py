@@ -1,0 +1,1 @@
+"""ZapFS and MinIO with redundancy, in the same layouts."""

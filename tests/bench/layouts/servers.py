@@ -1,0 +1,287 @@
+"""Starts ZapFS and MinIO in the same layout, checks their redundancy, and takes a disk or host away.
+
+Runs only inside `tests.bench.sandbox`.
+"""
+
+import base64
+import contextlib
+import json
+import os
+import signal
+import ssl
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from app.cli.admin.client import AdminClient, AdminCredentials
+from app.cli.serve.local_cluster import (
+    FILE_HOST,
+    GATEWAY,
+    MANAGER,
+    ClusterSize,
+    LocalCluster,
+    PlanOptions,
+    claim_directory,
+    device_directories,
+    write_plan,
+)
+from tests.bench.machine import descendants
+from tests.bench.sandbox import ADDRESS
+from tests.bench.stores import KEYS, Peer, free_port
+from tests.support.certificates import Authority
+from tests.support.fetched import fetch_from_conda_forge
+from tests.support.server import Server
+from tests.support.waiting import wait_until
+from tests.support.wire.connection import RawClient
+from tests.support.wire.signer import Credentials
+from tests.support.wire.tls import TlsClient
+
+MINIO_RELEASE = "2025.01.20.14.49.07"
+WORKERS = 2
+SETTLE_SECONDS_MAX = 120.0
+QUIET = "warning"  # MinIO does not log requests either
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """`data` and `parity` fragments, each on a disk of one machine or on a host of its own."""
+
+    name: str
+    title: str
+    data: int
+    parity: int
+    is_cluster: bool = False
+
+    @property
+    def width(self) -> int:
+        return self.data + self.parity
+
+
+ONE_DISK = Layout("one", "one disk", 1, 0)
+DISKS = Layout("disks", "4 disks, 2+2", 2, 2)
+HOSTS = Layout("hosts", "6 hosts, 4+2", 4, 2, is_cluster=True)
+LAYOUTS = {layout.name: layout for layout in (ONE_DISK, DISKS, HOSTS)}
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """Where a layout runs. `disks`: a directory for each fragment, which both servers share. `authority`: the issuer
+    of certificates; None without TLS. `databases`: members of ZapFS's database in a cluster."""
+
+    layout: Layout
+    root: Path
+    disks: Sequence[Path]
+    authority: Authority | None = None
+    databases: int = 3
+
+    def client_tls(self) -> ssl.SSLContext | None:
+        return self.authority and self.authority.context()
+
+
+@dataclass(slots=True)
+class Deployment:
+    """A running server. `fronts`: the processes that started all others. `lose_one` takes the last disk or host away,
+    and returns when the server has noticed. `host_ports`: where each host of a cluster receives fragments."""
+
+    name: str
+    site: Site
+    description: str
+    ports: list[int]
+    keys: Credentials
+    fronts: list[int]
+    directories: list[Path]
+    lose_one: Callable[[], None]
+    host_ports: list[int] = field(default_factory=list)
+
+    def raw(self, number: int = 0) -> RawClient:
+        """A client of one of the S3 ports."""
+        return _client(self.site, self.ports[number % len(self.ports)], self.keys)
+
+    def pids(self) -> list[int]:
+        return descendants(self.fronts)
+
+
+def _client(site: Site, port: int, keys: Credentials) -> RawClient:
+    tls = site.client_tls()
+    return TlsClient("localhost", port, keys, context=tls) if tls else RawClient("127.0.0.1", port, keys)
+
+
+def _wait_for(read: Callable[[], Any], is_right: Callable[[Any], object]) -> Any:
+    wait_until(lambda: is_right(read()), SETTLE_SECONDS_MAX, describe=read, interval_s=0.3)
+    return read()
+
+
+def _remove_disk(directory: Path) -> None:
+    """A file takes the place of the directory, so that no server can create it again."""
+    directory.rename(directory.with_suffix(".lost"))
+    directory.touch()
+
+
+def _kill(front: int) -> None:
+    for pid in descendants([front]):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+def _zapfs_tls(site: Site) -> dict[str, list[str]]:
+    if site.authority is None:
+        return {}
+    certificate, key = site.authority.write(site.root, "zapfs", "localhost")
+    return {"tls_certificates": [str(certificate)], "tls_keys": [str(key)], "tls_listeners": ["s3"]}
+
+
+def zapfs(site: Site) -> contextlib.AbstractContextManager[Deployment]:
+    """ZapFS with full redundancy of data and metadata."""
+    return _zapfs_cluster(site) if site.layout.is_cluster else _zapfs_server(site)
+
+
+@contextlib.contextmanager
+def _zapfs_server(site: Site) -> Iterator[Deployment]:
+    layout = site.layout
+    devices = [disk / "zapfs" for disk in site.disks] if layout.parity else []
+    settings = {f"ZAPFS_{name.upper()}": value[0] for name, value in _zapfs_tls(site).items()}
+    server = Server(
+        site.disks[0] / "zapfs-data",
+        workers=WORKERS,
+        credentials=KEYS,
+        arguments=["--devices", ",".join(map(str, devices))] if devices else [],
+        environment=settings | {"ZAPFS_LOG_LEVEL": QUIET},
+    )
+
+    def status() -> Any:
+        admin = AdminClient(server.console, AdminCredentials(KEYS.access_key, KEYS.secret_key), "us-east-1")
+        return admin.request("GET", "/v1/disks")
+
+    def lose_one() -> None:
+        _remove_disk(devices[-1])
+        _wait_for(status, lambda now: [disk["status"] for disk in now["disks"]].count("up") == layout.width - 1)
+        _wait_for(status, lambda now: now["metadata"]["losses_survived"] == layout.parity)
+
+    with server:
+        found = _wait_for(status, lambda now: (now["redundancy"], now["disks_may_fail"]) == ("full", layout.parity))
+        standbys = len(found["metadata"]["standbys"])
+        description = f"one server with {WORKERS} workers; data as {found['kept_as']}; SQLite with {standbys} standbys"
+        assert server.process is not None
+        fronts, directories = [server.process.pid], [server.data_dir, *devices]
+        yield Deployment("ZapFS", site, description, [server.s3_port], KEYS, fronts, directories, lose_one)
+
+
+@contextlib.contextmanager
+def _zapfs_cluster(site: Site) -> Iterator[Deployment]:
+    layout, root = site.layout, site.root / "zapfs"
+    size = ClusterSize(managers=3, gateways=WORKERS, hosts=layout.width, devices=1, workers=1, databases=site.databases)
+    node = {"log_level": QUIET, "node_tls": "require" if site.authority else "off"}
+    extra = {MANAGER: {"log_level": QUIET}, FILE_HOST: node, GATEWAY: node | _zapfs_tls(site)}
+    os.close(claim_directory(root))
+    plan = write_plan(root, size, PlanOptions(True, extra))
+    hosts = plan.of_kind(FILE_HOST)
+    # The members of the database share the disks of the first hosts.
+    links = [(device_directories(plan, host.node_id)[0], disk) for host, disk in zip(hosts, site.disks, strict=True)]
+    links += [(root / member.node_id, disk) for member, disk in zip(plan.databases, site.disks, strict=False)]
+    for link, disk in links:
+        (disk / link.name).mkdir()
+        link.parent.mkdir(exist_ok=True)
+        link.symlink_to(disk / link.name)
+    cluster = LocalCluster(plan)
+
+    def status() -> Any:
+        return cluster.admin().request("GET", "/v1/cluster")
+
+    def fronts() -> list[int]:
+        return [one.pid for one in (*cluster.processes.values(), *cluster.databases.values()) if one.pid]
+
+    def lose_one() -> None:
+        _kill(cluster.processes[hosts[-1].node_id].pid or 0)
+        _wait_for(status, lambda now: now["nodes"][hosts[-1].node_id] != "up")
+
+    try:
+        cluster.start(lambda: time.sleep(0.1))
+        profile = {"data": layout.data, "parity": layout.parity}
+        cluster.admin().request("PUT", "/v1/cluster/profiles/STANDARD", profile)
+        _wait_for(status, lambda now: now["healed"] and now["redundancy"]["data_hosts_may_fail"] == layout.parity)
+        description = (
+            f"{size.hosts} file hosts and {size.gateways} gateways with one worker each, {size.managers} managers; "
+            f"data as {layout.data}+{layout.parity}; {size.databases} MariaDB Galera members"
+        )
+        ports = [gateway.bind("s3_bind")[1] for gateway in plan.of_kind(GATEWAY)]
+        keys, directories = Credentials(plan.access_key, plan.secret_key), [disk / link.name for link, disk in links]
+        host_ports = [host.bind("blob_bind")[1] for host in hosts]
+        yield Deployment("ZapFS", site, description, ports, keys, fronts(), directories, lose_one, host_ports)
+    finally:
+        for front in fronts():
+            _kill(front)
+
+
+def minio_program() -> Path:
+    """Downloads it on first use, so call this before entering the sandbox."""
+    return fetch_from_conda_forge(f"minio-server =={MINIO_RELEASE}") / "bin" / "minio"
+
+
+def _start_minio(site: Site, peer: Peer, ports: Sequence[int], drives: Sequence[Path]) -> None:
+    settings = {
+        "MINIO_ROOT_USER": KEYS.access_key,
+        "MINIO_ROOT_PASSWORD": KEYS.secret_key,
+        "MINIO_KMS_SECRET_KEY": f"bench:{base64.b64encode(os.urandom(32)).decode()}",
+        "MINIO_BROWSER": "off",
+        "MINIO_UPDATE": "off",
+        "MINIO_CI_CD": "1",  # accepts drives on the root file system, and several nodes on one address
+        **({"MINIO_STORAGE_CLASS_STANDARD": f"EC:{site.layout.parity}"} if site.layout.parity else {}),
+    }
+    certificates = peer.root / "certificates"
+    (certificates / "CAs").mkdir(parents=True)
+    if site.authority:
+        certificate, key = site.authority.issue("localhost", ADDRESS)
+        for name, content in {"public.crt": certificate, "private.key": key, "CAs/ca.crt": site.authority.pem}.items():
+            (certificates / name).write_bytes(content)
+    places = list(map(str, drives))
+    if site.layout.is_cluster:
+        scheme = "https" if site.authority else "http"
+        places = [f"{scheme}://{ADDRESS}:{port}{drive}" for port, drive in zip(ports, drives, strict=True)]
+    for port in ports:
+        options = ("--quiet", "--certs-dir", str(certificates), "--address", f":{port}")
+        peer.serve(str(minio_program()), "server", *options, *places, **settings)
+
+
+@contextlib.contextmanager
+def minio(site: Site) -> Iterator[Deployment]:
+    """MinIO with all drives online, and the parity of the layout."""
+    layout, peer = site.layout, Peer(site.root / "minio-home")
+    peer.root.mkdir()
+    drives = [disk / "minio" for disk in site.disks]
+    ports = [free_port() for _ in range(layout.width if layout.is_cluster else 1)]
+
+    def backend(port: int = ports[0]) -> Any:
+        answer = _client(site, port, KEYS).call("GET", "/minio/admin/v3/info")
+        return json.loads(answer.body)["backend"] if answer.status == 200 else {}
+
+    def lose_one() -> None:
+        if layout.is_cluster:
+            _kill(peer.processes[-1].pid)
+            ports.pop()
+        else:
+            _remove_disk(drives[-1])
+        _wait_for(backend, lambda now: now.get("onlineDisks") == layout.width - 1)
+
+    try:
+        _start_minio(site, peer, ports, drives)
+        peer.until(lambda: all(backend(port).get("onlineDisks") == layout.width for port in ports))
+        peer.until(lambda: all(_client(site, port, KEYS).call("GET", "/").status == 200 for port in ports))
+        nodes = f"{len(ports)} nodes with one drive each" if layout.is_cluster else "one server"
+        description = f"release {MINIO_RELEASE[:10]}, {nodes}; data and metadata as {layout.data}+{layout.parity}"
+        found = Deployment("MinIO", site, description, ports, KEYS, peer.pids(), drives, lose_one, list(ports))
+        _check_shards(found)
+        yield found
+    finally:
+        peer.close()
+
+
+def _check_shards(server: Deployment) -> None:
+    """The parity in force is read from the size of an object's shards. Raises RuntimeError."""
+    size, layout = 4 << 20, server.site.layout
+    wait_until(lambda: server.raw().call("PUT", "/parity").status in (200, 409), SETTLE_SECONDS_MAX)
+    assert server.raw().call("PUT", "/parity/object", os.urandom(size)).status == 200
+    shards = [path.stat().st_size for drive in server.directories for path in drive.glob("parity/object/*/part.1")]
+    if [round(size / shard) for shard in shards] != [layout.data] * layout.width:
+        raise RuntimeError(f"MinIO does not store {layout.data}+{layout.parity}: {size} bytes have shards of {shards}")

@@ -1,0 +1,217 @@
+"""The requests of each row, for any server. Every response is checked; a wrong one raises RuntimeError."""
+
+import hashlib
+import itertools
+import os
+import re
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from tests.bench.client import MIB, Body, Tally
+from tests.bench.crew import Score, Shot, measure, score_of
+from tests.bench.layouts.servers import Deployment
+from tests.bench.machine import cpu_seconds
+from tests.support.wire.connection import Answer
+
+KIB = 1024
+SMALL, MEDIUM, LARGE = 4 * KIB, 100 * KIB, 64 * MIB
+SIZES = {SMALL: "4 KiB", MEDIUM: "100 KiB", MIB: "1 MiB", LARGE: "64 MiB"}
+CONNECTIONS = {SMALL: 32, MEDIUM: 16, MIB: 8, LARGE: 4}
+STORED = {SMALL: 128, MEDIUM: 256, MIB: 64, LARGE: 4}
+RANGE_BYTES = 64 * KIB
+RANGES = 64  # of each large object
+PART_BYTES, PARTS = 8 * MIB, 8
+SSE_S3 = {"x-amz-server-side-encryption": "AES256"}
+
+
+def _md5(data: bytes | memoryview) -> str:
+    return hashlib.md5(data, usedforsecurity=False).hexdigest()
+
+
+def _ok(answer: Answer) -> Answer:
+    if answer.status != 200 or b"<Error>" in answer.body[:200]:
+        raise RuntimeError(f"status {answer.status}: {answer.body[:300]!r}")
+    return answer
+
+
+def evict(directories: Sequence[Path]) -> None:
+    """Remove the files below these directories from the page cache. Inodes and mapped pages stay."""
+    os.sync()
+    for directory in directories:
+        for parent, _, names in os.walk(directory):
+            for name in names:
+                with suppress(OSError):  # a socket, or deleted meanwhile
+                    fd = os.open(os.path.join(parent, name), os.O_RDONLY | os.O_NONBLOCK)
+                    try:
+                        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+                    finally:
+                        os.close(fd)
+
+
+class Workload:
+    """Measures one server for `seconds` at a time. Objects to read are stored on first use."""
+
+    def __init__(self, server: Deployment, seconds: float) -> None:
+        self.server = server
+        self._seconds = seconds
+        self._serial = itertools.count()
+        self._stored: dict[tuple[int, bool], Shot] = {}
+        self._verified: set[tuple[str, ...]] = set()
+        self._ranges: dict[tuple[str, int], str] = {}
+        _ok(server.raw().call("PUT", "/bench"))
+
+    def shot(self, method: str, size: int) -> Shot:
+        """With the usual number of connections for the size."""
+        shot = Shot(self.server.ports[0], method, CONNECTIONS[size], self._seconds, signer=self.server.raw().signer)
+        return replace(shot, tls=self.server.site.client_tls())
+
+    def measured(self, shot: Shot) -> Score:
+        """Connections are spread over all S3 ports, beginning with another one each time."""
+        ports, first = self.server.ports, next(self._serial) % len(self.server.ports)
+        return measure(replace(shot, ports=ports[first:] + ports[:first]), self.server.pids())
+
+    def writes(self, size: int, *, encrypted: bool = False) -> Shot:
+        """New objects with unique content."""
+        prefix, headers = f"/bench/put/{next(self._serial)}", SSE_S3 if encrypted else {}
+        return replace(self.shot("PUT", size), prefix=prefix, body_bytes=size, crc32=True, headers=headers)
+
+    def put(self, size: int, *, encrypted: bool = False) -> Score:
+        """Nothing is left to the disk for the next server."""
+        score = self.measured(self.writes(size, encrypted=encrypted))
+        os.sync()
+        return score
+
+    def reads(self, size: int, *, encrypted: bool = False) -> Shot:
+        """Of stored objects."""
+        if (size, encrypted) not in self._stored:
+            targets = [f"/bench/get/{size}{'-sse' * encrypted}/{number}" for number in range(STORED[size])]
+            with ThreadPoolExecutor(4) as pool:
+                digests = list(pool.map(lambda one: self._store(one, size, SSE_S3 if encrypted else {}), targets))
+            shot = replace(self.shot("GET", size), targets=targets, digests=digests, answer_bytes=size)
+            self._stored[size, encrypted] = shot
+        return self._stored[size, encrypted]
+
+    def _store(self, target: str, size: int, headers: Mapping[str, str]) -> str:
+        body = Body(size, hash(target))
+        checksum = {"x-amz-checksum-crc32": body.crc32()}
+        answer = _ok(self.server.raw().call("PUT", target, bytes(body.view), {**headers, **checksum}))
+        if not headers.items() <= answer.headers.items():
+            raise RuntimeError(f"{self.server.name} did not encrypt {target}")
+        if size == LARGE:
+            step = (LARGE - RANGE_BYTES) // RANGES // 4096 * 4096
+            self._ranges |= {(target, at): _md5(body.view[at:][:RANGE_BYTES]) for at in range(0, RANGES * step, step)}
+        return _md5(body.view)
+
+    def verified(self, shot: Shot) -> Shot:
+        """The first time, read every target once and compare all bytes. That also fills the caches."""
+        key = (*shot.targets, *shot.ranges)
+        if key not in self._verified:
+            self._verified.add(key)
+            self.measured(replace(shot, once=True, checks_all=True, seconds=60.0))
+        return shot
+
+    def get(self, size: int, *, encrypted: bool = False) -> Score:
+        return self.measured(self.verified(self.reads(size, encrypted=encrypted)))
+
+    def get_ranges(self) -> Score:
+        self.reads(LARGE)
+        places = sorted(self._ranges, key=self._ranges.__getitem__)  # in random order
+        shot = replace(
+            self.shot("GET", MEDIUM),
+            targets=[target for target, _ in places],
+            ranges=[f"bytes={at}-{at + RANGE_BYTES - 1}" for _, at in places],
+            digests=[self._ranges[place] for place in places],
+            statuses=(206,),
+            answer_bytes=RANGE_BYTES,
+        )
+        return self.measured(self.verified(shot))
+
+    def get_cold(self, size: int) -> Score:
+        """Each object once, from the disk."""
+        shot = self.verified(self.reads(size))
+        evict(self.server.directories)
+        return self.measured(replace(shot, once=True))
+
+    def lose_one(self) -> None:
+        """Take a disk or host away. Objects are then verified again."""
+        self.server.lose_one()
+        self._verified.clear()
+
+    def put_multipart(self) -> Score:
+        """Each connection uploads one object after another, part by part."""
+        pids, prefix = self.server.pids(), f"/bench/multipart/{next(self._serial)}"
+        bodies = [Body(PART_BYTES, hash((prefix, lane))) for lane in range(CONNECTIONS[LARGE])]
+        before = cpu_seconds(pids)
+        with ThreadPoolExecutor(len(bodies)) as pool:
+            done = list(pool.map(lambda lane: self._upload(f"{prefix}/{lane}", lane, bodies[lane]), range(len(bodies))))
+        score = score_of([tally for tally, _ in done], cpu_seconds(pids) - before, 0.0, 0)
+        last_part = {"range": f"bytes=-{PART_BYTES}"}
+        for (_, target), body in zip(done, bodies, strict=True):
+            answer = self.server.raw().call("GET", target, headers=last_part)
+            if answer.body != bytes(body.view) or not answer.headers["content-range"].endswith(f"/{LARGE}"):
+                raise RuntimeError(f"{self.server.name} returned wrong bytes for {target}")
+        os.sync()
+        return score
+
+    def _upload(self, prefix: str, lane: int, body: Body) -> tuple[Tally, str]:
+        """Returns the times, and the last object."""
+        client, crc32 = self.server.raw(lane), body.crc32()
+        tally = Tally(begun_s=time.monotonic())
+        tally.ended_s = tally.begun_s
+        with client.connect(60.0) as link:
+            while tally.ended_s < tally.begun_s + self._seconds:
+                target, parts = f"{prefix}/{len(tally.latencies)}", ""
+                created = client.on(link, "POST", f"{target}?uploads", headers={"x-amz-checksum-algorithm": "CRC32"})
+                upload = re.findall("<UploadId>(.*)</UploadId>", _ok(created).body.decode())[0]
+                for number in range(1, PARTS + 1):
+                    part = f"{target}?partNumber={number}&uploadId={upload}"
+                    etag = _ok(client.on(link, "PUT", part, body.renew(), {"x-amz-checksum-crc32": crc32})).headers
+                    parts += (
+                        f"<Part><PartNumber>{number}</PartNumber><ETag>{etag['etag']}</ETag>"
+                        f"<ChecksumCRC32>{crc32}</ChecksumCRC32></Part>"
+                    )
+                document = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
+                _ok(client.on(link, "POST", f"{target}?uploadId={upload}", document))
+                now = time.monotonic()
+                tally.latencies.append(now - tally.ended_s)
+                tally.ended_s = now
+        return tally, target
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """`goals`: the ratio to reach, by layout. `down`: the size that is read after a disk or host was lost; 0 if none
+    is. `tls`: clients and nodes use TLS."""
+
+    name: str
+    run: Callable[[Workload], Score]
+    goals: Mapping[str, float] | None = None
+    down: int = 0
+    tls: bool = False
+
+
+# Reads come first, so that there are few files to evict.
+ROWS = (
+    Row("GET 4 KiB", lambda one: one.get(SMALL), {"disks": 1.7, "hosts": 3}),
+    Row("GET 100 KiB", lambda one: one.get(MEDIUM), {"disks": 1.5, "hosts": 1.5}),
+    Row("GET 1 MiB", lambda one: one.get(MIB), {"disks": 1.5, "hosts": 1.5}),
+    Row("GET 64 MiB", lambda one: one.get(LARGE), {"disks": 1.7, "hosts": 1.1}),
+    Row("range GET 64 KiB", Workload.get_ranges),
+    Row("cold GET 100 KiB", lambda one: one.get_cold(MEDIUM)),
+    Row("cold GET 64 MiB", lambda one: one.get_cold(LARGE)),
+    Row("PUT 4 KiB", lambda one: one.put(SMALL), {"disks": 4, "hosts": 2.5}),
+    Row("PUT 100 KiB", lambda one: one.put(MEDIUM), {"disks": 2, "hosts": 1.3}),
+    Row("PUT 1 MiB", lambda one: one.put(MIB), {"disks": 1.6, "hosts": 1.3}),
+    Row("PUT 64 MiB", lambda one: one.put(LARGE), {"disks": 1.2, "hosts": 1.1}),
+    Row("multipart PUT 64 MiB", Workload.put_multipart),
+    Row("SSE-S3 GET 1 MiB", lambda one: one.get(MIB, encrypted=True)),
+    Row("SSE-S3 PUT 1 MiB", lambda one: one.put(MIB, encrypted=True)),
+    Row("one down, GET 1 MiB", lambda one: one.get(MIB), down=MIB),
+    Row("one down, GET 64 MiB", lambda one: one.get(LARGE), down=LARGE),
+    Row("TLS GET 1 MiB", lambda one: one.get(MIB), tls=True),
+    Row("TLS PUT 1 MiB", lambda one: one.put(MIB), tls=True),
+)
