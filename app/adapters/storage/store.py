@@ -10,17 +10,17 @@ Manual: docs/internals/storage.md.
 """
 
 import os
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import gevent
-from gevent.event import Event
 
 from app.adapters.storage import compaction, recovery, segments
 from app.adapters.storage.compaction import DeleteOutcome, SegmentMaintenance, delete_blobs
@@ -28,24 +28,21 @@ from app.adapters.storage.index import Index, IndexEntry, RecordLocation
 from app.adapters.storage.index_watch import IndexWatch, check_index
 from app.adapters.storage.segments import PAGE, DeviceFiles, OpenSegment, RecordHead, SegmentFile, head_page, padding
 from app.core.checksums import block_checksums
-from app.core.errors import Conflict, Corrupt, Full, Missing, Overloaded, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.limits import (
     BATCH_BYTES_MAX,
     BLOCK_BYTES,
     BLOCK_TABLES_MAX,
     CHUNK_BYTES_MAX,
     COMMIT_BATCH_MAX,
-    COMMIT_QUEUE_MAX,
     DELETION_WAIT_SECONDS_MAX,
     SEGMENT_FDS_MAX,
     SLICE_BYTES,
 )
 from app.core.model import BlobId, FileSpan
 from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
+from app.runtime.batches import BatchLimits, BatchQueue
 from app.runtime.tasks import ThreadPool
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
 _HASHED_INLINE_BYTES_MAX = 4 * BLOCK_BYTES  # hashing takes 6 us a MiB: below this a native thread costs more
@@ -72,12 +69,16 @@ class SegmentStore:
         self._writer = SegmentWriter(device, self._index)
         self._readers = BlobReaders(device, self._index, offload)
         self._maintenance = SegmentMaintenance(device, self._index)
-        self._tasks: BatchQueue[Callable[[], Any], Any] = BatchQueue(offload, _call_all, lambda _: 1, 1, 1)
+        self._tasks: BatchQueue[Callable[[], Any], Any] = BatchQueue(
+            partial(offload.call, _call_all), lambda _: 1, BatchLimits(1, 1)
+        )
         self._writes: BatchQueue[BlobWrite, StoreError | None] = BatchQueue(
-            offload, self._writer.commit, lambda write: write.size, COMMIT_BATCH_MAX, BATCH_BYTES_MAX
+            partial(offload.call, self._writer.commit),
+            lambda write: write.size,
+            BatchLimits(COMMIT_BATCH_MAX, BATCH_BYTES_MAX),
         )
         self._deletes: BatchQueue[list[BlobId], list[DeleteOutcome]] = BatchQueue(
-            offload, self._delete_batches, len, COMMIT_BATCH_MAX, COMMIT_BATCH_MAX
+            partial(offload.call, self._delete_batches), len, BatchLimits(COMMIT_BATCH_MAX, COMMIT_BATCH_MAX)
         )
         self._closed = False
 
@@ -364,111 +365,6 @@ def _layout_records(segment: OpenSegment, writes: list[BlobWrite]) -> tuple[list
         entries.append(IndexEntry(write.name, RecordLocation(segment.head.segment_id, offset, length)))
         offset += write.size
     return entries, pieces
-
-
-class _QueuedItem(Generic[T]):
-    __slots__ = ("done", "item", "outcome")
-
-    def __init__(self, item: T) -> None:
-        self.item = item
-        self.done = Event()
-        self.outcome: Any = None
-
-
-class BatchQueue(Generic[T, R]):
-    """Gathers items of many greenlets into batches, each processed by one call in a native thread.
-
-    `process(items)` returns one outcome per item, in order. A batch has at most `items_max` items, and at most
-    `bytes_max` bytes (`size_of(item)` each) unless its only item has more.
-    """
-
-    def __init__(
-        self,
-        offload: ThreadPool,
-        process: Callable[[list[T]], list[R]],
-        size_of: Callable[[T], int],
-        items_max: int,
-        bytes_max: int,
-    ) -> None:
-        self._offload = offload
-        self._process = process
-        self._size_of = size_of
-        self._items_max = items_max
-        self._bytes_max = bytes_max
-        self._pending: deque[_QueuedItem[T]] = deque()
-        self._idle = Event()
-        self._idle.set()
-        self._closed = False
-
-    def submit(self, item: T) -> R:
-        """Process an item; its outcome. Raises Unavailable when too many items wait or the store is closing.
-
-        An exception thrown into the waiting greenlet is raised only after the batch: until then the native thread may
-        be reading the greenlet's buffer.
-        """
-        waiting = self._enqueue(item)
-        thrown: BaseException | None = None
-        while not waiting.done.is_set():
-            try:
-                waiting.done.wait()
-            except BaseException as error:  # noqa: BLE001 - raised below, when the buffer is no longer in use
-                thrown = error
-        if thrown is not None:
-            raise thrown
-        outcome: R = waiting.outcome
-        if isinstance(outcome, _UnexpectedError):
-            raise outcome.error
-        return outcome
-
-    def close(self) -> None:
-        """Refuse new items and wait until all accepted ones are processed."""
-        self._closed = True
-        self._idle.wait()
-
-    def _enqueue(self, item: T) -> _QueuedItem[T]:
-        if self._closed:
-            raise Unavailable("the chunk store is closing")
-        if len(self._pending) >= COMMIT_QUEUE_MAX:
-            raise Overloaded("too many operations are waiting for the device")
-        waiting = _QueuedItem(item)
-        self._pending.append(waiting)
-        if self._idle.is_set():
-            self._idle.clear()
-            gevent.spawn(self._run_batches)
-        return waiting
-
-    def _run_batches(self) -> None:
-        """Process batches until no item waits. Runs in a greenlet of its own, which no request can kill."""
-        try:
-            while self._pending:
-                batch = self._next_batch()
-                outcomes: list[Any]
-                try:
-                    outcomes = list(self._offload.call(self._process, [waiting.item for waiting in batch]))
-                except Exception as error:  # noqa: BLE001 - a bug, raised again in every greenlet of the batch
-                    outcomes = [_UnexpectedError(error)] * len(batch)
-                for waiting, outcome in zip(batch, outcomes, strict=True):
-                    waiting.outcome = outcome
-                    waiting.done.set()
-        finally:
-            self._idle.set()
-
-    def _next_batch(self) -> list[_QueuedItem[T]]:
-        batch = [self._pending.popleft()]
-        size = self._size_of(batch[0].item)
-        while self._pending and len(batch) < self._items_max:
-            size += self._size_of(self._pending[0].item)
-            if size > self._bytes_max:
-                break
-            batch.append(self._pending.popleft())
-        return batch
-
-
-class _UnexpectedError:
-    """The outcome of every item of a batch whose processing raised."""
-
-    def __init__(self, error: Exception) -> None:
-        self.error = error
 
 
 # Reading: leases that keep records in place, descriptors, block tables, and verification.
