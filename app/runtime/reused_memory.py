@@ -6,6 +6,7 @@ greenlets of one thread; other threads may use what was taken.
 """
 
 from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
+from time import monotonic
 from typing import Final
 
 import gevent
@@ -17,13 +18,14 @@ KEPT_SECONDS: Final = 1.0
 
 
 class ReusedMemory:
-    """Keeps buffers while requests are under way and for KEPT_SECONDS after the last one, of those not in use at most
-    `idle_bytes_max`."""
+    """Keeps buffers while requests are under way and for KEPT_SECONDS after the last one. Those not in use are reduced
+    to `idle_bytes_max` whenever another is mapped, and otherwise every KEPT_SECONDS."""
 
     def __init__(self, idle_bytes_max: int) -> None:
         self._idle_bytes_max = idle_bytes_max
         self._buffers: list[mmap] = []
         self._requests = 0
+        self._trimmed_s = 0.0
         self._ending = False  # whether `_clear` will be called
 
     @property
@@ -55,31 +57,33 @@ class ReusedMemory:
         """
         if length < BLOCK_BYTES:
             return memoryview(bytearray(length))
-        found, idle_bytes = None, 0
-        for buffer in self._buffers:
-            if _is_unused(buffer):
-                if found is None and len(buffer) == length:
-                    found = memoryview(buffer)
-                else:
-                    idle_bytes += len(buffer)
-        if idle_bytes > self._idle_bytes_max:
-            self._drop(idle_bytes - self._idle_bytes_max)
-        if found is None:
-            buffer = mmap(-1, length, MAP_PRIVATE | MAP_ANONYMOUS)
+        capacity = _size_class(length)
+        buffer = next((each for each in self._buffers if len(each) == capacity and _is_unused(each)), None)
+        is_new = buffer is None
+        if buffer is None:
+            buffer = mmap(-1, capacity, MAP_PRIVATE | MAP_ANONYMOUS)
             self._buffers.append(buffer)
-            found = memoryview(buffer)
-        return found
+        view = memoryview(buffer)[:length]
+        if is_new or monotonic() - self._trimmed_s > KEPT_SECONDS:
+            self._trim()
+        return view
 
-    def _drop(self, excess: int) -> None:
-        """Drop the oldest unused buffers, of at least `excess` bytes."""
-        kept: list[mmap] = []
-        while self._buffers and excess > 0:
-            buffer = self._buffers.pop(0)
-            if _is_unused(buffer):
-                excess -= len(buffer)
-            else:
+    def _trim(self) -> None:
+        """Drop the oldest unused buffers that exceed the limit."""
+        self._trimmed_s = monotonic()
+        kept, idle_bytes = [], 0
+        for buffer in reversed(self._buffers):
+            is_idle = _is_unused(buffer)
+            idle_bytes += len(buffer) if is_idle else 0
+            if not is_idle or idle_bytes <= self._idle_bytes_max:
                 kept.append(buffer)
-        self._buffers[:0] = kept
+        self._buffers = kept[::-1]
+
+
+def _size_class(length: int) -> int:
+    """`length` rounded up by less than a quarter, so that objects of different sizes share buffers."""
+    step = 1 << (length.bit_length() - 3)
+    return -(-length // step) * step
 
 
 def _is_unused(buffer: mmap) -> bool:
