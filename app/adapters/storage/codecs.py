@@ -11,7 +11,7 @@ docs/internals/storage.md.
 import ctypes
 import struct
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
@@ -31,33 +31,70 @@ _START: Final = struct.Struct("<IIIQ")  # fragment index, payload bytes, backend
 _ZSTD_LEVEL: Final = 1  # 1 GB/s and more on one core; level 3 saves a few percent more at half the speed
 
 
+class _BufferInfo(ctypes.Structure):
+    """CPython's Py_buffer, which is part of its stable ABI. Only the address is used."""
+
+    _fields_ = (("address", ctypes.c_void_p), ("rest", ctypes.c_void_p * 10))
+
+
+def _address_of(view: memoryview) -> int:
+    """Valid while `view` is referenced. Unlike `from_buffer`, this accepts read-only memory."""
+    info = _BufferInfo()
+    ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(view), ctypes.byref(info), 0)
+    address: int = info.address
+    ctypes.pythonapi.PyBuffer_Release(ctypes.byref(info))
+    return address
+
+
 class _Parity:
-    """ISA-L itself, for fragments that lie in one buffer: pyeclib copies each chunk into new memory three times, which
-    takes ten times as long as the arithmetic. Raises OSError or AttributeError without the library."""
+    """ISA-L itself, which computes in the caller's buffers: pyeclib copies each chunk into new memory three times,
+    which takes ten times as long as the arithmetic. Raises OSError or AttributeError without the library."""
 
     def __init__(self, data: int, parity: int) -> None:
         beside = Path(pyeclib.__file__).parent.parent / "pyeclib.libs"
         self._library: Any = ctypes.CDLL(str(next(beside.glob("libisal*"), "libisal.so.2")))
+        self._library.gf_mul.restype = ctypes.c_ubyte
         self._data, self._parity = data, parity
         matrix = ctypes.create_string_buffer((data + parity) * data)
         self._library.gf_gen_cauchy1_matrix(matrix, data + parity, data)
-        self._tables = ctypes.create_string_buffer(32 * data * parity)
-        self._library.ec_init_tables(data, parity, ctypes.byref(matrix, data * data), self._tables)
+        self._rows = [matrix.raw[start : start + data] for start in range(0, len(matrix), data)]
+        self._tables = self._tables_of(b"".join(self._rows[data:]))
+        self._rebuild_tables = lru_cache(maxsize=256)(self._tables_for_rebuild)
 
     def fill(self, fragments: memoryview, size: int) -> None:
         """Compute the parity fragments behind the data fragments, of `size` bytes each. Releases the GIL."""
-        data, parity = self._data, self._parity
-        held = (ctypes.c_char * len(fragments)).from_buffer(fragments)
-        start = ctypes.addressof(held)
-        places = [ctypes.c_void_p(start + index * size) for index in range(data + parity)]
-        self._library.ec_encode_data(
-            size,
-            data,
-            parity,
-            self._tables,
-            (ctypes.c_void_p * data)(*places[:data]),
-            (ctypes.c_void_p * parity)(*places[data:]),
-        )
+        held = (ctypes.c_char * (size * (self._data + self._parity))).from_buffer(fragments)
+        places = range(ctypes.addressof(held), ctypes.addressof(held) + len(held), size)
+        self._multiply(size, self._tables, places[: self._data], places[self._data :])
+
+    def rebuild(self, fragments: Mapping[int, bytes | memoryview], index: int, room: memoryview) -> None:
+        """Compute fragment `index` in `room`, from others of the same size. Releases the GIL."""
+        chosen = tuple(sorted(fragments)[: self._data])
+        views = [memoryview(fragments[each]) for each in chosen]
+        held = (ctypes.c_char * len(room)).from_buffer(room)
+        sources = [_address_of(view) for view in views]
+        self._multiply(len(room), self._rebuild_tables(chosen, index), sources, [ctypes.addressof(held)])
+
+    def _multiply(self, size: int, tables: Any, sources: Sequence[int], targets: Sequence[int]) -> None:
+        arrays = [(ctypes.c_void_p * len(each))(*each) for each in (sources, targets)]
+        self._library.ec_encode_data(size, self._data, len(targets), tables, *arrays)
+
+    def _tables_for_rebuild(self, chosen: tuple[int, ...], index: int) -> Any:
+        """The row of `index`, multiplied by the inverse of the rows of the fragments that were `chosen`."""
+        data = self._data
+        inverse = ctypes.create_string_buffer(data * data)
+        matrix = ctypes.create_string_buffer(b"".join(self._rows[each] for each in chosen))
+        if self._library.gf_invert_matrix(matrix, inverse, data):
+            raise Corrupt(f"fragments {list(chosen)} cannot be decoded")
+        row = bytearray(data)
+        for at, value in enumerate(inverse.raw):
+            row[at % data] ^= self._library.gf_mul(self._rows[index][at // data], value)
+        return self._tables_of(bytes(row))
+
+    def _tables_of(self, rows: bytes) -> Any:
+        tables = ctypes.create_string_buffer(32 * len(rows))
+        self._library.ec_init_tables(self._data, len(rows) // self._data, rows, tables)
+        return tables
 
 
 class IsaCodec:
@@ -105,17 +142,26 @@ class IsaCodec:
         except ECDriverError as error:
             raise Corrupt(f"fragments cannot be decoded: {error}") from error
 
-    def rebuild(self, fragments: Mapping[int, bytes | memoryview], index: int) -> memoryview:
+    def rebuild(
+        self, fragments: Mapping[int, bytes | memoryview], index: int, room: memoryview | None = None
+    ) -> memoryview:
         """See ErasureCodec."""
         if not 0 <= index < self.data + self.parity:
             raise ValueError(f"fragment index {index} is out of range for {self.data}+{self.parity}")
         others = {other: fragment for other, fragment in fragments.items() if other != index}
         payload = self._common_length(others)
+        room = memoryview(bytearray(payload)) if room is None else room
+        if len(room) != payload:
+            raise Corrupt(f"fragments have {payload} bytes, expected {len(room)}")
+        if self._in_place is not None:
+            self._in_place.rebuild(others, index, room)
+            return room
         try:
             rebuilt = self._driver.reconstruct(self._with_heads(others, payload, payload * self.data), [index])
         except ECDriverError as error:
             raise Corrupt(f"fragments cannot be decoded: {error}") from error
-        return memoryview(rebuilt[0])[_HEAD_BYTES:]
+        room[:] = memoryview(rebuilt[0])[_HEAD_BYTES:]
+        return room
 
     def _common_length(self, fragments: Mapping[int, bytes | memoryview]) -> int:
         """The length of every fragment, in bytes. Raises Corrupt when lengths differ or fragments are too few."""
@@ -162,6 +208,7 @@ class IsaCodec:
         except (OSError, AttributeError):
             return None
         same = self.encode_into(chunk, memoryview(bytearray(100 * (self.data + self.parity)))) == expected
+        same = same and self.rebuild(dict(enumerate(expected)), 0) == expected[0]
         return self._in_place if same else None
 
 
