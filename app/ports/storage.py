@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, NamedTuple, Protocol
 
-from app.core.errors import Unavailable
+from app.core.errors import StoreError, Unavailable
 from app.core.model import BlobId, ChunkId, FileSpan, RefId
 
 
@@ -39,6 +39,15 @@ class ChunkStoreStats:
     segments: int
 
 
+class BlobRange(NamedTuple):
+    """Bytes [offset, offset + length) of a blob of `size` bytes. The range is within the blob, and not empty."""
+
+    blob_id: BlobId
+    offset: int
+    length: int
+    size: int
+
+
 class BlobFootprint(NamedTuple):
     """`stored_bytes`: on all devices together; 0 when none has anything of the blob. `incomplete`: it is certain that
     too few fragments exist to read it."""
@@ -57,7 +66,10 @@ class ChunkReader(Protocol):
         and the errors that `open` deferred."""
 
     def span(self, offset: int, length: int) -> FileSpan | None:
-        """The same bytes as a verified span of a file, valid until `close`. None where the store has no such file."""
+        """The same bytes as a verified span of a file, valid until `close`. None where the store has no such file.
+
+        The span is shorter if the range lies in several files. The caller then asks for the rest.
+        """
 
     def close(self) -> None: ...
 
@@ -123,6 +135,16 @@ class DeviceStore(Protocol):
     def open(self, blob_id: BlobId, length: int = 0) -> ChunkReader:
         """A reader of a fragment. With a `length`, Missing, Corrupt (another length) and Unavailable may be deferred
         to its first read."""
+
+    def read_cached(self, wanted: BlobRange) -> memoryview | None:
+        """Verified bytes, if they are few and in this machine's memory. Never waits, and raises nothing: after None,
+        `open` and `read` return the bytes or the cause."""
+        ...
+
+    def span_cached(self, wanted: BlobRange) -> tuple[ChunkReader, FileSpan] | None:
+        """As `read_cached`, for a range that was verified a moment ago. The span is valid until the reader is
+        closed."""
+        ...
 
     def read_fragment(self, fragment_id: BlobId) -> memoryview:
         """All bytes of a fragment of unknown length, verified. Raises Missing, Corrupt, Unavailable."""
@@ -202,6 +224,10 @@ class LocalDevice(DeviceStore, Protocol):
         """As `DeviceStore.open`."""
         ...
 
+    def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """`put` for each fragment, made durable together. Returns None or the error for each. Raises Unavailable."""
+        ...
+
     def health(self) -> DeviceHealth:
         """The last known health; does not access the device."""
         ...
@@ -254,9 +280,11 @@ class ErasureCodec(Protocol):
     def decode(self, fragments: Mapping[int, bytes | memoryview], length: int) -> bytes | memoryview:
         """The chunk of `length` bytes from any k fragments, by index. Raises Corrupt when they do not fit together."""
 
-    def rebuild(self, fragments: Mapping[int, bytes | memoryview], index: int) -> memoryview:
-        """Fragment `index` from any k others. Given the same byte range of each, it returns that range of the
-        fragment. Raises Corrupt."""
+    def rebuild(
+        self, fragments: Mapping[int, bytes | memoryview], index: int, room: memoryview | None = None
+    ) -> memoryview:
+        """Fragment `index` from any k others, in `room` if given. Given the same byte range of each, it returns that
+        range of the fragment. Raises Corrupt."""
 
 
 class Compressor(Protocol):

@@ -120,10 +120,12 @@ def test_a_file_span_leads_to_the_same_bytes(any_store: Any, length: int) -> Non
     data = put(any_store, 1, length)
     with reading(any_store, 1, length) as reader:
         for start, count in {(0, length), (length // 3, length // 2), (length - 1, 1)}:
-            span = reader.span(start, count)
-            if span is not None:
-                assert span.length == count
-                assert os.pread(span.fd, span.length, span.offset) == data[start : start + count]
+            at, end = start, start + count
+            while at < end and (span := reader.span(at, end - at)) is not None:
+                assert 0 < span.length <= end - at
+                assert os.pread(span.fd, span.length, span.offset) == data[at : at + span.length]
+                at += span.length
+            assert at in (start, end)
 
 
 def test_a_blob_nobody_put_is_missing(any_store: Any) -> None:

@@ -16,7 +16,7 @@ from app.adapters.storage.codecs import Zstd
 from app.core.errors import Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.model import BlobId, FileSpan, make_id
 from app.core.placement.cluster_map import IN, Device, Layout, Node, Placement, Profile, blob_id_for
-from app.ports.storage import BlobName, ChunkStoreStats
+from app.ports.storage import BlobName, BlobRange, ChunkStoreStats
 from app.runtime.tasks import ThreadPool
 from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
@@ -73,6 +73,12 @@ class FaultyDevice:
             raise Corrupt("rotten")
         with self.store.open(blob_id, whole) as reader:
             return reader.read(offset, length)
+
+    def read_cached(self, wanted: BlobRange) -> None:
+        return None
+
+    def span_cached(self, wanted: BlobRange) -> None:
+        return None
 
     def read_fragment(self, fragment_id: BlobId) -> memoryview:
         with self.store.open(fragment_id) as reader:

@@ -33,6 +33,7 @@ from app.ports.storage import (
     DEVICE_FAILING,
     DEVICE_UP,
     BlobName,
+    BlobRange,
     ChunkStoreStats,
     DeviceHealth,
     DeviceTimeout,
@@ -55,6 +56,24 @@ class SegmentDevice:
         if not 0 < len(data) <= FRAGMENT_BYTES_MAX:
             raise ValueError(f"a fragment has 1 to {FRAGMENT_BYTES_MAX} bytes, not {len(data)}")
         self._store.put(name, data)
+
+    def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """See LocalDevice."""
+        return self._store.put_many(fragments)
+
+    def read_cached(self, wanted: BlobRange) -> memoryview | None:
+        """See DeviceStore."""
+        try:
+            return self._store.read_cached(wanted)
+        except StoreError:
+            return None
+
+    def span_cached(self, wanted: BlobRange) -> tuple[SegmentReader, FileSpan] | None:
+        """See DeviceStore."""
+        try:
+            return self._store.span_cached(wanted)
+        except StoreError:
+            return None
 
     def open(self, blob_id: BlobId, length: int = 0) -> SegmentReader:
         """See DeviceStore. The blob is looked up at once."""
@@ -131,6 +150,24 @@ class IsolatedDevice:
     def put(self, name: BlobName, data: memoryview) -> None:
         """See DeviceStore. After DeviceTimeout, `data` is still in use."""
         self._call_device(lambda device: device.put(name, data))
+
+    def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """See LocalDevice. After DeviceTimeout, the buffers are still in use."""
+        outcomes = self._call_device(lambda device: device.put_many(fragments))
+        for error in filter(None, outcomes):
+            self._count_error(error)
+        return outcomes
+
+    def read_cached(self, wanted: BlobRange) -> memoryview | None:
+        """See DeviceStore. It needs no time limit."""
+        opened = self._opened
+        return opened.read_cached(wanted) if opened is not None and self._health.status == DEVICE_UP else None
+
+    def span_cached(self, wanted: BlobRange) -> "tuple[IsolatedReader, FileSpan] | None":
+        """See DeviceStore."""
+        opened = self._opened
+        found = opened.span_cached(wanted) if opened is not None and self._health.status == DEVICE_UP else None
+        return None if found is None else (IsolatedReader(self, found[0]), found[1])
 
     def open(self, blob_id: BlobId, length: int = 0) -> "IsolatedReader":
         """See DeviceStore. The blob is looked up at once."""

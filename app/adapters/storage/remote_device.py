@@ -13,15 +13,15 @@ import re
 import ssl
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-from gevent import socket
+from gevent import socket, wait
 from gevent.lock import BoundedSemaphore
 
-from app.core import blob_protocol, limits
+from app.core import blob_batches, blob_protocol, limits
 from app.core.blob_protocol import (
     BLOCKS_HEADER,
     ERROR_HEADER,
@@ -36,13 +36,15 @@ from app.core.errors import Conflict, Corrupt, Overloaded, StoreError, Unavailab
 from app.core.limits import BLOCK_BYTES, FRAGMENT_BYTES_MAX, FRAGMENT_NAMES_MAX
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import OUT, Placement
-from app.ports.storage import BlobName, ChunkStoreStats, DeviceStore
+from app.ports.storage import BlobName, BlobRange, ChunkStoreStats, DeviceStore
+from app.runtime.batches import BatchLimits, BatchQueue
+from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
 from app.runtime.tasks import ThreadPool
 
+T = TypeVar("T")
 _STATUS: Final = re.compile(rb"HTTP/1\.1 ([1-5][0-9]{2})(?: [^\r\n]*)?")
 _RECEIVE_BYTES: Final = 16 * limits.KIB
-_INLINE_BYTES_MAX: Final = 4 * BLOCK_BYTES  # hashing more than this is worth a native thread
 _DIGITS_MAX: Final = 19  # of a size in a header
 
 
@@ -278,6 +280,10 @@ class RepeatedPut(Conflict):
     """The host has the fragment already, and the request may have reached it twice."""
 
 
+class UnknownRoute(Unavailable):
+    """The host runs an older release, which does not have the route."""
+
+
 class BlobResponse(NamedTuple):
     """A response and its body. `sums`: the checksums of its blocks, if the head has those of the host. `repeated`: the
     request was sent twice and may have reached the host both times."""
@@ -313,6 +319,7 @@ class FileHostClient:
         self._down_until_s = 0.0
         self._failed = ""
         self._fell_back = False
+        self._no_batches_until_s = 0.0
 
     @property
     def is_down(self) -> bool:
@@ -335,6 +342,26 @@ class FileHostClient:
         if answer.head.status >= 300:
             raise self._error_of(answer)
         return answer
+
+    def call_batch(self, target: str, body: bytes) -> list[blob_batches.Outcome] | None:
+        """The outcomes of a batch; None if the host does not accept batches. Raises as `call`, and Corrupt."""
+        try:
+            answer = self.call("POST", target, body)
+        except UnknownRoute:
+            self._no_batches_until_s = self._identity.clock() + limits.BLOB_BATCH_RETRY_SECONDS
+            return None
+        try:
+            outcomes = blob_batches.unpack_outcomes(_verified_view(answer), f"file host {self._address}")
+        except ValueError as error:
+            raise Unavailable(f"invalid response from file host: {error}") from error
+        if answer.repeated:
+            return [RepeatedPut(*each.args) if isinstance(each, Conflict) else each for each in outcomes]
+        return outcomes
+
+    @property
+    def accepts_batches(self) -> bool:
+        """False for a while after the host did not know their routes."""
+        return not self._no_batches_until_s or self._identity.clock() >= self._no_batches_until_s
 
     def begin_stream(self, target: str) -> "BodyStream | None":
         """Send a GET whose body is received in pieces; None while BLOB_STREAMS_MAX are open, since slow clients of ours
@@ -498,7 +525,8 @@ class FileHostClient:
         kind = ERRORS.get(answer.head.headers.get(ERROR_HEADER, ""))
         line = bytes(answer.body[:400]).decode("utf-8", "replace").strip()
         if kind is None:
-            return Unavailable(f"file host {self._address} refused the request: {answer.head.status} {line}")
+            refusal = UnknownRoute if answer.head.status == 404 else Unavailable
+            return refusal(f"file host {self._address} refused the request: {answer.head.status} {line}")
         if kind is Conflict and answer.repeated:
             kind = RepeatedPut
         return kind(f"file host {self._address}: {line}")
@@ -537,33 +565,87 @@ class BodyStream:
 
 def verified_body(answer: BlobResponse) -> bytes:
     """The body of a response, checked against its checksum header. Raises Corrupt."""
-    body = bytes(answer.body)
-    if answer.head.headers.get(blob_protocol.CHECKSUM_HEADER, "") != transfer_checksum(body):
+    return bytes(_verified_view(answer))
+
+
+def _verified_view(answer: BlobResponse) -> memoryview:
+    if answer.head.headers.get(blob_protocol.CHECKSUM_HEADER, "") != transfer_checksum(answer.body):
         raise Corrupt("the response of a file host was damaged in transit")
-    return body
+    return answer.body
+
+
+_Write = tuple[BlobName, memoryview]
+_BATCH_LIMITS: Final = BatchLimits(limits.BLOB_BATCH_MAX, limits.BLOB_BATCH_BYTES_MAX, limits.BLOB_BATCH_OVERTAKE_S)
 
 
 class RemoteDevice:
-    """app.ports.storage.DeviceStore. `peer` is shared by the devices of the host, and not closed here."""
+    """app.ports.storage.DeviceStore. `peer` is shared by the devices of the host, and not closed here.
+
+    Concurrent small writes share a request, and so do concurrent small reads.
+    """
 
     def __init__(self, device_id: str, peer: FileHostClient, offload: ThreadPool) -> None:
         self.device_id = device_id
         self._root = f"{PATH_PREFIX}/{device_id}"
         self._peer = peer
         self._offload = offload
+        self._writes: BatchQueue[_Write, blob_batches.Outcome] = BatchQueue(
+            self._put_batch, lambda write: len(write[1]), _BATCH_LIMITS
+        )
+        self._reads: BatchQueue[BlobRange, blob_batches.Outcome] = BatchQueue(
+            self._read_batch, lambda wanted: wanted.length, _BATCH_LIMITS
+        )
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See DeviceStore. The request has a checksum of all its bytes."""
         if not 0 < len(data) <= FRAGMENT_BYTES_MAX:
             raise ValueError(f"a fragment has 1 to {FRAGMENT_BYTES_MAX} bytes, not {len(data)}")
-        checksum = (
-            transfer_checksum(data) if len(data) <= _INLINE_BYTES_MAX else self._offload.call(transfer_checksum, data)
-        )
+        # After RepeatedPut, the first request succeeded: ids are never reused, so the stored fragment is this one.
+        with suppress(RepeatedPut):
+            if self._may_batch(len(data)):
+                _bytes_or_raise(self._writes.submit((name, data)))
+            else:
+                self._put_one((name, data))
+
+    def _put_one(self, write: _Write) -> memoryview:
+        name, data = write
+        is_large = len(data) > limits.FAST_INLINE_BYTES_MAX
+        checksum = self._offload.call(transfer_checksum, data) if is_large else transfer_checksum(data)
         target = f"{self._path_of(name.blob_id)}?chunk={name.chunk_id.hex()}&ref={name.ref_id.hex()}"
+        return self._peer.call("PUT", target, data, checksum).body
+
+    def _may_batch(self, length: int) -> bool:
+        return length <= limits.SMALL_RANGE_BYTES_MAX and self._peer.accepts_batches
+
+    def _put_batch(self, writes: list[_Write]) -> list[blob_batches.Outcome]:
+        return self._call_batch("put", writes, _pack_writes, self._put_one)
+
+    def _read_batch(self, ranges: list[BlobRange]) -> list[blob_batches.Outcome]:
+        return self._call_batch("read", ranges, blob_batches.pack_reads, self._read_one)
+
+    def _call_batch(
+        self, route: str, items: list[T], pack: Callable[[list[T]], bytes], call_one: Callable[[T], memoryview]
+    ) -> list[blob_batches.Outcome]:
+        """One outcome for each item. A single item, and the items for a host of an older release, use `call_one`."""
         try:
-            self._peer.call("PUT", target, data, checksum)
-        except RepeatedPut:
-            return  # the first request succeeded: ids are never reused, so the stored fragment is this one
+            if len(items) == 1:
+                return [call_one(items[0])]
+            outcomes = self._peer.call_batch(f"{self._root}/{route}", pack(items))
+            if outcomes is not None and len(outcomes) != len(items):
+                raise Unavailable(f"invalid response from file host: {len(outcomes)} entries, expected {len(items)}")
+        except StoreError as error:
+            return [type(error)(*error.args) for _ in items]
+        if outcomes is not None:
+            return outcomes
+        calls = [run_beside(call_one, item) for item in items]
+        wait(calls)
+        return [call.exception if isinstance(call.exception, StoreError) else call.get() for call in calls]
+
+    def read_cached(self, wanted: BlobRange) -> None:
+        """None: the device is on another host."""
+
+    def span_cached(self, wanted: BlobRange) -> None:
+        """None: the device is on another host."""
 
     def open(self, blob_id: BlobId, length: int = 0) -> "RemoteReader":
         """See DeviceStore. Sends a request only when `length` is not given."""
@@ -576,6 +658,14 @@ class RemoteDevice:
 
     def read(self, fragment_id: BlobId, offset: int, length: int, size: int) -> memoryview:
         """Verified bytes of a fragment of `size` bytes. Missing, Corrupt, Unavailable."""
+        wanted = BlobRange(fragment_id, offset, length, size)
+        data = _bytes_or_raise(self._reads.submit(wanted)) if self._may_batch(length) else self._read_one(wanted)
+        if len(data) != length:
+            raise Corrupt(f"received {len(data)} bytes of a fragment, expected {length}")
+        return data
+
+    def _read_one(self, wanted: BlobRange) -> memoryview:
+        fragment_id, offset, length, size = wanted
         target = f"{self._path_of(fragment_id)}?offset={offset}&length={length}&size={size}"
         answer = self._peer.call("GET", target)
         start, stop = covering_blocks(offset, length, size)
@@ -723,6 +813,16 @@ class RemoteReader:
         if offset < 0 or length < 0 or offset + length > self.length:
             raise ValueError(f"[{offset}, {offset + length}) is not within a fragment of {self.length} bytes")
         return self._device
+
+
+def _pack_writes(writes: list[_Write]) -> bytes:
+    return blob_batches.pack_writes([((name.blob_id, name.chunk_id, name.ref_id), data) for name, data in writes])
+
+
+def _bytes_or_raise(outcome: blob_batches.Outcome) -> memoryview:
+    if isinstance(outcome, StoreError):
+        raise outcome
+    return outcome
 
 
 def _fragment_size(answer: BlobResponse) -> int:

@@ -12,11 +12,11 @@ Manual: docs/internals/storage.md.
 import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from functools import partial
 from itertools import islice
 from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
+from time import monotonic
 from types import TracebackType
 from typing import Any
 
@@ -27,6 +27,7 @@ from app.adapters.storage.compaction import DeleteOutcome, SegmentMaintenance, d
 from app.adapters.storage.index import Index, IndexEntry, RecordLocation
 from app.adapters.storage.index_watch import IndexWatch, check_index
 from app.adapters.storage.segments import PAGE, DeviceFiles, OpenSegment, RecordHead, SegmentFile, head_page, padding
+from app.core.blob_protocol import covering_blocks
 from app.core.checksums import block_checksums
 from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.limits import (
@@ -36,21 +37,22 @@ from app.core.limits import (
     CHUNK_BYTES_MAX,
     COMMIT_BATCH_MAX,
     DELETION_WAIT_SECONDS_MAX,
+    FAST_INLINE_BYTES_MAX,
     SEGMENT_FDS_MAX,
     SLICE_BYTES,
+    SMALL_RANGE_BYTES_MAX,
 )
 from app.core.model import BlobId, FileSpan
-from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
+from app.ports.storage import BlobFootprint, BlobName, BlobRange, ChunkStoreStats
 from app.runtime.batches import BatchLimits, BatchQueue
 from app.runtime.tasks import ThreadPool
 
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
-_HASHED_INLINE_BYTES_MAX = 4 * BLOCK_BYTES  # hashing takes 6 us a MiB: below this a native thread costs more
 _VERIFIED_AT_ONCE = 4 * BLOCK_BYTES  # fits into a core's cache
 _OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 _LEASE_RETRY_S = 0.002
-_CACHED_S = 10.0  # so long after it was sent, a block is taken to be in the page cache still
-_NOWAIT: int = getattr(os, "RWF_NOWAIT", 0)  # a Python built for old systems, such as conda-forge's, lacks it
+_CACHED_S = 10.0  # a block that was verified or sent is assumed to stay in the page cache for this long
+_NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it, and raises NotImplementedError
 
 
 class SegmentStore:
@@ -70,29 +72,43 @@ class SegmentStore:
         self._readers = BlobReaders(device, self._index, offload)
         self._maintenance = SegmentMaintenance(device, self._index)
         self._tasks: BatchQueue[Callable[[], Any], Any] = BatchQueue(
-            partial(offload.call, _call_all), lambda _: 1, BatchLimits(1, 1)
+            lambda batch: offload.call(_call_all, batch), lambda _: 1, BatchLimits(1, 1)
         )
         self._writes: BatchQueue[BlobWrite, StoreError | None] = BatchQueue(
-            partial(offload.call, self._writer.commit),
+            lambda batch: offload.call(self._writer.commit, batch),
             lambda write: write.size,
             BatchLimits(COMMIT_BATCH_MAX, BATCH_BYTES_MAX),
         )
         self._deletes: BatchQueue[list[BlobId], list[DeleteOutcome]] = BatchQueue(
-            partial(offload.call, self._delete_batches), len, BatchLimits(COMMIT_BATCH_MAX, COMMIT_BATCH_MAX)
+            lambda batch: offload.call(self._delete_batches, batch),
+            len,
+            BatchLimits(COMMIT_BATCH_MAX, COMMIT_BATCH_MAX),
         )
         self._closed = False
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See ChunkStore. Puts of many greenlets share one fdatasync."""
-        if not 0 < len(data) <= CHUNK_BYTES_MAX:
-            raise ValueError(f"a blob has 1 to {CHUNK_BYTES_MAX} bytes, not {len(data)}")
-        if len(data) <= _HASHED_INLINE_BYTES_MAX:
-            table = block_checksums(data)
-        else:
-            table = self._offload.call(block_checksums, data)
-        error = self._writes.submit(BlobWrite(name, data, table))
+        error = self._writes.submit(self._write_of(name, data))
         if error is not None:
             raise _copy_error(error)
+
+    def put_many(self, blobs: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """`put` for each blob, with a shared fdatasync. Returns None or the error for each, in order."""
+        return self._writes.submit_many([self._write_of(name, data) for name, data in blobs])
+
+    def _write_of(self, name: BlobName, data: memoryview) -> "BlobWrite":
+        if not 0 < len(data) <= CHUNK_BYTES_MAX:
+            raise ValueError(f"a blob has 1 to {CHUNK_BYTES_MAX} bytes, not {len(data)}")
+        is_large = len(data) > FAST_INLINE_BYTES_MAX
+        return BlobWrite(name, data, self._offload.call(block_checksums, data) if is_large else block_checksums(data))
+
+    def read_cached(self, wanted: BlobRange) -> memoryview | None:
+        """See DeviceStore."""
+        return self._readers.read_cached(wanted)
+
+    def span_cached(self, wanted: BlobRange) -> "tuple[SegmentReader, FileSpan] | None":
+        """See DeviceStore."""
+        return self._readers.span_cached(wanted)
 
     def open(self, blob_id: BlobId, length: int = 0) -> "SegmentReader":
         """See ChunkStore."""
@@ -371,19 +387,34 @@ def _layout_records(segment: OpenSegment, writes: list[BlobWrite]) -> tuple[list
 
 
 class _KnownBlocks:
-    """A record's block table, a bit for each block that was verified (`good`) while its segment had the change time
-    `changed_ns`, and one for each block that was read into the page cache and sent since (`cached`), last at `sent_s`.
+    """A record's block table, and what is known about its blocks in the page cache.
+
+    `good`: a bit for each block that was verified since `verified_s`, while the segment had the change time
+    `changed_ns`. `cached`: a bit for each block that was read and sent unverified, last at `sent_s`.
     """
 
-    __slots__ = ("cached", "changed_ns", "good", "record", "sent_s", "table")
+    __slots__ = ("cached", "changed_ns", "good", "record", "sent_s", "table", "verified_s")
 
     def __init__(self, table: bytes, blob_id: BlobId, length: int) -> None:
         self.table = table
         self.record = blob_id, length
         self.good = 0
         self.changed_ns = 0
+        self.verified_s = 0.0
         self.cached = 0
         self.sent_s = 0.0
+
+    def unverified(self, fd: int, payload_at: int, offset: int, length: int) -> int:
+        """The blocks of a range that must be verified before the range is sent from the file. Raises Unavailable.
+
+        A verification covers only the copy in the page cache. It expires when that copy may have been evicted, and when
+        the segment changes: ZapFS never changes a live record, but another program may overwrite the file.
+        """
+        changed_ns, now_s, requested = _change_time_ns(fd), monotonic(), _block_bits(offset, length)
+        is_valid = changed_ns == self.changed_ns and now_s - self.verified_s <= _CACHED_S
+        if not is_valid or (requested & self.good and _is_evicted(fd, payload_at + offset)):
+            self.good, self.changed_ns, self.verified_s = 0, changed_ns, now_s
+        return requested & ~self.good
 
     def still_cached(self, now_s: float) -> int:
         """The blocks that a send now finds in the page cache, as far as can be told."""
@@ -419,6 +450,51 @@ class BlobReaders:
                 gevent.sleep(_LEASE_RETRY_S)  # the segment was just replaced, or the blob is being deleted
         self._index.is_suspect = True
         raise Unavailable("the blob is being moved or deleted; try again")
+
+    def read_cached(self, wanted: BlobRange) -> memoryview | None:
+        """See DeviceStore. No lease is needed: if the record is deleted meanwhile, the checksums do not match."""
+        found = self._find_cached(wanted) if wanted.length <= SMALL_RANGE_BYTES_MAX else None
+        if found is None:
+            return None
+        file, place, blocks = found
+        start, stop = covering_blocks(wanted.offset, wanted.length, wanted.size)
+        cached = _read_without_waiting(file.fd, place.offset + PAGE + start, stop - start)
+        if cached is None:
+            return None
+        data, skipped = memoryview(cached), wanted.offset - start
+        is_intact = segments.damaged_block(blocks.table, start // BLOCK_BYTES, data) is None
+        return data[skipped : skipped + wanted.length] if is_intact else None
+
+    def span_cached(self, wanted: BlobRange) -> "tuple[SegmentReader, FileSpan] | None":
+        """See DeviceStore. Raises Unavailable."""
+        found = self._find_cached(wanted)
+        if found is None:
+            return None
+        file, place, blocks = found
+        at = place.offset + PAGE
+        if blocks.unverified(file.fd, at, wanted.offset, wanted.length) or not self._take_lease(file, place.offset):
+            return None
+        with ExitStack() as held:
+            reader = held.enter_context(SegmentReader(self, file, place, blocks))
+            if self._index.get(wanted.blob_id) != place:
+                return None
+            held.pop_all()
+        return reader, FileSpan(file.fd, at + wanted.offset, wanted.length)
+
+    def _find_cached(self, wanted: BlobRange) -> tuple[SegmentFile, RecordLocation, _KnownBlocks] | None:
+        """The record, if its segment is open and its header is in memory and intact. Raises Unavailable."""
+        place = self._index.get(wanted.blob_id)
+        if place is None or place.length != wanted.size or place.offset >= _OFFSET_MAX:
+            return None
+        file = self._files.get(place.segment_id)
+        if file is None:
+            return None
+        self._files.move_to_end(place.segment_id)
+        blocks = self._known_blocks(wanted.blob_id, place)
+        if blocks is None and (page := _read_without_waiting(file.fd, place.offset, PAGE)) is not None:
+            with suppress(Missing, Corrupt):
+                blocks = self._learn_blocks(wanted.blob_id, file, place, bytes(page))
+        return None if blocks is None else (file, place, blocks)
 
     def release(self, file: SegmentFile, offset: int) -> None:
         """End one reader's lease."""
@@ -479,24 +555,25 @@ class BlobReaders:
         return True
 
     def _make_reader(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation) -> "SegmentReader":
-        key = (place.segment_id, place.offset)
-        blocks = self._blocks.get(key)
-        if blocks is not None and blocks.record == (blob_id, place.length):  # a damaged entry may name another's
-            self._blocks.move_to_end(key)
-            return SegmentReader(self, file, place, blocks)
         try:
-            blocks = self._blocks[key] = _KnownBlocks(
-                self._read_block_table(blob_id, file, place), blob_id, place.length
+            blocks = self._known_blocks(blob_id, place) or self._learn_blocks(
+                blob_id, file, place, bytes(self.fetch(file.fd, place.offset, PAGE))
             )
         except BaseException:
             self.release(file, place.offset)
             raise
-        if len(self._blocks) > BLOCK_TABLES_MAX:
-            self._blocks.popitem(last=False)
         return SegmentReader(self, file, place, blocks)
 
-    def _read_block_table(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation) -> bytes:
-        page = bytes(self.fetch(file.fd, place.offset, PAGE))
+    def _known_blocks(self, blob_id: BlobId, place: RecordLocation) -> _KnownBlocks | None:
+        key = (place.segment_id, place.offset)
+        blocks = self._blocks.get(key)
+        if blocks is None or blocks.record != (blob_id, place.length):  # a damaged entry may name another record
+            return None
+        self._blocks.move_to_end(key)
+        return blocks
+
+    def _learn_blocks(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation, page: bytes) -> _KnownBlocks:
+        """Keep the block table of a record's first `page`. Raises Missing, Corrupt."""
         head = segments.decode_record_head(file.head, place.offset, page)
         if head is not None and head.dead:
             raise Missing("the blob was deleted")
@@ -504,20 +581,18 @@ class BlobReaders:
         if head is None or table is None or head.name.blob_id != blob_id or head.length != place.length:
             self._index.is_suspect = True
             raise Corrupt(f"the header of the record at {place.offset} in {place.segment_id:016x} is damaged")
-        return table
+        blocks = self._blocks[place.segment_id, place.offset] = _KnownBlocks(table, blob_id, place.length)
+        if len(self._blocks) > BLOCK_TABLES_MAX:
+            self._blocks.popitem(last=False)
+        return blocks
 
     def fetch(self, fd: int, offset: int, length: int) -> bytes | bytearray:
         """Read bytes of a file: at once from the page cache, otherwise in a native thread.
 
         Raises Corrupt when the file ends before them, Unavailable when the read fails.
         """
-        if _NOWAIT and length <= _INLINE_BYTES_MAX:
-            data = bytearray(length)
-            try:
-                if os.preadv(fd, [data], offset, _NOWAIT) == length:
-                    return data
-            except OSError:  # not in the page cache, or RWF_NOWAIT is not supported: read in a thread
-                pass
+        if length <= _INLINE_BYTES_MAX and (data := _read_without_waiting(fd, offset, length)) is not None:
+            return data
         try:
             content = self.offload.call(os.pread, fd, length, offset)
         except OSError as error:
@@ -557,21 +632,14 @@ class SegmentReader:
         return data[offset - start : offset - start + length]
 
     def span(self, offset: int, length: int) -> FileSpan:
-        """See ChunkReader. Blocks are verified again after any change of the segment: ZapFS never changes a live
-        record, but another program may have truncated or overwritten the file."""
-        file, blocks = self._check_range(offset, length), self._blocks
-        if length:
-            changed_ns = _change_time_ns(file.fd)
-            if changed_ns != blocks.changed_ns:
-                blocks.good, blocks.changed_ns = 0, changed_ns
-            requested = _block_bits(offset, length)
-            unverified = requested & ~blocks.good
-            if unverified:
-                low = (unverified & -unverified).bit_length() - 1
-                self._verify(file.fd, low, unverified.bit_length())
-                if blocks.changed_ns == changed_ns:  # another reader may have seen a change meanwhile
-                    blocks.good |= requested
-        return FileSpan(file.fd, self._place.offset + PAGE + offset, length)
+        """See ChunkReader. Blocks that were verified a moment ago are not read again."""
+        file, blocks, at = self._check_range(offset, length), self._blocks, self._place.offset + PAGE
+        if length and (unverified := blocks.unverified(file.fd, at, offset, length)):
+            begun_s = blocks.verified_s
+            self._verify(file.fd, (unverified & -unverified).bit_length() - 1, unverified.bit_length())
+            if blocks.verified_s == begun_s:  # another reader may have seen a change meanwhile
+                blocks.good |= unverified
+        return FileSpan(file.fd, at + offset, length)
 
     def unverified_span(self, offset: int, length: int, now_s: float) -> FileSpan:
         """See LocalReader. `now_s`: seconds of a monotonic clock."""
@@ -639,6 +707,24 @@ class SegmentReader:
     def _corrupt(self, block: int) -> Corrupt:
         place = self._place
         return Corrupt(f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged")
+
+
+def _read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:
+    """Bytes of a file if all of them are in the page cache. None also where RWF_NOWAIT is not supported."""
+    data = bytearray(length)
+    try:
+        return data if os.preadv(fd, [data], offset, _NOWAIT) == length else None
+    except (OSError, NotImplementedError):
+        return None
+
+
+def _is_evicted(fd: int, offset: int) -> bool:
+    """Whether the kernel says that a byte is not in the page cache. Without RWF_NOWAIT, it does not say."""
+    try:
+        os.preadv(fd, [bytearray(1)], offset, _NOWAIT)
+    except (OSError, NotImplementedError) as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def _change_time_ns(fd: int) -> int:

@@ -6,14 +6,15 @@ Only nodes of the cluster may use them: every request proves that its sender kno
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from time import perf_counter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from app.api import wsgi
 from app.api.wsgi import Environ, Request, Response, StartResponse
-from app.core import blob_protocol, limits
+from app.core import blob_batches, blob_protocol, limits
 from app.core.blob_protocol import (
     BLOCKS_HEADER,
     CHECKSUM_HEADER,
@@ -31,11 +32,14 @@ from app.core.blob_protocol import (
 )
 from app.core.errors import S3Error, StoreError, Unavailable
 from app.core.model import BlobId, BodyPiece, FileSpan
-from app.ports.storage import BlobName, DeviceTimeout, LocalDevice, RepairQueue
+from app.ports.storage import BlobName, BlobRange, DeviceTimeout, LocalDevice, RepairQueue
 from app.runtime.buffers import BufferPool
+from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
 
-_DEVICE_VERBS: Final = frozenset({"held", "delete", "names", "stats"})
+T = TypeVar("T")
+_NO_BYTES: Final = memoryview(b"")
+_DEVICE_VERBS: Final = frozenset({"held", "delete", "names", "stats", "put", "read"})
 
 
 class RequestRejected(Exception):
@@ -164,6 +168,8 @@ class BlobHandlers:
             "GET fragment": self.get,
             "HEAD fragment": self.head,
             "DELETE fragment": self.delete,
+            "POST put": self.put_many,
+            "POST read": self.read_many,
             "POST verify": self.verify,
             "POST held": self.held,
             "POST delete": self.delete_many,
@@ -175,11 +181,39 @@ class BlobHandlers:
 
     def put(self, request: Request, blob: BlobRequest) -> Response:
         """201 once the fragment is durable."""
+        device = self._device_for_writing(blob)
+        name = BlobName(blob.fragment_id, blob.hex_bytes("chunk", (32,)), blob.hex_bytes("ref", (16,)))
+        with self._received(request, limits.FRAGMENT_BYTES_MAX) as view:
+            device.put(name, view)
+        return Response(201)
+
+    def put_many(self, request: Request, blob: BlobRequest) -> Response:
+        """The outcome of each write in the body, once all of them are durable or have failed."""
+        device = self._device_for_writing(blob)
+        with self._received(request, blob_batches.WRITES_BYTES_MAX) as view:
+            writes = _parsed(blob_batches.unpack_writes, view)
+            errors = device.put_many([(BlobName(*name), data) for name, data in writes])
+        return _checksummed_response(blob_batches.pack_outcomes([error or _NO_BYTES for error in errors]))
+
+    def read_many(self, request: Request, blob: BlobRequest) -> Response:
+        """The verified bytes or the error of each range in the body. Ranges on the disk are read concurrently."""
+        device = self._device(blob)
+        body = self._small_body(request, blob_batches.READS_BYTES_MAX)
+        ranges = [BlobRange(*each) for each in _parsed(blob_batches.unpack_reads, body)]
+        reads = [device.read_cached(each) or run_beside(_read_or_error, device, each) for each in ranges]
+        outcomes = [read if isinstance(read, memoryview) else read.get() for read in reads]
+        return _checksummed_response(blob_batches.pack_outcomes(outcomes))
+
+    def _device_for_writing(self, blob: BlobRequest) -> LocalDevice:
         device = self._device(blob)
         if self._is_out(blob.device_id):
             raise Unavailable(f"device {blob.device_id} has left the cluster")
-        name = BlobName(blob.fragment_id, blob.hex_bytes("chunk", (32,)), blob.hex_bytes("ref", (16,)))
-        length = _length(request, limits.FRAGMENT_BYTES_MAX)
+        return device
+
+    @contextmanager
+    def _received(self, request: Request, bytes_max: int) -> Iterator[memoryview]:
+        """The verified body, in a buffer of the pool. Raises RequestRejected, and S3Error if it is incomplete."""
+        length = _length(request, bytes_max)
         if not length:
             raise RequestRejected(400, "the body is empty")
         buffer = self._buffers.take(length)
@@ -187,7 +221,7 @@ class BlobHandlers:
         try:
             buffer.fill_in_pieces(length, partial(_receive_exactly, request))
             self._verify_checksum(request, view)
-            device.put(name, view)
+            yield view
         except DeviceTimeout as hung:
             hung.over(buffer.give_back)  # the device may read the buffer until then
             raise
@@ -195,7 +229,6 @@ class BlobHandlers:
             buffer.give_back()
             raise
         buffer.give_back()
-        return Response(201)
 
     def get(self, request: Request, blob: BlobRequest) -> Response:
         """The whole blocks that cover a range, or the whole fragment, with checksums by which the caller verifies them:
@@ -275,23 +308,35 @@ class BlobHandlers:
         return device
 
     def _ids(self, request: Request) -> list[bytes]:
-        view = memoryview(bytearray(_length(request, _LIST_BYTES_MAX)))
-        self._receive(request, view)
-        try:
-            return unpack_ids(bytes(view))
-        except ValueError as error:
-            raise RequestRejected(400, str(error)) from None
+        return _parsed(lambda body: unpack_ids(bytes(body)), self._small_body(request, _LIST_BYTES_MAX))
 
-    def _receive(self, request: Request, view: memoryview) -> None:
-        """Reads the body and verifies its checksum. Raises RequestRejected, and S3Error if the body is incomplete."""
+    def _small_body(self, request: Request, bytes_max: int) -> memoryview:
+        """The verified body. Raises RequestRejected, and S3Error if it is incomplete."""
+        view = memoryview(bytearray(_length(request, bytes_max)))
         _receive_exactly(request, view)
         self._verify_checksum(request, view)
+        return view
 
     def _verify_checksum(self, request: Request, view: memoryview) -> None:
-        large = len(view) > 4 * limits.BLOCK_BYTES
+        large = len(view) > limits.FAST_INLINE_BYTES_MAX
         checksum = self._offload.call(transfer_checksum, view) if large else transfer_checksum(view)
         if checksum != request.headers.get(CHECKSUM_HEADER, ""):
             raise RequestRejected(400, "checksum mismatch: the body was damaged in transit")
+
+
+def _parsed(unpack: Callable[[memoryview], T], body: memoryview) -> T:
+    try:
+        return unpack(body)
+    except ValueError as error:
+        raise RequestRejected(400, str(error)) from None
+
+
+def _read_or_error(device: LocalDevice, wanted: BlobRange) -> blob_batches.Outcome:
+    try:
+        with device.open(wanted.blob_id, wanted.size) as reader:
+            return reader.read(wanted.offset, wanted.length)
+    except StoreError as error:
+        return error
 
 
 def _receive_exactly(request: Request, view: memoryview) -> None:

@@ -7,7 +7,7 @@ Memory is bounded by the range of one read (times k where a fragment is rebuilt)
 and whole compressed chunks: a range of one cannot be decompressed alone. See docs/internals/cluster.md.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Final, TypeAlias, TypeVar
@@ -21,7 +21,7 @@ from app.core.limits import BLOCK_BYTES, SLICE_BYTES
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, fragment_id
 from app.core.placement.group_assignment import handoffs
-from app.ports.storage import ChunkReader, ErasureCodec
+from app.ports.storage import BlobRange, ChunkReader, ErasureCodec
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
@@ -67,11 +67,13 @@ class FragmentSources:
         self.placement = placement
         self.profile = profile
         self.blob_id = blob_id
+        self.homes = placement.homes(blob_id)
         self.stored_length = 0
         self.failures: dict[FragmentPlace, StoreError] = {}
         self._asked = 0  # devices searched for the blob
         self._absent = 0  # those of them that answered that they have nothing of it
         self._idle: dict[FragmentPlace, ChunkReader] = {}
+        self._leases: list[ChunkReader] = []  # of the spans that were returned
         self._closed = False
 
     def first_successful(
@@ -124,6 +126,45 @@ class FragmentSources:
             raise
         self.return_reader(place, reader)
         return data
+
+    def read_cached(self, place: FragmentPlace, start: int, end: int) -> memoryview | None:
+        """Bytes [start, end) of a fragment; see DeviceStore.read_cached."""
+        try:
+            return self.deps.device(place[1]).read_cached(self._range_of(place, start, end))
+        except Unavailable:
+            return None
+
+    def span_cached(self, place: FragmentPlace, start: int, end: int) -> FileSpan | None:
+        """Bytes [start, end) of a fragment, valid until `close`; see DeviceStore.span_cached."""
+        try:
+            found = self.deps.device(place[1]).span_cached(self._range_of(place, start, end))
+        except Unavailable:
+            return None
+        if found is None:
+            return None
+        self._leases.append(found[0])
+        return found[1]
+
+    def _range_of(self, place: FragmentPlace, start: int, end: int) -> BlobRange:
+        return BlobRange(fragment_id(self.blob_id, place[0]), start, end - start, self.stored_length)
+
+    def span(self, place: FragmentPlace, start: int, end: int) -> FileSpan | None:
+        """Bytes [start, end) of a local fragment, verified and valid until `close`. None after a failure, which is
+        reported as in `read`."""
+        try:
+            reader = self.take_reader(place)
+        except StoreError:
+            return None
+        try:
+            return reader.span(start, end - start)
+        except StoreError as error:
+            self.report_failure(place, error)
+            return None
+        finally:
+            if self._closed:
+                reader.close()
+            else:
+                self._leases.append(reader)
 
     def take_reader(self, place: FragmentPlace) -> ChunkReader:
         """The device's reader of a fragment, used by this greenlet alone until it is returned or closed."""
@@ -193,8 +234,8 @@ class FragmentSources:
     def close(self) -> None:
         """Close every device's reader; those still in use are closed when they are returned."""
         self._closed = True
-        idle, self._idle = self._idle, {}
-        for reader in idle.values():
+        readers, self._idle, self._leases = [*self._idle.values(), *self._leases], {}, []
+        for reader in readers:
             reader.close()
 
     def _held(self, number: int, wanted: Sequence[BlobId]) -> list[bool] | None:
@@ -369,8 +410,55 @@ class ErasureCodedReader(ClusterChunkReader):
         """`memory`: for ranges of several fragments."""
         super().__init__(sources, length, budget, limits.CHUNK_BYTES_MAX, _CODED_CALLS_MAX)
         self._asked: dict[FragmentRange, int] = {}  # the device that each range is being read from
+        self._spans: dict[tuple[int, int], FileSpan] = {}  # verified, by the (offset, length) that asks for each
         self._memory = memory
         memory.begin()
+
+    def span(self, offset: int, length: int) -> FileSpan | None:
+        """The part of a large range that lies in its first fragment, if all of the range is on this node's devices.
+
+        The first call verifies the whole range. The calls for the rest of the range do not access a device.
+        """
+        self._check(offset, length)
+        if (offset, length) not in self._spans and length > limits.SMALL_RANGE_BYTES_MAX and not self._compresses:
+            self._spans = self._local_spans(offset, offset + length)
+        return self._spans.pop((offset, length), None) or super().span(offset, length)
+
+    def _local_spans(self, start: int, end: int) -> dict[tuple[int, int], FileSpan]:
+        """Empty unless every fragment is verified in time. `read` then rebuilds what is damaged or late."""
+        sources, size = self._sources, self._sources.stored_length
+        parts = _fragment_ranges(start, end, size)
+        numbers = [home_of(sources.homes, part[0]) for part in parts]
+        if sources.failures or not all(sources.deps.is_local(each) and sources.is_prompt(each) for each in numbers):
+            return {}
+        sources.hedges.earn()
+        spans = {part: sources.span_cached(self._home_place(part), part[1], part[2]) for part in parts}
+        checks = {part: run_beside(self._verify_at_home, part) for part in parts if spans[part] is None}
+        self._await(checks)
+        spans.update((part, check.get()) for part, check in checks.items() if check.ready())
+        found = {index * size + first: span for (index, first, _), span in spans.items() if span is not None}
+        return {(offset, end - offset): span for offset, span in found.items()} if len(found) == len(parts) else {}
+
+    def _verify_at_home(self, part: "FragmentRange") -> FileSpan | None:
+        place = self._home_place(part)
+        self._asked[part] = place[1]
+        try:
+            return self._sources.span(place, part[1], part[2])
+        finally:
+            self._asked.pop(part, None)
+
+    def _home_place(self, part: "FragmentRange") -> FragmentPlace:
+        return part[0], home_of(self._sources.homes, part[0])
+
+    def _await(self, calls: "Mapping[FragmentRange, AsyncResult[T]]") -> None:
+        """Return when all calls have ended, or when some are late and a hedged request is allowed."""
+        waiting = list(calls.values())
+        while waiting and len(gevent.wait(waiting, timeout=limits.READ_HEDGE_S)) < len(waiting):
+            for part in calls:
+                if part in self._asked:
+                    self._sources.mark_slow(self._asked[part])
+            if self._sources.hedges.try_spend():
+                return
 
     def close(self) -> None:
         """See ChunkReader. Idempotent."""
@@ -381,29 +469,30 @@ class ErasureCodedReader(ClusterChunkReader):
     def _read_stored(self, offset: int, length: int) -> memoryview:
         """While all data fragments are within reach, they are fetched one after the other. Otherwise the whole chunk is
         fetched at once: what a lost fragment is computed from is then read only once."""
+        if length == self.length:
+            return self._fetch(offset, offset + length)
         self._ahead.step = limits.SLICE_BYTES if self._has_all_data() else limits.CHUNK_BYTES_MAX
         return super()._read_stored(offset, length)
 
     def _has_all_data(self) -> bool:
         sources = self._sources
-        homes = sources.placement.homes(sources.blob_id)
         return not sources.failures and all(
-            sources.is_prompt(home_of(homes, index)) for index in range(sources.profile.data)
+            sources.is_prompt(home_of(sources.homes, index)) for index in range(sources.profile.data)
         )
 
     def _fetch(self, start: int, end: int) -> memoryview:
-        size = self._sources.stored_length
-        parts = _fragment_ranges(start, end, size)
-        skip_slow = self._enough_are_prompt()
-        reads = [run_beside(self._read_at_home, part, skip_slow) for part in parts]
-        while len(gevent.wait(reads, timeout=limits.READ_HEDGE_S)) < len(reads):
-            for part in parts:
-                if part in self._asked:
-                    self._sources.mark_slow(self._asked[part])
-            if self._sources.hedges.try_spend():
-                break
+        sources = self._sources
+        parts = _fragment_ranges(start, end, sources.stored_length)
         have: dict[FragmentRange, memoryview] = {}
-        lost = [(part, read) for part, read in zip(parts, reads, strict=True) if not _has_arrived(read, part, have)]
+        reads: dict[FragmentRange, AsyncResult[memoryview | StoreError]] = {}
+        for part in parts:
+            place = self._home_place(part)
+            if sources.deps.is_local(place[1]) and (cached := sources.read_cached(place, part[1], part[2])):
+                have[part] = cached
+            else:
+                reads[part] = run_beside(self._read_at_home, part)
+        self._await(reads)
+        lost = [(part, read) for part, read in reads.items() if not _has_arrived(read, part, have)]
         for part, read in lost:
             if not _has_arrived(read, part, have):
                 have[part] = self._reconstruct_range(part, have, read)
@@ -420,15 +509,14 @@ class ErasureCodedReader(ClusterChunkReader):
     def _enough_are_prompt(self) -> bool:
         """Whether slow devices can be skipped. When most are slow, reading k others would only add to their load."""
         sources = self._sources
-        homes = sources.placement.homes(sources.blob_id)
-        prompt = sum(sources.is_prompt(home_of(homes, index)) for index in range(sources.profile.width))
+        prompt = sum(sources.is_prompt(home_of(sources.homes, index)) for index in range(sources.profile.width))
         return prompt >= sources.profile.needed
 
-    def _read_at_home(self, part: "FragmentRange", skip_slow: bool) -> memoryview | StoreError:
+    def _read_at_home(self, part: "FragmentRange") -> memoryview | StoreError:
         """A range of a fragment from its home devices, or the last error."""
         failure: StoreError = Unavailable("its device is down or slow")
         for number in home_devices(self._sources.placement, self._sources.blob_id, part[0]):
-            if skip_slow and not self._sources.is_prompt(number):
+            if not self._sources.is_prompt(number) and self._enough_are_prompt():
                 continue
             try:
                 self._asked[part] = number
@@ -464,7 +552,10 @@ class ErasureCodedReader(ClusterChunkReader):
                 others[other] = have[(other, start, end)] = view
             if len(found) < needed:
                 return self._last_resort(part, late, len(others))
-        return sources.deps.offload.call(codec.rebuild, others, index)
+        room = self._memory.take(end - start)
+        if len(room) * codec.data <= limits.FAST_INLINE_BYTES_MAX:
+            return codec.rebuild(others, index, room)
+        return sources.deps.offload.call(codec.rebuild, others, index, room)
 
     def _last_resort(
         self, part: "FragmentRange", late: "AsyncResult[memoryview | StoreError]", found: int

@@ -427,6 +427,8 @@ class FragmentWriter:
             copy[:] = data
             return [copy] * profile.width
         room = self._memory.take(codec.payload_bytes(len(data)) * profile.width)
+        if len(data) <= limits.FAST_INLINE_BYTES_MAX:
+            return codec.encode_into(data, room)
         return self._deps.offload.call(codec.encode_into, data, room)
 
     def _run_in_background(self, function: Callable[[], None]) -> "gevent.Greenlet[..., None]":

@@ -439,7 +439,8 @@ class ObjectReader:
                 with opened.held:
                     upcoming = next(ranges, None)
                     for piece in opened.pieces():
-                        if next_opened is None and opened.left <= SLICE_BYTES and isinstance(upcoming, ChunkRange):
+                        is_ending = opened.left <= SLICE_BYTES or isinstance(piece, FileSpan)
+                        if next_opened is None and is_ending and isinstance(upcoming, ChunkRange):
                             next_opened = run_beside(self._open, upcoming, spans)
                         yield piece
         finally:
@@ -467,7 +468,7 @@ def _require_readable(attributes: Attributes) -> None:
 
 
 class _OpenedRange:
-    """An open chunk and the range to read from it: as one verified file span if the store supports it, otherwise in
+    """An open chunk and the range to read from it: as verified file spans if the store supports it, otherwise in
     pieces. `left`: bytes that follow the last piece."""
 
     __slots__ = ("_first", "_range", "_reader", "_step", "held", "left")
@@ -494,14 +495,15 @@ class _OpenedRange:
     def _stored(self) -> Iterator[BodyPiece]:
         if self._first is None:
             return
-        first, self._first = self._first, None
-        self.left -= first.length if not isinstance(first, bytes | memoryview) else len(first)
-        yield first
-        while self.left:
-            size = min(self.left, self._step)
-            piece = self._reader.read(self._range.start + self._range.length - self.left, size)
-            self.left -= size
+        piece, self._first = self._first, None
+        while True:
+            self.left -= piece.length if isinstance(piece, FileSpan) else len(piece)
             yield piece
+            if not self.left:
+                return
+            offset = self._range.start + self._range.length - self.left
+            span = self._reader.span(offset, self.left) if isinstance(piece, FileSpan) else None
+            piece = span or self._reader.read(offset, min(self.left, self._step))
 
 
 def _release(opened: "AsyncResult[_OpenedRange]") -> None:
