@@ -67,6 +67,13 @@ def test_every_buffer_begins_with_a_page() -> None:
     assert [addressof(c_char.from_buffer(view)) % PAGESIZE for view in views] == [0, 0, 0]
 
 
+def test_similar_lengths_share_buffers() -> None:
+    memory = ReusedMemory(100 * LENGTH)
+    lengths = range(4 * LENGTH + 1, 8 * LENGTH, 997)
+    assert [len(memory.take(length)) for length in lengths] == [*lengths]
+    assert memory.buffers == 4
+
+
 def test_small_buffers_are_not_kept():
     memory = ReusedMemory(LENGTH)
     memory.begin()

@@ -1,0 +1,89 @@
+"""Erasure-coded chunks on this node's own devices: sent from their files, and never sent unverified."""
+
+import os
+from contextlib import ExitStack
+
+import pytest
+from gevent.event import Event
+
+from app.adapters.storage import store as segment_store
+from app.adapters.storage.device import SegmentDevice
+from app.core import limits
+from app.core.limits import MIB
+from app.core.placement.cluster_map import erasure_coded_profile, fragment_id
+from tests.support.chunk_stores import device_at, flip, opened, segment_files
+from tests.support.memory_cluster import placed, until
+
+SIZE = 2 * MIB + 1
+
+
+@pytest.fixture
+def disks(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "READ_HEDGE_S", 60.0)  # a busy machine is not a slow disk
+    with ExitStack() as held, placed(erasure_coded_profile(9, "S", 2, 2), 4, is_local=lambda number: True) as cluster:
+        for number in cluster.devices:
+            store = held.enter_context(opened(device_at(tmp_path / str(number))))
+            cluster.devices[number] = SegmentDevice(f"{number:032x}", store)
+        yield cluster
+
+
+def send(disks, size=SIZE):
+    """The bytes of chunk 1 as a response would send them, and the number of file spans among them."""
+    sent, spans = b"", 0
+    with disks.store.open(disks.name(1).blob_id, size) as reader:
+        while len(sent) < size and (span := reader.span(len(sent), size - len(sent))):
+            sent, spans = sent + os.pread(span.fd, span.length, span.offset), spans + 1
+        return sent + reader.read(len(sent), size - len(sent)), spans
+
+
+def segment_of_second_fragment(disks, tmp_path):
+    return segment_files(device_at(tmp_path / str(disks.homes(1)[1])))[0]
+
+
+def test_data_fragments_are_verified_once_and_sent_from_their_files(disks, monkeypatch):
+    data, verified, verify = disks.put(1, SIZE), [], segment_store._first_damaged
+    monkeypatch.setattr(segment_store, "_first_damaged", lambda *args: verified.append(args) or verify(*args))
+    monkeypatch.setattr(segment_store, "monotonic", lambda: 1000.0)
+    monkeypatch.setattr(segment_store, "_is_evicted", lambda fd, offset: False)
+    assert send(disks) == send(disks) == (data, 2)
+    assert len(verified) == 2
+
+
+@pytest.mark.parametrize("size", [100_000, SIZE])
+@pytest.mark.parametrize("cause", ["time", "eviction"])
+def test_damage_on_the_medium_after_a_verification_is_rebuilt(disks, tmp_path, monkeypatch, size, cause):
+    monkeypatch.setattr(segment_store, "_change_time_ns", lambda fd: 1)  # a disk does not announce its damage
+    monkeypatch.setattr(segment_store, "monotonic", lambda: 1000.0)
+    data = disks.put(1, size)
+    assert send(disks, size)[0] == data
+    flip(segment_of_second_fragment(disks, tmp_path), 20_000)
+    if cause == "time":
+        monkeypatch.setattr(segment_store, "monotonic", lambda: 1001.0 + segment_store._CACHED_S)
+    else:
+        monkeypatch.setattr(segment_store, "_is_evicted", lambda fd, offset: True)
+    assert send(disks, size) == (data, 0)
+    assert disks.suspects.told == [(disks.name(1).blob_id, "corrupt")]
+
+
+def test_a_fragment_on_a_hanging_disk_is_rebuilt_and_its_lease_released(disks, monkeypatch):
+    monkeypatch.setattr(limits, "READ_HEDGE_S", 0.01)
+    data, recovered = disks.put(1, SIZE), Event()
+    device = disks.devices[disks.homes(1)[1]]
+    open_reader = device.open
+    monkeypatch.setattr(device, "open", lambda *args: recovered.wait() and open_reader(*args))
+    assert send(disks) == (data, 0)
+    recovered.set()
+    until(lambda: device.delete_many([fragment_id(disks.name(1).blob_id, 1)]) == [True])
+
+
+@pytest.mark.parametrize("was_sent", [False, True])
+def test_the_fragments_of_open_spans_cannot_be_deleted(disks, was_sent):
+    disks.put(1, SIZE)
+    if was_sent:
+        send(disks)
+    blob_id = disks.name(1).blob_id
+    with disks.store.open(blob_id, SIZE) as reader:
+        assert reader.span(0, SIZE).length == MIB + 1
+        for index in (0, 1):
+            assert disks.devices[disks.homes(1)[index]].delete_many([fragment_id(blob_id, index)]) == [False]
+    assert disks.store.delete(blob_id)
