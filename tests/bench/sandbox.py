@@ -5,6 +5,7 @@ Everything that a benchmark starts or mounts in them ends with it.
 
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -34,6 +35,7 @@ def enter() -> Path:
         return Path(os.environ[_ROOT_VARIABLE])
     if os.geteuid():
         sys.exit("This benchmark creates namespaces and loop devices. Run it as root.")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the directory is removed
     with tempfile.TemporaryDirectory(prefix="zapfs-bench-", dir="/var/tmp") as root:
         # A shell is the first process, which collects the orphans of killed servers.
         command = [*_UNSHARE, "bash", "-c", '"$@"; exit', "bash", sys.executable, *sys.orig_argv[1:]]

@@ -11,7 +11,7 @@ import signal
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ from app.cli.serve.local_cluster import (
     FILE_HOST,
     GATEWAY,
     MANAGER,
+    ClusterPlan,
     ClusterSize,
     LocalCluster,
     PlanOptions,
@@ -27,6 +28,7 @@ from app.cli.serve.local_cluster import (
     device_directories,
     write_plan,
 )
+from app.core.limits import MEMBER_PORTS
 from tests.bench.machine import descendants
 from tests.bench.sandbox import ADDRESS
 from tests.bench.stores import KEYS, Peer, free_port
@@ -83,7 +85,8 @@ class Site:
 @dataclass(slots=True)
 class Deployment:
     """A running server. `fronts`: the processes that started all others. `lose_one` takes the last disk or host away,
-    and returns when the server has noticed. `host_ports`: where each host of a cluster receives fragments."""
+    and returns when the server has noticed. `metadata_hosts`: the disks or hosts with metadata. `host_ports`: where
+    each host of a cluster receives data and metadata, at `address`."""
 
     name: str
     site: Site
@@ -93,7 +96,9 @@ class Deployment:
     fronts: list[int]
     directories: list[Path]
     lose_one: Callable[[], None]
-    host_ports: list[int] = field(default_factory=list)
+    metadata_hosts: Sequence[int]
+    host_ports: Sequence[Sequence[int]] = ()
+    address: str = "127.0.0.1"
 
     def raw(self, number: int = 0) -> RawClient:
         """A client of one of the S3 ports."""
@@ -161,11 +166,12 @@ def _zapfs_server(site: Site) -> Iterator[Deployment]:
 
     with server:
         found = _wait_for(status, lambda now: (now["redundancy"], now["disks_may_fail"]) == ("full", layout.parity))
-        standbys = len(found["metadata"]["standbys"])
-        description = f"one server with {WORKERS} workers; data as {found['kept_as']}; SQLite with {standbys} standbys"
+        standbys = [Path(standby["path"]) for standby in found["metadata"]["standbys"]]
+        holders = [0, *(at for at, disk in enumerate(site.disks) if any(disk in path.parents for path in standbys))]
+        description = f"{WORKERS} workers; data as {found['kept_as']}; SQLite with {len(standbys)} standbys"
         assert server.process is not None
         fronts, directories = [server.process.pid], [server.data_dir, *devices]
-        yield Deployment("ZapFS", site, description, [server.s3_port], KEYS, fronts, directories, lose_one)
+        yield Deployment("ZapFS", site, description, [server.s3_port], KEYS, fronts, directories, lose_one, holders)
 
 
 @contextlib.contextmanager
@@ -207,11 +213,21 @@ def _zapfs_cluster(site: Site) -> Iterator[Deployment]:
         )
         ports = [gateway.bind("s3_bind")[1] for gateway in plan.of_kind(GATEWAY)]
         keys, directories = Credentials(plan.access_key, plan.secret_key), [disk / link.name for link, disk in links]
-        host_ports = [host.bind("blob_bind")[1] for host in hosts]
-        yield Deployment("ZapFS", site, description, ports, keys, fronts(), directories, lose_one, host_ports)
+        holders = range(site.databases)
+        yield Deployment(
+            "ZapFS", site, description, ports, keys, fronts(), directories, lose_one, holders, _host_ports(plan)
+        )
     finally:
         for front in fronts():
             _kill(front)
+
+
+def _host_ports(plan: ClusterPlan) -> list[list[int]]:
+    ports = [[host.bind("blob_bind")[1]] for host in plan.of_kind(FILE_HOST)]
+    for own, member in zip(ports, plan.databases, strict=False):
+        first = member.bind("advertise")[1]
+        own += range(first, first + MEMBER_PORTS)
+    return ports
 
 
 def minio_program() -> Path:
@@ -270,7 +286,9 @@ def minio(site: Site) -> Iterator[Deployment]:
         peer.until(lambda: all(_client(site, port, KEYS).call("GET", "/").status == 200 for port in ports))
         nodes = f"{len(ports)} nodes with one drive each" if layout.is_cluster else "one server"
         description = f"release {MINIO_RELEASE[:10]}, {nodes}; data and metadata as {layout.data}+{layout.parity}"
-        found = Deployment("MinIO", site, description, ports, KEYS, peer.pids(), drives, lose_one, list(ports))
+        found = Deployment("MinIO", site, description, ports, KEYS, peer.pids(), drives, lose_one, range(layout.width))
+        if layout.is_cluster:
+            found.host_ports, found.address = [[port] for port in ports], ADDRESS
         _check_shards(found)
         yield found
     finally:

@@ -91,6 +91,7 @@ class Workload:
             targets = [f"/bench/get/{size}{'-sse' * encrypted}/{number}" for number in range(STORED[size])]
             with ThreadPoolExecutor(4) as pool:
                 digests = list(pool.map(lambda one: self._store(one, size, SSE_S3 if encrypted else {}), targets))
+            digests, targets = map(list, zip(*sorted(zip(digests, targets, strict=True)), strict=True))  # shuffled
             shot = replace(self.shot("GET", size), targets=targets, digests=digests, answer_bytes=size)
             self._stored[size, encrypted] = shot
         return self._stored[size, encrypted]

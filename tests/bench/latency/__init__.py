@@ -1,0 +1,1 @@
+"""Requests on disks and networks that take time."""
