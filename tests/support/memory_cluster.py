@@ -3,6 +3,7 @@
 Knows the ports DeviceStore and Suspects. Nothing survives the process.
 """
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from time import monotonic
@@ -158,8 +159,8 @@ class MemoryCluster:
                 compressor=Zstd(),
                 repair_queue=self.suspects,
                 offload=offload,
-                now_s=monotonic,
-                **ground,
+                # Without early hedges, so that a busy machine does not change which devices are read.
+                **{"now_s": monotonic, "hedge_s_min": math.inf} | ground,
             )
         )
 

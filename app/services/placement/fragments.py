@@ -41,6 +41,7 @@ class PlacementDeps:
     when it cannot be reached; it is called for each fragment and must be cheap. `codec` returns the codec of (k, m).
     `is_local`: the device belongs to this node. `is_node_up`: the managers consider the device's node up; only a hint.
     `now_s`: seconds of a monotonic clock. `devices_up`: see `write_quorum`; None in a cluster.
+    `hedge_s_min`: see ReadTimes.
     """
 
     placement: Callable[[], Placement]
@@ -53,6 +54,7 @@ class PlacementDeps:
     is_local: Callable[[int], bool] = lambda number: False
     is_node_up: Callable[[int], bool] = lambda number: True
     devices_up: Callable[[], int] | None = None
+    hedge_s_min: float = limits.READ_HEDGE_S_MIN
 
     def codec_of(self, profile: Profile) -> ErasureCodec | None:
         """The codec of an erasure profile, None for copies."""
@@ -287,6 +289,10 @@ class HedgeBudget:
         self._saved -= 1
         return True
 
+    def try_spend_early(self) -> bool:
+        """As `try_spend`, for a device that is only slower than others. Half is left for devices that do not answer."""
+        return self._saved >= HEDGES_AT_ONCE_MAX / 2 + 1 and self.try_spend()
+
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -298,12 +304,20 @@ Alternatives = Iterable[tuple[K, Callable[[], T]]]
 class HedgeTiming(Generic[K]):
     """When nothing succeeded for `hedge_s` seconds, one more alternative is started, if `may_hedge` allows it.
 
-    `on_late` is called with the key of each call still running then, `on_failed` with the key of each that failed."""
+    `on_late` is called with the key of each call still running then, `on_failed` with the key of each that failed.
+    `early` replaces this timing until its shorter delay has passed once."""
 
     hedge_s: float
     may_hedge: Callable[[], bool]
     on_late: Callable[[K], None]
     on_failed: Callable[[K, StoreError], None]
+    early: "HedgeTiming[K] | None" = None
+
+    def expire(self, late: Iterable[K]) -> bool:
+        """The delay has passed while these calls were running. Returns whether to start one more."""
+        for key in late:
+            self.on_late(key)
+        return self.may_hedge()
 
 
 def first_successful(
@@ -319,7 +333,7 @@ def first_successful(
     answers: Queue[AsyncResult[T | StoreError]] = Queue()
     under_way: dict[AsyncResult[T | StoreError], K] = {}
     alternatives, fallbacks = iter(alternatives), iter(fallbacks)
-    uses_fallbacks = False
+    uses_fallbacks, stage = False, timing.early or timing
 
     def start() -> bool:
         nonlocal uses_fallbacks
@@ -339,12 +353,11 @@ def first_successful(
             pass
         if not under_way:
             break
-        answer = _next_answer(answers, timing.hedge_s)
+        answer = _next_answer(answers, stage.hedge_s)
         if answer is None:
-            for key in under_way.values():
-                timing.on_late(key)
-            if timing.may_hedge():
+            if stage.expire(under_way.values()):
                 start()
+            stage = timing
             continue
         key, outcome = under_way.pop(answer), answer.get()
         if isinstance(outcome, StoreError):

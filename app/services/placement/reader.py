@@ -7,6 +7,7 @@ Memory is bounded by the range of one read (times k where a fragment is rebuilt)
 and whole compressed chunks: a range of one cannot be decompressed alone. See docs/internals/cluster.md.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
@@ -28,6 +29,7 @@ from app.runtime.reused_memory import ReusedMemory
 from app.services.placement import fragments
 from app.services.placement.fragments import (
     HedgeBudget,
+    HedgeTiming,
     PlacementDeps,
     SlowDevices,
     copies_near,
@@ -37,6 +39,7 @@ from app.services.placement.fragments import (
     result_or_error,
     uncompressed_fragment_bytes,
 )
+from app.services.placement.read_times import ReadTimes
 
 _COPY_CALLS_MAX: Final = 4  # ranges of one chunk that are read ahead together
 _CODED_CALLS_MAX: Final = 2
@@ -46,24 +49,27 @@ FragmentPlace = tuple[int, int]
 """(index of a fragment or copy, number of a device)."""
 
 
+class ReadHistory:
+    """What all readers of a process know about late reads."""
+
+    def __init__(self, deps: PlacementDeps) -> None:
+        self.slow_devices = SlowDevices(deps.now_s)
+        self.times = ReadTimes(deps.now_s, deps.hedge_s_min)
+        self.hedges = HedgeBudget()
+
+
 class FragmentSources:
     """The devices that hold one blob: its home devices first, then every device of the cluster.
 
-    `slow_devices` and `hedges` are shared by all readers of the process. `stored_length`: bytes of each fragment or
-    copy; 0 while unknown, as with a profile that compresses."""
+    `stored_length`: bytes of each fragment or copy; 0 while unknown, as with a profile that compresses."""
 
     def __init__(
-        self,
-        deps: PlacementDeps,
-        slow_devices: SlowDevices,
-        hedges: HedgeBudget,
-        placement: Placement,
-        profile: Profile,
-        blob_id: BlobId,
+        self, deps: PlacementDeps, history: ReadHistory, placement: Placement, profile: Profile, blob_id: BlobId
     ) -> None:
         self.deps = deps
-        self._slow_devices = slow_devices
-        self.hedges = hedges
+        self._slow_devices = history.slow_devices
+        self._times = history.times
+        self.hedges = history.hedges
         self.placement = placement
         self.profile = profile
         self.blob_id = blob_id
@@ -81,24 +87,32 @@ class FragmentSources:
         count: int,
         alternatives: fragments.Alternatives[FragmentPlace, T],
         fallbacks: fragments.Alternatives[FragmentPlace, T] = (),
+        size: int = 0,
     ) -> dict[FragmentPlace, T]:
-        """As fragments.first_successful. Failures are kept in `failures`; other reads avoid late devices for a
-        while."""
-        timing = fragments.HedgeTiming(
-            limits.READ_HEDGE_S,
-            self.hedges.try_spend,
-            lambda place: self.mark_slow(place[1]),
-            self.failures.__setitem__,
-        )
-        return fragments.first_successful(count, alternatives, fallbacks, timing)
+        """As fragments.first_successful, for calls that read `size` bytes each."""
+        return fragments.first_successful(count, alternatives, fallbacks, self.hedge_timing(size))
 
-    def mark_slow(self, number: int) -> None:
-        """Remember that a device answers late."""
-        self._slow_devices.mark_slow(number)
+    def hedge_timing(self, size: int) -> HedgeTiming[FragmentPlace]:
+        """For reads of `size` bytes. Failures are kept in `failures`; other reads avoid late devices for a while."""
+        late_s, failed, early = self._times.late_after_s(self.homes, size), self.failures.__setitem__, None
+        hedge_s = limits.READ_HEDGE_S
+        if late_s < hedge_s:
+            early = HedgeTiming(late_s, self.hedges.try_spend_early, self._record_late, failed)
+        elif late_s < math.inf:
+            hedge_s = min(late_s, limits.READ_HEDGE_S_MAX)
+        return HedgeTiming(hedge_s, self.hedges.try_spend, self._mark_slow, failed, early)
+
+    def _record_late(self, place: FragmentPlace) -> None:
+        self._times.record_late(place[1])
+
+    def _mark_slow(self, place: FragmentPlace) -> None:
+        self._slow_devices.mark_slow(place[1])
 
     def is_prompt(self, number: int) -> bool:
         """Whether a device is likely to answer in time: its node is up, and it was not late recently."""
-        return self.deps.is_node_up(number) and not self._slow_devices.is_slow(number)
+        return self.deps.is_node_up(number) and not (
+            self._slow_devices.is_slow(number) or self._times.is_outlier(number, self.homes)
+        )
 
     def read_alternatives(
         self, places: Iterable[FragmentPlace], start: int, end: int, until: int = 0
@@ -112,6 +126,7 @@ class FragmentSources:
 
         `until`: what follows will be read from there too, up to this offset. Only for devices of other nodes.
         """
+        begun_s = self.deps.now_s()
         reader = self.take_reader(place)
         try:
             if offset + length < until:
@@ -125,6 +140,7 @@ class FragmentSources:
             reader.close()
             raise
         self.return_reader(place, reader)
+        self._times.record(place[1], self.deps.now_s() - begun_s, length)
         return data
 
     def read_cached(self, place: FragmentPlace, start: int, end: int) -> memoryview | None:
@@ -151,12 +167,13 @@ class FragmentSources:
     def span(self, place: FragmentPlace, start: int, end: int) -> FileSpan | None:
         """Bytes [start, end) of a local fragment, verified and valid until `close`. None after a failure, which is
         reported as in `read`."""
+        begun_s = self.deps.now_s()
         try:
             reader = self.take_reader(place)
         except StoreError:
             return None
         try:
-            return reader.span(start, end - start)
+            found = reader.span(start, end - start)
         except StoreError as error:
             self.report_failure(place, error)
             return None
@@ -165,6 +182,8 @@ class FragmentSources:
                 reader.close()
             else:
                 self._leases.append(reader)
+        self._times.record(place[1], self.deps.now_s() - begun_s, end - start)
+        return found
 
     def take_reader(self, place: FragmentPlace) -> ChunkReader:
         """The device's reader of a fragment, used by this greenlet alone until it is returned or closed."""
@@ -389,7 +408,7 @@ class CopyReader(ClusterChunkReader):
             sources.read_alternatives(places, start, end, until)
             for places in (self._home_places(), self._other_places())
         )
-        found = sources.first_successful(1, at_home, elsewhere)
+        found = sources.first_successful(1, at_home, elsewhere, end - start)
         if not found:
             raise sources.too_few_error(0)
         self._best, data = next(iter(found.items()))
@@ -452,13 +471,14 @@ class ErasureCodedReader(ClusterChunkReader):
 
     def _await(self, calls: "Mapping[FragmentRange, AsyncResult[T]]") -> None:
         """Return when all calls have ended, or when some are late and a hedged request is allowed."""
-        waiting = list(calls.values())
-        while waiting and len(gevent.wait(waiting, timeout=limits.READ_HEDGE_S)) < len(waiting):
-            for part in calls:
-                if part in self._asked:
-                    self._sources.mark_slow(self._asked[part])
-            if self._sources.hedges.try_spend():
+        if not calls:
+            return
+        waiting, timing = list(calls.values()), self._sources.hedge_timing(max(end - start for _, start, end in calls))
+        stage = timing.early or timing
+        while len(gevent.wait(waiting, timeout=stage.hedge_s)) < len(waiting):
+            if stage.expire((part[0], self._asked[part]) for part in calls if part in self._asked):
                 return
+            stage = timing
 
     def close(self) -> None:
         """See ChunkReader. Idempotent."""
@@ -547,7 +567,7 @@ class ErasureCodedReader(ClusterChunkReader):
         at_home = sources.read_alternatives(useful(self._home_places()), start, end)
         elsewhere = sources.read_alternatives(useful(self._other_places()), start, end)
         while (needed := codec.data - len(others)) > 0:
-            found = sources.first_successful(needed, at_home, elsewhere)
+            found = sources.first_successful(needed, at_home, elsewhere, end - start)
             for (other, _), view in found.items():
                 others[other] = have[(other, start, end)] = view
             if len(found) < needed:
@@ -565,7 +585,8 @@ class ErasureCodedReader(ClusterChunkReader):
         if isinstance(answer, memoryview):
             return answer
         lying = (place for place in self._sources.search_all_devices() if place[0] == part[0])
-        own = self._sources.first_successful(1, self._sources.read_alternatives(lying, part[1], part[2]))
+        reads = self._sources.read_alternatives(lying, part[1], part[2])
+        own = self._sources.first_successful(1, reads, size=part[2] - part[1])
         if not own:
             raise self._sources.too_few_error(found)
         return next(iter(own.values()))

@@ -27,7 +27,6 @@ from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
 from app.services.placement.footprints import footprints_on_devices
 from app.services.placement.fragments import (
-    HedgeBudget,
     PlacementDeps,
     SlowDevices,
     encoding_memory_bytes,
@@ -38,7 +37,13 @@ from app.services.placement.fragments import (
     profile_and_homes,
     write_quorum,
 )
-from app.services.placement.reader import ClusterChunkReader, CopyReader, ErasureCodedReader, FragmentSources
+from app.services.placement.reader import (
+    ClusterChunkReader,
+    CopyReader,
+    ErasureCodedReader,
+    FragmentSources,
+    ReadHistory,
+)
 
 
 class ClusterChunkStore:
@@ -49,8 +54,7 @@ class ClusterChunkStore:
         self._writer = FragmentWriter(deps)
         self._ahead = MemoryBudget(limits.READ_AHEAD_BYTES_MAX, wait_seconds_max=0)
         self._joined = ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
-        self._slow_devices = SlowDevices(deps.now_s)
-        self._hedges = HedgeBudget()
+        self._history = ReadHistory(deps)
         self._free_space = FreeSpace(deps)
 
     def put(self, name: BlobName, data: memoryview) -> None:
@@ -67,7 +71,7 @@ class ClusterChunkStore:
             raise ValueError(f"the length of a chunk is 1 to {limits.CHUNK_BYTES_MAX} bytes, not {length}")
         placement = self.deps.placement()
         profile, _ = profile_and_homes(placement, blob_id)
-        sources = FragmentSources(self.deps, self._slow_devices, self._hedges, placement, profile, blob_id)
+        sources = FragmentSources(self.deps, self._history, placement, profile, blob_id)
         if profile.erasure:
             return ErasureCodedReader(sources, length, self._ahead, self._joined)
         return CopyReader(sources, length, self._ahead)

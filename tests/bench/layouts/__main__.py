@@ -98,7 +98,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--layout", action="append", choices=[*LAYOUTS], help="can be repeated")
     parser.add_argument("--only", action="append", choices=[row.name for row in ROWS], help="can be repeated")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.7, help="of each round")
+    parser.add_argument("--seconds", type=float, default=0.6, help="of each round")
     parser.add_argument("--databases", type=int, default=3, choices=(3, 5), help="Galera members")
     parser.add_argument("--alone", action="store_true", help="without MinIO, for profiling")
     return parser.parse_args()
