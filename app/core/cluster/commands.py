@@ -87,6 +87,17 @@ class SetDeviceState:
 
 
 @dataclass(frozen=True, slots=True)
+class ReplaceDevices:
+    """As three SetDeviceState, to in, draining and out, but with one new epoch for all: the new devices take the places
+    of the old ones, and no other fragment moves. From format level DEVICE_REPLACEMENT."""
+
+    command_id: str
+    added: tuple[int, ...]
+    draining: tuple[int, ...]
+    out: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class RemoveDevices:
     """Removes devices that no layout contains, and nodes without a remaining device."""
 
@@ -129,6 +140,7 @@ LayoutCommand = (
     | RecordDatabase
     | RegisterNode
     | SetDeviceState
+    | ReplaceDevices
     | RemoveDevices
     | PutProfile
     | GroupsMoved

@@ -18,6 +18,7 @@ from app.core.cluster.commands import (
     RecordDatabase,
     RegisterNode,
     RemoveDevices,
+    ReplaceDevices,
     SetDeviceState,
 )
 from app.core.cluster.state import ClusterState, Refused, check_limit, with_entry, without_entries
@@ -149,25 +150,40 @@ def _devices_after_registration(placement: Placement, command: RegisterNode) -> 
 
 
 def _set_device_state(state: ClusterState, command: SetDeviceState) -> ClusterState:
-    placement, new_state = state.placement, command.state
-    if new_state not in _ALLOWED:
-        raise _invalid(f"unknown device state {new_state[:40]!r}: use {', '.join(_ALLOWED)}")
-    devices_named = _devices(placement, command.numbers)
-    changing = [device for device in devices_named if device.state != new_state]
+    if command.state not in _ALLOWED:
+        raise _invalid(f"unknown device state {command.state[:40]!r}: use {', '.join(_ALLOWED)}")
+    wanted = dict.fromkeys(command.numbers, command.state)
+    return _with_placement(state, _with_device_states(state.placement, wanted, silent=command.silent))
+
+
+def _replace_devices(state: ClusterState, command: ReplaceDevices) -> ClusterState:
+    groups = {IN: set(command.added), DRAINING: set(command.draining), OUT: set(command.out)}
+    wanted = {number: new_state for new_state, numbers in groups.items() for number in sorted(numbers)}
+    if len(wanted) < sum(map(len, groups.values())):
+        raise _invalid("a device cannot replace itself")
+    return _with_placement(state, _with_device_states(state.placement, wanted, silent=False))
+
+
+def _with_device_states(placement: Placement, wanted: Mapping[int, str], *, silent: bool) -> Placement:
+    """`wanted`: the new state by device number. At most one epoch begins."""
+    named = _devices(placement, wanted)
+    changing = [device for device in named if device.state != wanted[device.number]]
     for device in changing:
-        if device.state not in _ALLOWED[new_state]:
-            raise _invalid(f"device {device.number} is {device.state} and cannot become {new_state}")
-    silent = command.silent and new_state == OUT
-    devices = {**placement.devices, **{d.number: replace(d, state=new_state, silent=silent) for d in devices_named}}
-    leaving_layout = [device for device in changing if device.state == IN]
-    if leaving_layout and not any(device.state == IN for device in devices.values()):
+        if device.state not in _ALLOWED[wanted[device.number]]:
+            raise _invalid(f"device {device.number} is {device.state} and cannot become {wanted[device.number]}")
+    devices = dict(placement.devices)
+    for device in named:
+        new_state = wanted[device.number]
+        devices[device.number] = replace(device, state=new_state, silent=silent and new_state == OUT)
+    leaves_layout = any(device.state == IN for device in changing)
+    if leaves_layout and not any(device.state == IN for device in devices.values()):
         raise _invalid("at least one device must remain in service")
     changed = replace(placement, devices=devices)
-    if new_state == OUT and _mapped_devices(placement, changing, former=False):
-        return _with_placement(state, next_epoch(changed))
-    return _with_placement(
-        state, _begin_or_stage_epoch(changed) if leaving_layout or (changing and new_state == IN) else changed
-    )
+    going_out = [device for device in changing if wanted[device.number] == OUT]
+    if going_out and _mapped_devices(placement, going_out, former=False):
+        return next_epoch(changed)
+    joins_layout = any(wanted[device.number] == IN for device in changing)
+    return _begin_or_stage_epoch(changed) if leaves_layout or joins_layout else changed
 
 
 def _remove(state: ClusterState, command: RemoveDevices) -> ClusterState:
@@ -278,6 +294,7 @@ LAYOUT_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterSta
     RecordDatabase: _record_database,
     RegisterNode: _register_node,
     SetDeviceState: _set_device_state,
+    ReplaceDevices: _replace_devices,
     RemoveDevices: _remove,
     PutProfile: _put_profile,
     GroupsMoved: _groups_moved,

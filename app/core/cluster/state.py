@@ -405,7 +405,9 @@ MINIO_EXTENSIONS: Final = 4
 """Level of formats: lifecycle and notification rules may have MinIO's extensions, and buckets may have watchers."""
 SNAPSHOTS: Final = 5
 """Level of formats: buckets may have snapshots and schedules for them."""
-FORMATS: Final = SNAPSHOTS
+DEVICE_REPLACEMENT: Final = 6
+"""Level of formats: the command ReplaceDevices."""
+FORMATS: Final = DEVICE_REPLACEMENT
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
 

@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
-from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, SetDeviceState
+from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, ReplaceDevices, SetDeviceState
 from app.core.cluster.key_deletion import key_deletion_warning
+from app.core.cluster.state import DEVICE_REPLACEMENT
 from app.core.errors import CommandRefused
 from app.core.limits import HEARTBEAT_SECONDS_MAX, INLINE_BYTES_MAX, SCRUB_DAYS_MAX, TIB
 from app.core.metadata_copies import MetadataCopies
@@ -689,6 +690,10 @@ class ClusterChanges:
         working = [device for device in leaving if _may_work(device, health)]
         broken = [device for device in leaving if device not in working]
         _check_readable(before, health, broken)
+        if coming and self._commands.cluster.state().written_formats >= DEVICE_REPLACEMENT:
+            added, draining, out = (tuple(one.number for one in each) for each in (coming, working, broken))
+            self._commands.submit(lambda command_id: ReplaceDevices(command_id, added, draining, out))
+            return self._with_effects(before, {"added": list(added), "draining": list(draining), "out": list(out)})
         numbers = {
             "added": self._set_device_state(coming, IN),
             "draining": self._set_device_state(working, DRAINING),

@@ -15,6 +15,7 @@ from app.core.cluster.commands import (
     RaiseFormats,
     RegisterNode,
     RemoveDevices,
+    ReplaceDevices,
     SetDeviceState,
 )
 from app.core.cluster.state import FORMATS
@@ -85,14 +86,18 @@ class DiskChanges:
             lambda command_id: RegisterNode(command_id, NODE_ID, _ADDRESS, _ZONE, capacities, self._commands.now_ms())
         )
 
-    def use_waiting(self, leaving: int = 0) -> None:
-        """Let all registered disks that store nothing yet take their share. `leaving`: disks that go out next."""
+    def use_waiting(self, replaced: Device | None = None) -> None:
+        """Let all registered disks that store nothing yet take their share. `replaced`: a disk that is given up in the
+        same epoch, so that only its fragments move."""
         placement = self._placement()
-        waiting = [number for number, device in placement.devices.items() if device.state == WAITING]
-        if not waiting:
-            return
-        self._follow_number(placement, len(_in_use(placement)) + len(waiting) - leaving)
-        self._commands.submit(lambda command_id: SetDeviceState(command_id, tuple(waiting), IN))
+        waiting = tuple(number for number, device in placement.devices.items() if device.state == WAITING)
+        if waiting:
+            staying = [one for one in _in_use(placement) if replaced is None or one.number != replaced.number]
+            self._follow_number(placement, len(staying) + len(waiting))
+        if replaced is not None:
+            self._commands.submit(lambda command_id: ReplaceDevices(command_id, waiting, (), (replaced.number,)))
+        elif waiting:
+            self._commands.submit(lambda command_id: SetDeviceState(command_id, waiting, IN))
 
     def add(self, paths: Sequence[str]) -> None:
         """Take new disks into use. They get their share of the data in the background."""
@@ -128,8 +133,7 @@ class DiskChanges:
         self._disks.use({path: new.device_id})
         self.register([new])
         self._settle()
-        self.use_waiting(leaving=int(old.state == IN))
-        self._commands.submit(lambda command_id: SetDeviceState(command_id, (old.number,), OUT))
+        self.use_waiting(replaced=old)
 
     def remove(self, path: str, lost: bool = False) -> None:
         """Move everything off a disk, then stop using it; `finish_removals` does the last step. `lost`: give up what is

@@ -152,8 +152,10 @@ def test_a_disk_that_works_is_not_replaced_and_a_broken_one_is(tmp_path):
         machine.changes.replace("/disks/b")
     old = machine.number("/disks/b")
     machine.bay.lose("/disks/b")
+    epoch = machine.writer.state().placement.current.epoch
     machine.changes.replace("/disks/b")
     placement = machine.writer.state().placement
+    assert placement.current.epoch == epoch + 1
     assert machine.states()["/disks/b"] == IN
     assert placement.devices[old].state == OUT
     assert machine.redundancy() == "2+2"

@@ -15,6 +15,7 @@ from app.core.cluster.commands import (
     PutProfile,
     RegisterNode,
     RemoveDevices,
+    ReplaceDevices,
     SetDeviceState,
 )
 from app.core.placement.cluster_map import (
@@ -327,3 +328,23 @@ def test_any_sequence_of_commands_keeps_one_transition_and_tells_where_every_gro
                 former = () if placement.previous is None else placement.previous.homes(width, group)
                 assert where in (homes, former)
                 assert where == homes or group in placement.pending[width]
+
+
+@pytest.mark.parametrize(("nodes", "devices", "data"), [(1, 4, 2), (1, 12, 8), (6, 2, 4), (8, 3, 4)])
+@pytest.mark.parametrize("old_works", [False, True])
+def test_replacing_a_device_moves_only_its_own_fragments(nodes: int, devices: int, data: int, old_works: bool) -> None:
+    plane = Plane()
+    plane.done(FoundCluster, CLUSTER, 64)
+    plane.register(*range(1, nodes + 1), devices=devices)
+    plane.done(PutProfile, erasure_coded_profile(0, "STANDARD", data, 2))
+    plane.done(SetDeviceState, tuple(plane.states()), IN)
+    before = plane.placement.current
+    plane.register(1, devices=devices + 1)
+    new = plane.placement.numbered
+    assert plane(ReplaceDevices, (new,), (), (new,)).error == "InvalidInput"
+    plane.done(ReplaceDevices, (new,), *(((1,), ()) if old_works else ((), (1,))))
+    assert (plane.states()[1], plane.states()[new]) == (DRAINING if old_works else OUT, IN)
+    assert (plane.placement.current.epoch, plane.placement.staged) == (before.epoch + 1, False)
+    pairs = zip(before.maps[data + 2], plane.placement.current.maps[data + 2], strict=True)
+    moved = [old for group in pairs for old, now in zip(*group, strict=True) if old != now]
+    assert len(moved) - moved.count(1) <= 1  # shares are rounded

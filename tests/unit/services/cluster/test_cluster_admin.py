@@ -18,7 +18,8 @@ from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_applic
 from app.cli import main
 from app.cli.output import format_disks, format_size
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
-from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
+from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RaiseFormats, RegisterNode
+from app.core.cluster.state import DEVICE_REPLACEMENT
 from app.core.placement.cluster_map import (
     DRAINING,
     DeviceReport,
@@ -544,7 +545,22 @@ def test_a_host_that_a_new_leader_never_hears_of_counts_as_down(rig):
     assert levels == ["unknown", "unknown", "reduced"]
 
 
-def test_a_device_is_replaced_in_one_transition(rig):
+@pytest.mark.parametrize(("formats", "epochs"), [(DEVICE_REPLACEMENT - 1, 2), (DEVICE_REPLACEMENT, 1)])
+def test_failed_device_is_replaced_in_one_epoch_once_all_nodes_know_that_command(rig, formats, epochs):
+    rig.writer.submit(RaiseFormats("formats", formats))
+    rig.register(1, 2, 3)
+    rig("add", "--waiting")
+    rig.settle()
+    rig.register(4)
+    rig.heard.silence("file-1")
+    before = rig.writer.state().placement.current.epoch
+    assert "out: 1" in rig("replace-devices", "1", "--by", "7")
+    assert rig.writer.state().placement.current.epoch == before + epochs
+
+
+@pytest.mark.parametrize("formats", [DEVICE_REPLACEMENT - 1, DEVICE_REPLACEMENT])
+def test_a_device_is_replaced_in_one_transition(rig, formats):
+    rig.writer.submit(RaiseFormats("formats", formats))
     rig.register(1, 2, 3)
     rig("add", "--waiting")
     rig.settle()
