@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from app.adapters.cluster import state_file
@@ -16,7 +16,7 @@ from app.core.errors import Corrupt
 @pytest.mark.system
 @pytest.mark.parametrize("kind", state_file.COMMAND_CLASSES.values(), ids=state_file.COMMAND_CLASSES)
 def test_every_command_comes_back_as_it_was(kind: type[Any]):
-    @settings(max_examples=10, deadline=None)
+    @settings(max_examples=10, deadline=None, suppress_health_check=[HealthCheck.too_slow])
     @given(st.from_type(kind))
     def there_and_back(command: Any) -> None:
         again = state_file.decode_command(state_file.encode_command(command))
