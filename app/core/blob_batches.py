@@ -69,9 +69,9 @@ def pack_outcomes(outcomes: Sequence[Outcome]) -> bytes:
     return b"".join(pieces)
 
 
-def unpack_outcomes(body: memoryview, source: str) -> list[Outcome]:
+def unpack_outcomes(body: memoryview, source: str, count_max: int = BLOB_BATCH_MAX) -> list[Outcome]:
     """The inverse of `pack_outcomes`. The text of each error begins with `source`. Raises ValueError."""
-    return [_error_of(data, source) if failed else data for failed, data in _entries(body, _OUTCOME)]
+    return [_error_of(data, source) if failed else data for failed, data in _entries(body, _OUTCOME, count_max)]
 
 
 def _error_of(data: memoryview, source: str) -> StoreError:
@@ -81,14 +81,16 @@ def _error_of(data: memoryview, source: str) -> StoreError:
     return ERRORS[kind](f"{source}: {text}")
 
 
-def _entries(body: memoryview, head: struct.Struct) -> Iterator[tuple[bytes, memoryview]]:
+def _entries(
+    body: memoryview, head: struct.Struct, count_max: int = BLOB_BATCH_MAX
+) -> Iterator[tuple[bytes, memoryview]]:
     """The first field of each entry's head, and the bytes that follow the head. Raises ValueError."""
     at = 0
-    for _ in range(BLOB_BATCH_MAX):
+    for _ in range(count_max):
         if at + head.size > len(body):
             break
         first, length = head.unpack_from(body, at)
         at += head.size + length
         yield first, body[at - length : at]
     if at != len(body):
-        raise ValueError(f"the body is not a sequence of up to {BLOB_BATCH_MAX} complete entries")
+        raise ValueError(f"the body is not a sequence of up to {count_max} complete entries")

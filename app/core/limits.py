@@ -592,6 +592,10 @@ RAFT_NODE_ID_CHARS_MAX: Final = 64
 
 # --- blob routes and devices (app/api/internal, app/adapters/storage; docs/internals/cluster.md)
 FRAGMENT_BYTES_MAX: Final = CHUNK_BYTES_MAX  # a copy is a whole chunk
+SMALL_FRAGMENTS_MAX: Final = 128  # of one batch of healing: half a group commit, which clients' writes share
+SMALL_BATCH_BYTES_MAX: Final = 4 * MIB  # their bytes; a response must stay below FRAGMENT_BYTES_MAX
+SMALL_READ_SECONDS_MAX: Final = 2.0  # then a batch ends early, so that a slow disk is not taken for one that hangs
+SMALL_WAIT_SECONDS_MAX: Final = 4.0  # for other batches; with DEVICE_CALL_SECONDS_MAX below BLOB_ANSWER_SECONDS_MAX
 FRAGMENT_NAMES_MAX: Final = 4_096  # ids in one request, names in one page
 INTERNAL_SKEW_MS: Final = 300_000  # between the clocks of two nodes
 HOST_BUFFER_BYTES: Final = 256 * MIB  # fragments being received by one worker of a file host

@@ -166,6 +166,22 @@ class DeviceStore(Protocol):
     def verify(self, fragment_id: BlobId) -> int:
         """Read and check every byte of a fragment; returns its length. Raises Missing, Corrupt, Unavailable."""
 
+    def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
+        """The verified bytes of up to SMALL_FRAGMENTS_MAX fragments, `bytes_max` (up to SMALL_BATCH_BYTES_MAX) in all,
+        earlier ones first. None says nothing about a fragment: it may be missing, damaged, larger than
+        SMALL_RANGE_BYTES_MAX, or beyond the bytes or the time of the call. Raises Unavailable, always so on a host
+        of 0.2.0."""
+        ...
+
+    def verify_small(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """As `read_small`, but from the disk as in `verify`: the length of each intact fragment, 0 in place of None."""
+        ...
+
+    def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """`put` for each fragment of up to SMALL_RANGE_BYTES_MAX, with shared syncs. Returns None or the error for
+        each. Raises Unavailable."""
+        ...
+
     def stats(self) -> ChunkStoreStats: ...
 
     def close(self) -> None: ...
@@ -222,10 +238,6 @@ class LocalDevice(DeviceStore, Protocol):
 
     def open(self, blob_id: BlobId, length: int = 0) -> LocalReader:
         """As `DeviceStore.open`."""
-        ...
-
-    def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
-        """`put` for each fragment, made durable together. Returns None or the error for each. Raises Unavailable."""
         ...
 
     def health(self) -> DeviceHealth:

@@ -9,6 +9,7 @@ import gevent
 
 from app.adapters.storage import codecs, segments
 from app.adapters.storage.device import IsolatedDevice
+from app.core import limits
 from app.core.errors import StoreError
 from app.core.placement.cluster_map import DeviceReport, NodeReport, Placement
 from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
@@ -46,14 +47,14 @@ class NodeDevices:
             TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep),
             HealingDefaults(settings.heal_bytes_per_s, settings.scrub_days),
         )
+        for name, turn in (("suspects", healing.repair_queue_turn), ("scrub", healing.scrub_turn)):
+            running.run_every(name, _TURN_SECONDS[name], turn)
         for name, turn in (
-            ("suspects", healing.repair_queue_turn),
             ("compare", healing.compare_turn),
             ("repair", healing.repair_turn),
             ("strays", healing.rebalance_turn),
-            ("scrub", healing.scrub_turn),
         ):
-            running.run_every(name, _TURN_SECONDS[name], turn)
+            run_without_pause(running, name, turn)
         running.run_every("upkeep", _UPKEEP_SECONDS, self._maintain)
 
     def numbers(self) -> frozenset[int]:
@@ -106,6 +107,17 @@ class NodeDevices:
     def _maintain(self) -> None:
         """Maintain all devices at the same time: one that hangs does not delay the others."""
         gevent.joinall([gevent.spawn(device.maintain) for device in self._opened.values() if is_up(device)])
+
+
+def run_without_pause(running: WorkerProcess, name: str, turn: Callable[[], int]) -> None:
+    """Start a task whose next turn begins at once after one that had more pages than it may handle. Unlike with
+    `run_every_until_idle`, each turn counts as finished: a rebuild of many hours is not a task that hangs."""
+
+    def step() -> None:
+        if turn() == limits.HEAL_PAGES_MAX:
+            periodic.run_now()
+
+    periodic = running.run_every(name, _TURN_SECONDS[name], step)
 
 
 def device_gauges(report: NodeReport) -> Mapping[str, tuple[str, float]]:

@@ -9,9 +9,15 @@ import pytest
 
 from app.adapters.storage.remote_device import RemoteDevice
 from app.core.errors import Conflict, Corrupt, Missing
-from app.core.limits import BLOCK_BYTES, FRAGMENT_BYTES_MAX
+from app.core.limits import (
+    BLOCK_BYTES,
+    FRAGMENT_BYTES_MAX,
+    SMALL_BATCH_BYTES_MAX,
+    SMALL_FRAGMENTS_MAX,
+    SMALL_RANGE_BYTES_MAX,
+)
 from app.runtime.tasks import ThreadPool
-from tests.support.chunk_stores import name_of, payload_of
+from tests.support.chunk_stores import device_at, flip, name_of, payload_of, segment_files
 from tests.support.file_host import guarded_at, hosting
 from tests.support.memory_cluster import FaultyDevice
 
@@ -142,3 +148,38 @@ def test_stats_count_what_is_there(device: Any) -> None:
     stats = device.stats()
     assert (stats.blobs, stats.bytes_live) == (2, 10_000)
     assert stats.bytes_free > 0
+
+
+def test_small_fragments_are_stored_read_and_verified_in_batches(device: Any) -> None:
+    lengths = [1, 4096, BLOCK_BYTES + 1, SMALL_RANGE_BYTES_MAX]
+    bodies = [payload_of(number, length) for number, length in enumerate(lengths)]
+    put(device, 1, 4096)
+    errors = device.put_many([(name_of(number), memoryview(data)) for number, data in enumerate(bodies)])
+    assert [error and type(error) for error in errors] == [None, Conflict, None, None]
+    put(device, 4, SMALL_RANGE_BYTES_MAX + 1)
+    ids = [id_of(number) for number in range(6)]
+    assert device.read_small(ids, SMALL_BATCH_BYTES_MAX) == [*bodies, None, None]
+    assert device.read_small(ids[::-1], 4096) == [None, None, None, None, bodies[1], None]
+    assert device.verify_small(ids) == [*lengths, 0, 0]
+    assert device.delete_many([ids[1]]) == [True]
+    assert device.verify_small(ids[:2]) == [1, 0]
+    assert [name_of(3)] == [name for name in device.list_fragments(b"", None, b"", 9) if name.blob_id == ids[3]]
+
+
+def test_the_largest_batch_is_accepted(device: Any) -> None:
+    length = SMALL_BATCH_BYTES_MAX // SMALL_FRAGMENTS_MAX
+    fragments = [(name_of(number), memoryview(payload_of(number, length))) for number in range(SMALL_FRAGMENTS_MAX)]
+    device.put_many(fragments)
+    found = device.read_small([name.blob_id for name, _ in fragments], SMALL_BATCH_BYTES_MAX)
+    assert bytes(found[0]) == bytes(fragments[0][1])
+
+
+@pytest.mark.parametrize("offset", [30, 4096 + 50], ids=["head", "payload"])
+def test_damaged_record_is_left_out_of_a_batch(tmp_path: Path, offset: int) -> None:
+    device = guarded_at(tmp_path)
+    bodies = [put(device, number) for number in range(3)]
+    flip(segment_files(device_at(tmp_path))[0], 4096 + 8192 + offset)
+    ids = [id_of(number) for number in range(3)]
+    assert device.read_small(ids, 1000) == [bodies[0], None, bodies[2]]
+    assert device.verify_small(ids) == [100, 0, 100]
+    device.close()

@@ -3,8 +3,11 @@
 Knows the rules of app.ports.storage. Rot is flipped into what is stored; every read notices it.
 """
 
+from functools import partial
+
 from app.core.errors import Conflict, Corrupt, Missing, Unavailable
 from app.ports.storage import ChunkStoreStats
+from app.services.placement.fragments import result_or_error
 
 
 class WorldDevice:
@@ -35,6 +38,17 @@ class WorldDevice:
     def verify(self, fragment_id):
         self._before("verify", self, fragment_id)
         return len(self._sound(fragment_id))
+
+    def read_small(self, fragment_ids, bytes_max):
+        self._before("whole", self, fragment_ids[0])
+        return [memoryview(self._sound(one)) if self.is_sound(one) else None for one in fragment_ids]
+
+    def verify_small(self, fragment_ids):
+        self._before("verify", self, fragment_ids[0])
+        return [len(self._sound(one)) if self.is_sound(one) else 0 for one in fragment_ids]
+
+    def put_many(self, fragments):
+        return [result_or_error(partial(self.put, name, data)) for name, data in fragments]
 
     def delete_many(self, fragment_ids):
         for fragment_id in fragment_ids:

@@ -5,7 +5,8 @@ Knows the ports DeviceStore and Suspects. Nothing survives the process.
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from time import monotonic
 from typing import Any
 
@@ -14,12 +15,13 @@ from gevent.event import Event
 
 from app.adapters.storage import codecs
 from app.adapters.storage.codecs import Zstd
+from app.core import limits
 from app.core.errors import Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.model import BlobId, FileSpan, make_id
 from app.core.placement.cluster_map import IN, Device, Layout, Node, Placement, Profile, blob_id_for
 from app.ports.storage import BlobName, BlobRange, ChunkStoreStats
 from app.runtime.tasks import ThreadPool
-from app.services.placement.fragments import PlacementDeps
+from app.services.placement.fragments import PlacementDeps, result_or_error
 from app.services.placement.store import ClusterChunkStore
 from tests.support.chunk_stores import payload_of
 from tests.support.memory_chunk_store import MemoryStore
@@ -102,6 +104,27 @@ class FaultyDevice:
 
     def verify(self, fragment_id: BlobId) -> int:
         return len(self.read_fragment(fragment_id))
+
+    def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
+        self._enter("read_small")
+        return list(self._small(fragment_ids, bytes_max))
+
+    def verify_small(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        self._enter("verify_small")
+        return [len(data or b"") for data in self._small(fragment_ids, limits.SMALL_BATCH_BYTES_MAX)]
+
+    def _small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> Iterator[memoryview | None]:
+        for fragment_id in fragment_ids:
+            data = None
+            with suppress(Missing), self.store.open(fragment_id) as reader:
+                if reader.length <= min(bytes_max, limits.SMALL_RANGE_BYTES_MAX):
+                    bytes_max -= reader.length
+                    data = None if fragment_id in self.rotten else reader.read(0, reader.length)
+            yield data
+
+    def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        self._enter("put_many", length=sum(len(data) for _, data in fragments))
+        return [self.refuses_puts or result_or_error(partial(self.store.put, *each)) for each in fragments]
 
     def stats(self) -> ChunkStoreStats:
         self._enter("stats")

@@ -23,9 +23,10 @@ from app.adapters.storage import recovery, segments
 from app.adapters.storage.index_watch import IndexDamaged
 from app.adapters.storage.recovery import DeviceMarker
 from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.small_records import SmallRead
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core import limits
-from app.core.errors import StoreError, Unavailable
+from app.core.errors import Overloaded, StoreError, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX
 from app.core.model import BlobId, FileSpan
 from app.ports.storage import (
@@ -47,8 +48,10 @@ T = TypeVar("T")
 class SegmentDevice:
     """app.ports.storage.DeviceStore over a SegmentStore, which it owns and closes."""
 
-    def __init__(self, device_id: str, store: SegmentStore) -> None:
+    def __init__(self, device_id: str, store: SegmentStore, clock: Callable[[], float] = float) -> None:
+        """`clock`: monotonic seconds, which limit the time of a batch of reads; by default it stands still."""
         self.device_id = device_id
+        self._clock = clock
         self._store = store
 
     def put(self, name: BlobName, data: memoryview) -> None:
@@ -58,7 +61,7 @@ class SegmentDevice:
         self._store.put(name, data)
 
     def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
-        """See LocalDevice."""
+        """See DeviceStore."""
         return self._store.put_many(fragments)
 
     def read_cached(self, wanted: BlobRange) -> memoryview | None:
@@ -99,6 +102,15 @@ class SegmentDevice:
     def verify(self, fragment_id: BlobId) -> int:
         """See DeviceStore. Reads from the disk, past the page cache, and ignores earlier verifications."""
         return self._store.verify(fragment_id)
+
+    def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
+        """See DeviceStore."""
+        return self._store.read_small(fragment_ids, SmallRead(bytes_max, False, self._clock))
+
+    def verify_small(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """See DeviceStore."""
+        found = self._store.read_small(fragment_ids, SmallRead(limits.SMALL_BATCH_BYTES_MAX, True, self._clock))
+        return [0 if data is None else len(data) for data in found]
 
     def maintain(self) -> int:
         """Run one bounded step of the store's maintenance; the bytes it freed."""
@@ -144,6 +156,7 @@ class IsolatedDevice:
         self._error_times: deque[float] = deque(maxlen=limits.DEVICE_ERRORS_MAX)
         self._hung: set[AsyncResult] = set()
         self._checking = BoundedSemaphore(1)
+        self._reading_batch = BoundedSemaphore(1)
         self._stats_task: gevent.Greenlet | None = None
         self._last_stats: ChunkStoreStats | None = None
 
@@ -152,7 +165,7 @@ class IsolatedDevice:
         self._call_device(lambda device: device.put(name, data))
 
     def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
-        """See LocalDevice. After DeviceTimeout, the buffers are still in use."""
+        """See DeviceStore. After DeviceTimeout, the buffers are still in use."""
         outcomes = self._call_device(lambda device: device.put_many(fragments))
         for error in filter(None, outcomes):
             self._count_error(error)
@@ -192,6 +205,24 @@ class IsolatedDevice:
     def verify(self, fragment_id: BlobId) -> int:
         """See DeviceStore."""
         return self._call_device(lambda device: device.verify(fragment_id))
+
+    def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
+        """See DeviceStore."""
+        return self._read_batch(lambda device: device.read_small(fragment_ids, bytes_max))
+
+    def verify_small(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """See DeviceStore."""
+        return self._read_batch(lambda device: device.verify_small(fragment_ids))
+
+    def _read_batch(self, work: Callable[[SegmentDevice], T]) -> T:
+        """One batch at a time, so that healing leaves the other threads and most of the disk's queue to clients. The
+        wait for that is not held against the device."""
+        if not self._reading_batch.acquire(timeout=limits.SMALL_WAIT_SECONDS_MAX):
+            raise Overloaded(f"device {self.device_id}: too many batches of healing are waiting")
+        try:
+            return self._call_device(work)
+        finally:
+            self._reading_batch.release()
 
     def maintain(self) -> int:
         """Run one step of maintenance; the bytes it freed. Only one process of the host calls it.
@@ -313,7 +344,7 @@ class IsolatedDevice:
             self._opened = None  # mounted again since: the old store is dropped without a clean close
         self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
         self._offload.call(recovery.claim_device, self._device, *self._owner)
-        self._opened = SegmentDevice(self.device_id, self._open_store())
+        self._opened = SegmentDevice(self.device_id, self._open_store(), self.clock)
         self._identity = self._offload.call(_directory_identity, self._device)
 
     def _watch_index(self, opened: SegmentDevice) -> None:

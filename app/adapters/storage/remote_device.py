@@ -607,6 +607,11 @@ class RemoteDevice:
             else:
                 self._put_one((name, data))
 
+    def put_many(self, fragments: Sequence[_Write]) -> list[StoreError | None]:
+        """See DeviceStore."""
+        outcomes = self._writes.submit_many(fragments)
+        return [None if isinstance(each, memoryview | RepeatedPut) else each for each in outcomes]
+
     def _put_one(self, write: _Write) -> memoryview:
         name, data = write
         is_large = len(data) > limits.FAST_INLINE_BYTES_MAX
@@ -711,6 +716,22 @@ class RemoteDevice:
     def verify(self, fragment_id: BlobId) -> int:
         """See DeviceStore. The host reads and verifies the fragment; its bytes are not sent."""
         return _fragment_size(self._peer.call("POST", f"{self._path_of(fragment_id)}/verify"))
+
+    def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
+        """See DeviceStore. The host verifies the fragments, and the response has a checksum of all its bytes."""
+        answer = self._peer.call("POST", f"{self._root}/read-small?bytes={bytes_max}", b"".join(fragment_ids))
+        try:
+            found = blob_batches.unpack_outcomes(_verified_view(answer), self.device_id, len(fragment_ids))
+            return [_bytes_or_raise(data) or None for _, data in zip(fragment_ids, found, strict=True)]
+        except ValueError as error:
+            raise Unavailable(f"invalid response from file host: {error}") from error
+
+    def verify_small(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """See DeviceStore."""
+        body = verified_body(self._peer.call("POST", f"{self._root}/verify-small", b"".join(fragment_ids)))
+        if len(body) != 4 * len(fragment_ids):
+            raise Unavailable(f"invalid response from file host: {len(body)} bytes for {len(fragment_ids)} lengths")
+        return [int.from_bytes(body[at : at + 4], "big") for at in range(0, len(body), 4)]
 
     def stats(self) -> ChunkStoreStats:
         """See DeviceStore."""

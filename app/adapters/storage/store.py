@@ -27,6 +27,7 @@ from app.adapters.storage.compaction import DeleteOutcome, SegmentMaintenance, d
 from app.adapters.storage.index import Index, IndexEntry, RecordLocation
 from app.adapters.storage.index_watch import IndexWatch, check_index
 from app.adapters.storage.segments import PAGE, DeviceFiles, OpenSegment, RecordHead, SegmentFile, head_page, padding
+from app.adapters.storage.small_records import SmallRead, read_small_records
 from app.core.blob_protocol import covering_blocks
 from app.core.checksums import block_checksums
 from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
@@ -72,6 +73,9 @@ class SegmentStore:
         self._readers = BlobReaders(device, self._index, offload)
         self._maintenance = SegmentMaintenance(device, self._index)
         self._tasks: BatchQueue[Callable[[], Any], Any] = BatchQueue(
+            lambda batch: offload.call(_call_all, batch), lambda _: 1, BatchLimits(1, 1)
+        )
+        self._small_reads: BatchQueue[Callable[[], Any], list[memoryview | None]] = BatchQueue(
             lambda batch: offload.call(_call_all, batch), lambda _: 1, BatchLimits(1, 1)
         )
         self._writes: BatchQueue[BlobWrite, StoreError | None] = BatchQueue(
@@ -174,6 +178,10 @@ class SegmentStore:
                 reader.read(start, min(SLICE_BYTES, reader.length - start))
             return reader.length
 
+    def read_small(self, blob_ids: Sequence[BlobId], how: SmallRead) -> list[memoryview | None]:
+        """See DeviceStore."""
+        return self._small_reads.submit(lambda: read_small_records(self._device, self._index, blob_ids, how))
+
     def maintain(self) -> int:
         """See ChunkStore."""
         self._readers.drop_unlinked()
@@ -216,7 +224,7 @@ class SegmentStore:
         recovery.close_device(self._device, self._lock)
 
     def _finish_work(self) -> None:
-        for queue in (self._writes, self._deletes, self._tasks):
+        for queue in (self._writes, self._deletes, self._tasks, self._small_reads):
             queue.close()
         self.watch.close()
         self._offload.call(self._writer.seal)

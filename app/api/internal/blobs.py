@@ -39,7 +39,7 @@ from app.runtime.tasks import ThreadPool
 
 T = TypeVar("T")
 _NO_BYTES: Final = memoryview(b"")
-_DEVICE_VERBS: Final = frozenset({"held", "delete", "names", "stats", "put", "read"})
+_DEVICE_VERBS: Final = frozenset({"held", "delete", "names", "stats", "put", "read", "read-small", "verify-small"})
 
 
 class RequestRejected(Exception):
@@ -137,6 +137,7 @@ def parse_request(request: Request) -> BlobRequest:
 
 BlobHandler = Callable[[Request, BlobRequest], Response]
 _LIST_BYTES_MAX: Final = limits.FRAGMENT_NAMES_MAX * ID_BYTES
+_SMALL_LIST_BYTES_MAX: Final = limits.SMALL_FRAGMENTS_MAX * ID_BYTES
 _REPAIR_REASONS: Final = frozenset({"missing", "corrupt", "unreachable", "partial"})
 
 
@@ -170,6 +171,8 @@ class BlobHandlers:
             "DELETE fragment": self.delete,
             "POST put": self.put_many,
             "POST read": self.read_many,
+            "POST read-small": self.read_small,
+            "POST verify-small": self.verify_small,
             "POST verify": self.verify,
             "POST held": self.held,
             "POST delete": self.delete_many,
@@ -203,6 +206,17 @@ class BlobHandlers:
         reads = [device.read_cached(each) or run_beside(_read_or_error, device, each) for each in ranges]
         outcomes = [read if isinstance(read, memoryview) else read.get() for read in reads]
         return _checksummed_response(blob_batches.pack_outcomes(outcomes))
+
+    def read_small(self, request: Request, blob: BlobRequest) -> Response:
+        """For each id in the body one outcome: the verified fragment, or no bytes. See DeviceStore.read_small."""
+        bytes_max = blob.number("bytes", limits.SMALL_BATCH_BYTES_MAX)
+        found = self._device(blob).read_small(self._ids(request, _SMALL_LIST_BYTES_MAX), bytes_max)
+        return _checksummed_response(blob_batches.pack_outcomes([data or _NO_BYTES for data in found]))
+
+    def verify_small(self, request: Request, blob: BlobRequest) -> Response:
+        """For each id in the body four bytes: the length of the fragment if it was read intact, else 0."""
+        lengths = self._device(blob).verify_small(self._ids(request, _SMALL_LIST_BYTES_MAX))
+        return _checksummed_response(b"".join(length.to_bytes(4, "big") for length in lengths))
 
     def _device_for_writing(self, blob: BlobRequest) -> LocalDevice:
         device = self._device(blob)
@@ -307,8 +321,8 @@ class BlobHandlers:
             raise Unavailable(f"this host has no device {blob.device_id}")
         return device
 
-    def _ids(self, request: Request) -> list[bytes]:
-        return _parsed(lambda body: unpack_ids(bytes(body)), self._small_body(request, _LIST_BYTES_MAX))
+    def _ids(self, request: Request, bytes_max: int = _LIST_BYTES_MAX) -> list[bytes]:
+        return _parsed(lambda body: unpack_ids(bytes(body)), self._small_body(request, bytes_max))
 
     def _small_body(self, request: Request, bytes_max: int) -> memoryview:
         """The verified body. Raises RequestRejected, and S3Error if it is incomplete."""

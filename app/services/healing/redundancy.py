@@ -37,6 +37,8 @@ from app.services.context import ClockAndIds
 
 GroupKey = tuple[int, int]
 """Width of profiles, placement group."""
+FragmentPlace = tuple[int, int]
+"""Index of a fragment, number of the device."""
 
 
 @dataclass(frozen=True)

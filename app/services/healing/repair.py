@@ -5,7 +5,7 @@ verified on the home device. Several nodes may repair a blob at once: all write 
 docs/internals/cluster.md.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -16,6 +16,7 @@ from app.core.model import BlobId
 from app.core.placement.cluster_map import Profile, group_range
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle, run_concurrently
+from app.services.healing.batches import FragmentBatches, RestorePlan, in_batches
 from app.services.healing.redundancy import (
     CRITICAL,
     FULL,
@@ -25,14 +26,12 @@ from app.services.healing.redundancy import (
     DataDeps,
     DeviceErrors,
     FragmentLocations,
+    FragmentPlace,
     HealingCounters,
     TimeDeps,
     redundancy_level,
 )
 from app.services.placement.fragments import FragmentHolder, collect_fragments, reconstruct
-
-FragmentPlace = tuple[int, int]
-"""Index of a fragment, number of the device."""
 
 
 class FragmentRepairer:
@@ -41,8 +40,11 @@ class FragmentRepairer:
     The FragmentLocations passed in are updated: written fragments are added, damaged and missing ones removed.
     """
 
-    def __init__(self, data: DataDeps, throttle: Throttle, errors: DeviceErrors, counters: HealingCounters) -> None:
+    def __init__(
+        self, data: DataDeps, throttle: Throttle, errors: DeviceErrors, counters: HealingCounters, clocks: TimeDeps
+    ) -> None:
         self._data = data
+        self._batches = FragmentBatches(data, throttle, clocks.monotonic)
         self._throttle = throttle
         self.errors = errors
         self._counters = counters
@@ -73,6 +75,15 @@ class FragmentRepairer:
                 self._drop_damaged_locations(view, blob)
             return []
         return [place for place in places if place[0] in made and self._put(view, blob, place, made[place[0]])]
+
+    def restore_small(self, plan: RestorePlan, blobs: Sequence[FragmentLocations]) -> None:
+        """See FragmentBatches.restore. What is still missing afterwards needs `restore_missing`."""
+        written = self._batches.restore(plan, blobs)
+        self._counters.done += written
+
+    def verify_small(self, fragment_ids: Sequence[BlobId], number: int) -> list[BlobId]:
+        """See FragmentBatches.verify. The others need `verify`."""
+        return self._batches.verify(fragment_ids, number)
 
     def verify(
         self, view: ClusterView, profile: Profile, blob: FragmentLocations, places: Iterable[FragmentPlace]
@@ -275,6 +286,7 @@ class Rebalancer:
         self._clocks = clocks
         self._throttle = throttle
         self._errors = errors
+        self._batches = FragmentBatches(data, throttle, clocks.monotonic)
         self._epoch: _Epoch | None = None
         self._up: frozenset[int] = frozenset()
         self._steps: Iterator[None] | None = None
@@ -356,19 +368,48 @@ class Rebalancer:
             home = view.home(name.blob_id)
             if home is not None and home != number:
                 strays.setdefault(home, []).append(name)
-        jobs = []
+        jobs: list[Callable[[], object]] = []
         for home, names in strays.items():
             if home not in view.up:
                 self._left += len(names)
                 continue
             try:
-                held = self._data.device(home).has_many([name.blob_id for name in names])
+                flags = self._data.device(home).has_many([name.blob_id for name in names])
             except StoreError as error:
                 self._failed(home, error, len(names))
                 continue
-            for name, is_held in zip(names, held, strict=True):
-                jobs.append(partial(self._move_home, view, name, (number, home), is_held))
+            held = {name.blob_id for name, is_held in zip(names, flags, strict=True) if is_held}
+            done = set[BlobId]()
+            for batch in in_batches(names):
+                done.update(self._move_small_home(view, batch, (number, home), held))
+            jobs += [
+                partial(self._move_home, view, name, (number, home), name.blob_id in held)
+                for name in names
+                if name.blob_id not in done
+            ]
         run_concurrently(jobs)
+
+    def _move_small_home(
+        self, view: ClusterView, names: Sequence[BlobName], way: tuple[int, int], held: Container[BlobId]
+    ) -> list[BlobId]:
+        """As `_move_home`, for a batch; returns the fragments that it dealt with."""
+        number, home = way
+        sure = self._is_placement_settled(view)
+        intact = self._batches.copy([name for name in names if name.blob_id not in held], number, home)
+        if not sure:
+            self._left += len(intact)
+            return intact
+        intact += self._batches.verify([name.blob_id for name in names if name.blob_id in held], home)
+        now = self._cluster.view()
+        leaving = [one for one in intact if now.home(one) == home] if self._is_placement_settled(now) else []
+        deleted = 0
+        try:
+            deleted = sum(self._data.device(number).delete_many(leaving)) if leaving else 0
+        except StoreError as error:
+            self._failed(number, error, 0)
+        self.counters.done += deleted
+        self._left += len(intact) - deleted
+        return intact
 
     def _move_home(self, view: ClusterView, name: BlobName, way: tuple[int, int], held: bool) -> None:
         """Copy one fragment home unless it is there (`held`), verify it there, and delete it here when the placement is

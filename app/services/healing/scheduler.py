@@ -41,7 +41,7 @@ class HealingScheduler:
         self._repair_throttle = self._make_throttle(clocks, REPAIR)
         self._rebalance_throttle = self._make_throttle(clocks, REBALANCE)
         self._retry_ms = 0
-        repairer = self._repairer = FragmentRepairer(data, self._repair_throttle, self._errors, self._repair)
+        repairer = self._repairer = FragmentRepairer(data, self._repair_throttle, self._errors, self._repair, clocks)
         self._incomplete = IncompleteBlobs()
         self._sweeper = GroupSweeper(data, repairer, self._incomplete)
         self._sweeps = SweepQueue(cluster, clocks, self._sweeper)

@@ -8,7 +8,7 @@ rebuilt is on its home device, and was verified there if the epoch moved it. See
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 
 from app.core import limits
 from app.core.cluster.commands import GroupsMoved
@@ -24,6 +24,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.margins import Margin, assumed_margin, margin_of, smallest
 from app.runtime.tasks import run_concurrently
+from app.services.healing.batches import RestorePlan, in_batches, plan_restore
 from app.services.healing.incomplete import IncompleteBlobs
 from app.services.healing.redundancy import (
     CRITICAL,
@@ -35,6 +36,7 @@ from app.services.healing.redundancy import (
     ClusterView,
     DataDeps,
     FragmentLocations,
+    FragmentPlace,
     GroupKey,
     TimeDeps,
     every_fragment,
@@ -46,7 +48,7 @@ from app.services.healing.redundancy import (
     redundancy_level,
     walk_blobs,
 )
-from app.services.healing.repair import FragmentPlace, FragmentRepairer
+from app.services.healing.repair import FragmentRepairer
 
 GroupSignature = tuple[object, ...]
 """Everything that the counts of a group depend on, besides its blobs."""
@@ -202,7 +204,7 @@ class WalkResult:
     is_complete: bool = True
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class GroupWalk:
     """The parameters of one walk over a group. `began`: its start by the wall clock and by TimeDeps.monotonic_ms.
     `repairs`: blobs are repaired, not only counted. `immediate`: fragments that other nodes are about to move home are
@@ -223,9 +225,13 @@ class GroupWalk:
     def at_ms(self) -> int:
         return self.began[1]
 
-    @property
+    @cached_property
     def homes(self) -> tuple[int, ...]:
         return self.view.homes(self.key)
+
+    @cached_property
+    def former_homes(self) -> tuple[int, ...]:
+        return self.view.former_homes(self.key)
 
     def devices_to_ask(self) -> list[int]:
         """Devices whose lists are compared: home devices, and former ones while the group moves. A repairing walk of a
@@ -233,13 +239,13 @@ class GroupWalk:
 
         Home devices come last, so that a fragment that moves home meanwhile is found on one of the two.
         """
-        near = [n for n in dict.fromkeys((*self.homes, *self.view.former_homes(self.key))) if n in self.view.up]
+        near = [n for n in dict.fromkeys((*self.homes, *self.former_homes)) if n in self.view.up]
         far = sorted(self.view.up.difference(near)) if self.repairs and self.is_moving() else []
         return far + near[::-1]
 
     def is_moving(self) -> bool:
         """Whether the group is moving from former home devices."""
-        return bool(self.view.former_homes(self.key))
+        return bool(self.former_homes)
 
     def has_devices_down(self) -> bool:
         """Whether a device of the cluster is down. A blob that has fragments only there would be overlooked."""
@@ -328,13 +334,67 @@ class GroupSweeper:
                 short.append((profile, blob))
             elif walk.is_moving() and blob.distinct_fragments >= profile.needed:  # its disk may have been replaced
                 found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
-        jobs: list[Callable[[], object]] = []
-        if short:
-            answered = self._ask_other_devices(walk, batch, [blob for _, blob in short])
-            jobs += [partial(self._repair_and_count, walk, batch, pair, answered, found) for pair in short]
-        if walk.repairs and walk.is_moving():
-            jobs += [partial(self._verify_moved, walk, pair, found) for pair in full]
+        answered = bool(short) and self._ask_other_devices(walk, batch, [blob for _, blob in short])
+        if not walk.repairs:
+            for pair in short:
+                self._repair_and_count(walk, batch, pair, answered, found)
+            return
+        restored, short = self._restore_small(walk, batch, short, answered)
+        for profile, _ in restored:
+            found.counts.add(profile.number, FULL)
+        jobs = [partial(self._repair_and_count, walk, batch, pair, answered, found) for pair in short]
+        if walk.is_moving():
+            jobs += [
+                partial(self._verify_moved, walk, pair, found) for pair in self._verify_small(walk, full + restored)
+            ]
         run_concurrently(jobs)
+
+    def _restore_small(
+        self, walk: GroupWalk, batch: BlobBatch, short: Sequence[ProfileAndBlob], answered: bool
+    ) -> tuple[list[ProfileAndBlob], list[ProfileAndBlob]]:
+        """Restore small fragments in batches; returns the blobs that are full now, and the others."""
+        planned: dict[RestorePlan, list[FragmentLocations]] = {}
+        for profile, blob in short:
+            places = _places_to_restore(walk, batch, profile, blob)
+            if places and (plan := plan_restore(walk.view, profile, blob, places)):
+                planned.setdefault(plan, []).append(blob)
+        run_concurrently(
+            partial(self._restore_batch, walk, plan, blobs, answered)
+            for plan, alike in planned.items()
+            for blobs in in_batches(alike)
+        )
+        full, rest = list[ProfileAndBlob](), list[ProfileAndBlob]()
+        for profile, blob in short:
+            is_full = redundancy_level(profile, walk.homes, blob, everybody_answered=False) == FULL
+            (full if is_full else rest).append((profile, blob))
+        return full, rest
+
+    def _restore_batch(
+        self, walk: GroupWalk, plan: RestorePlan, blobs: Sequence[FragmentLocations], answered: bool
+    ) -> None:
+        profile, homes = plan.profile, walk.homes
+        levels = [redundancy_level(profile, homes, blob, everybody_answered=answered) for blob in blobs]
+        self._repairer.restore_small(plan, blobs)
+        for blob, before in zip(blobs, levels, strict=True):
+            self._remember(walk, blob, [place for place in plan.targets if blob.is_on_device(*place)])
+            walk.state.counts.add(profile.number, before, -1)
+            walk.state.counts.add(profile.number, redundancy_level(profile, homes, blob, everybody_answered=answered))
+
+    def _verify_small(self, walk: GroupWalk, full: Sequence[ProfileAndBlob]) -> list[ProfileAndBlob]:
+        """Verify small fragments that the epoch moved in batches; returns the blobs with moved fragments to check."""
+        moved: dict[FragmentPlace, list[FragmentLocations]] = {}
+        unverified = []
+        for pair in full:
+            places = self._moved_and_unverified(walk, pair)
+            unverified += [pair] if places else []
+            for place in places:
+                moved.setdefault(place, []).append(pair[1])
+        for (index, number), alike in moved.items():
+            for blobs in in_batches(alike):
+                by_id = {fragment_id(blob.blob_id, index): blob for blob in blobs}
+                for intact in self._repairer.verify_small(list(by_id), number):
+                    self._remember(walk, by_id[intact], [(index, number)])
+        return [pair for pair in unverified if self._moved_and_unverified(walk, pair)]
 
     def _is_too_young(self, walk: GroupWalk, blob: FragmentLocations, found: WalkResult) -> bool:
         """Whether a blob may still be being written; it is then neither counted nor repaired. It keeps the group from
@@ -416,18 +476,24 @@ class GroupSweeper:
         """Verify the blob's fragments on home devices that the epoch changed, once each; a group is complete only after
         that."""
         profile, blob = pair
-        former = dict(fragment_homes(profile, walk.view.former_homes(walk.key)))
-        places = [
-            place
-            for place in _places_held(profile, walk.homes, blob)
-            if former[place[0]] != place[1] and self._memory(walk, blob, place) not in self._verified
-        ]
+        places = self._moved_and_unverified(walk, pair)
         if not places:
             return
         if self._repairer.verify(walk.view, profile, blob, places):
             self._remember(walk, blob, places)
         else:
             found.is_complete, found.has_work = False, True
+
+    def _moved_and_unverified(self, walk: GroupWalk, pair: ProfileAndBlob) -> list[FragmentPlace]:
+        profile, blob = pair
+        former = walk.former_homes
+        return [
+            place
+            for place in fragment_homes(profile, walk.homes)
+            if former[place[0] % len(former)] != place[1]
+            and blob.is_on_device(*place)
+            and self._memory(walk, blob, place) not in self._verified
+        ]
 
     def _remember(self, walk: GroupWalk, blob: FragmentLocations, places: Iterable[FragmentPlace]) -> None:
         for place in places:
