@@ -21,8 +21,9 @@ SIZE = 2 * MIB + 1
 def disks(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "READ_HEDGE_S", 60.0)  # a busy machine is not a slow disk
     with ExitStack() as held, placed(erasure_coded_profile(9, "S", 2, 2), 4, is_local=lambda number: True) as cluster:
+        cluster.now_s = 1000.0
         for number in cluster.devices:
-            store = held.enter_context(opened(device_at(tmp_path / str(number))))
+            store = held.enter_context(opened(device_at(tmp_path / str(number), clock=lambda: cluster.now_s)))
             cluster.devices[number] = SegmentDevice(f"{number:032x}", store)
         yield cluster
 
@@ -43,7 +44,6 @@ def segment_of_second_fragment(disks, tmp_path):
 def test_data_fragments_are_verified_once_and_sent_from_their_files(disks, monkeypatch):
     data, verified, verify = disks.put(1, SIZE), [], segment_store._first_damaged
     monkeypatch.setattr(segment_store, "_first_damaged", lambda *args: verified.append(args) or verify(*args))
-    monkeypatch.setattr(segment_store, "monotonic", lambda: 1000.0)
     monkeypatch.setattr(segment_store, "_is_evicted", lambda fd, offset: False)
     assert send(disks) == send(disks) == (data, 2)
     assert len(verified) == 2
@@ -53,12 +53,11 @@ def test_data_fragments_are_verified_once_and_sent_from_their_files(disks, monke
 @pytest.mark.parametrize("cause", ["time", "eviction"])
 def test_damage_on_the_medium_after_a_verification_is_rebuilt(disks, tmp_path, monkeypatch, size, cause):
     monkeypatch.setattr(segment_store, "_change_time_ns", lambda fd: 1)  # a disk does not announce its damage
-    monkeypatch.setattr(segment_store, "monotonic", lambda: 1000.0)
     data = disks.put(1, size)
     assert send(disks, size)[0] == data
     flip(segment_of_second_fragment(disks, tmp_path), 20_000)
     if cause == "time":
-        monkeypatch.setattr(segment_store, "monotonic", lambda: 1001.0 + segment_store._CACHED_S)
+        disks.now_s += segment_store._CACHED_S + 1
     else:
         monkeypatch.setattr(segment_store, "_is_evicted", lambda fd, offset: True)
     assert send(disks, size) == (data, 0)

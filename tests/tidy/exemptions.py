@@ -33,7 +33,10 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
     ),
     "app/services/background/counting.py": (frozenset({"time.monotonic"}), "measures how long a run took"),
     "app/services/background/garbage_collection.py": (frozenset({"time.monotonic"}), "measures how long a run took"),
-    "app/adapters/storage/segments.py": (frozenset({"os.urandom"}), "the default of what is handed in"),
+    "app/adapters/storage/segments.py": (
+        frozenset({"os.urandom", "time.monotonic"}),
+        "the default of what is handed in",
+    ),
     "app/adapters/cluster/state_journal.py": (frozenset({"os.urandom"}), "tells one journal's file from the next"),
 }
 """path -> what it may reach for although it lies below roles/, and why"""

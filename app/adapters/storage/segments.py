@@ -13,6 +13,7 @@ import fcntl
 import hashlib
 import os
 import struct
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -74,7 +75,7 @@ _FLOCK = struct.Struct("hhqqi4x")  # struct flock of 64-bit Linux: type, whence,
 
 @dataclass(frozen=True, slots=True)
 class DeviceFiles:
-    """The paths of a device directory, and what tests replace: sizes, boot id, random bytes, fdatasync.
+    """The paths of a device directory, and what tests replace: sizes, boot id, random bytes, fdatasync, clock.
 
     `boot_id` changes with every boot of the machine: an index written before the last boot may have lost its last
     changes. `directory`: see `with_open_directory`. `locks`: a directory on another file system for what must be
@@ -88,6 +89,7 @@ class DeviceFiles:
     boot_id: str = ""
     entropy: Callable[[int], bytes] = os.urandom
     sync: Callable[[int], None] = os.fdatasync
+    clock: Callable[[], float] = time.monotonic
     directory: int = -1
     locks: Path | None = None
 

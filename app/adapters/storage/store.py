@@ -16,7 +16,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import islice
 from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
-from time import monotonic
 from types import TracebackType
 from typing import Any
 
@@ -412,13 +411,13 @@ class _KnownBlocks:
         self.cached = 0
         self.sent_s = 0.0
 
-    def unverified(self, fd: int, payload_at: int, offset: int, length: int) -> int:
+    def unverified(self, fd: int, payload_at: int, offset: int, length: int, now_s: float) -> int:
         """The blocks of a range that must be verified before the range is sent from the file. Raises Unavailable.
 
         A verification covers only the copy in the page cache. It expires when that copy may have been evicted, and when
         the segment changes: ZapFS never changes a live record, but another program may overwrite the file.
         """
-        changed_ns, now_s, requested = _change_time_ns(fd), monotonic(), _block_bits(offset, length)
+        changed_ns, requested = _change_time_ns(fd), _block_bits(offset, length)
         is_valid = changed_ns == self.changed_ns and now_s - self.verified_s <= _CACHED_S
         if not is_valid or (requested & self.good and _is_evicted(fd, payload_at + offset)):
             self.good, self.changed_ns, self.verified_s = 0, changed_ns, now_s
@@ -439,6 +438,7 @@ class BlobReaders:
         self._device = device
         self._index = index
         self.offload = offload
+        self.clock = device.clock
         self._files: OrderedDict[int, SegmentFile] = OrderedDict()
         self._blocks: OrderedDict[tuple[int, int], _KnownBlocks] = OrderedDict()
         self._closing = False
@@ -480,7 +480,8 @@ class BlobReaders:
             return None
         file, place, blocks = found
         at = place.offset + PAGE
-        if blocks.unverified(file.fd, at, wanted.offset, wanted.length) or not self._take_lease(file, place.offset):
+        unverified = blocks.unverified(file.fd, at, wanted.offset, wanted.length, self.clock())
+        if unverified or not self._take_lease(file, place.offset):
             return None
         with ExitStack() as held:
             reader = held.enter_context(SegmentReader(self, file, place, blocks))
@@ -642,7 +643,7 @@ class SegmentReader:
     def span(self, offset: int, length: int) -> FileSpan:
         """See ChunkReader. Blocks that were verified a moment ago are not read again."""
         file, blocks, at = self._check_range(offset, length), self._blocks, self._place.offset + PAGE
-        if length and (unverified := blocks.unverified(file.fd, at, offset, length)):
+        if length and (unverified := blocks.unverified(file.fd, at, offset, length, self._readers.clock())):
             begun_s = blocks.verified_s
             self._verify(file.fd, (unverified & -unverified).bit_length() - 1, unverified.bit_length())
             if blocks.verified_s == begun_s:  # another reader may have seen a change meanwhile
