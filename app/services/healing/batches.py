@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RestorePlan:
-    """The fragments to read, and those to write. Blobs with the same plan are restored together."""
+    """The fragments to read, and those to write, of each blob in a batch."""
 
     profile: Profile
     sources: tuple[FragmentPlace, ...]

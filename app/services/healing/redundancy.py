@@ -173,7 +173,7 @@ class FragmentLocations:
     @property
     def distinct_fragments(self) -> int:
         """The number of different fragments found on any device."""
-        return sum(bool(devices) for devices in self.where.values())
+        return sum(map(bool, self.where.values()))
 
 
 @dataclass(slots=True)
@@ -262,6 +262,14 @@ def fragment_homes(profile: Profile, homes: Sequence[int]) -> list[tuple[int, in
     return [(index, homes[index % len(homes)]) for index in range(profile.width)] if homes else []
 
 
+def is_full(profile: Profile, homes: Sequence[int], blob: FragmentLocations) -> bool:
+    """Whether every fragment is on its home device."""
+    where, count = blob.where, len(homes)
+    if not count or len(where) < profile.width:
+        return False
+    return all(homes[index % count] in where.get(index, ()) for index in range(profile.width))
+
+
 def redundancy_level(
     profile: Profile, homes: Sequence[int], blob: FragmentLocations, *, everybody_answered: bool
 ) -> str:
@@ -270,7 +278,7 @@ def redundancy_level(
     LOST: too few fragments exist to read the blob. It requires an answer of every device (`everybody_answered`); until
     then too few fragments mean CRITICAL.
     """
-    if homes and all(blob.is_on_device(index, device) for index, device in fragment_homes(profile, homes)):
+    if is_full(profile, homes, blob):
         return FULL
     if blob.distinct_fragments > profile.needed:
         return REDUCED

@@ -43,6 +43,7 @@ from app.services.healing.redundancy import (
     find_blob,
     fragment_homes,
     is_abandoned_write,
+    is_full,
     is_write_in_progress,
     query_device,
     redundancy_level,
@@ -327,7 +328,7 @@ class GroupSweeper:
             profile = walk.view.placement.profiles.get(profile_number_of(blob.blob_id))
             if profile is None or profile.width != walk.key[0]:
                 continue
-            if redundancy_level(profile, walk.homes, blob, everybody_answered=False) == FULL:
+            if is_full(profile, walk.homes, blob):
                 full.append((profile, blob))
                 found.counts.add(profile.number, FULL)
             elif not self._is_too_young(walk, blob, found):
@@ -336,8 +337,9 @@ class GroupSweeper:
                 found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
         answered = bool(short) and self._ask_other_devices(walk, batch, [blob for _, blob in short])
         if not walk.repairs:
-            for pair in short:
-                self._repair_and_count(walk, batch, pair, answered, found)
+            for profile, blobs in _alike(walk, short):
+                level = redundancy_level(profile, walk.homes, blobs[0], everybody_answered=answered)
+                self._count(walk, (profile, blobs[0]), level, found, len(blobs))
             return
         restored, short = self._restore_small(walk, batch, short, answered)
         for profile, _ in restored:
@@ -353,31 +355,27 @@ class GroupSweeper:
         self, walk: GroupWalk, batch: BlobBatch, short: Sequence[ProfileAndBlob], answered: bool
     ) -> tuple[list[ProfileAndBlob], list[ProfileAndBlob]]:
         """Restore small fragments in batches; returns the blobs that are full now, and the others."""
-        planned: dict[RestorePlan, list[FragmentLocations]] = {}
-        for profile, blob in short:
-            places = _places_to_restore(walk, batch, profile, blob)
-            if places and (plan := plan_restore(walk.view, profile, blob, places)):
-                planned.setdefault(plan, []).append(blob)
-        run_concurrently(
-            partial(self._restore_batch, walk, plan, blobs, answered)
-            for plan, alike in planned.items()
-            for blobs in in_batches(alike)
-        )
+        jobs = []
+        for profile, alike in _alike(walk, short):
+            places = _places_to_restore(walk, batch, profile, alike[0])
+            if places and (plan := plan_restore(walk.view, profile, alike[0], places)):
+                jobs += [partial(self._restore_batch, walk, plan, blobs, answered) for blobs in in_batches(alike)]
+        run_concurrently(jobs)
         full, rest = list[ProfileAndBlob](), list[ProfileAndBlob]()
-        for profile, blob in short:
-            is_full = redundancy_level(profile, walk.homes, blob, everybody_answered=False) == FULL
-            (full if is_full else rest).append((profile, blob))
+        for pair in short:
+            (full if is_full(pair[0], walk.homes, pair[1]) else rest).append(pair)
         return full, rest
 
     def _restore_batch(
         self, walk: GroupWalk, plan: RestorePlan, blobs: Sequence[FragmentLocations], answered: bool
     ) -> None:
+        """The blobs are alike."""
         profile, homes = plan.profile, walk.homes
-        levels = [redundancy_level(profile, homes, blob, everybody_answered=answered) for blob in blobs]
+        before = redundancy_level(profile, homes, blobs[0], everybody_answered=answered)
         self._repairer.restore_small(plan, blobs)
-        for blob, before in zip(blobs, levels, strict=True):
+        walk.state.counts.add(profile.number, before, -len(blobs))
+        for blob in blobs:
             self._remember(walk, blob, [place for place in plan.targets if blob.is_on_device(*place)])
-            walk.state.counts.add(profile.number, before, -1)
             walk.state.counts.add(profile.number, redundancy_level(profile, homes, blob, everybody_answered=answered))
 
     def _verify_small(self, walk: GroupWalk, full: Sequence[ProfileAndBlob]) -> list[ProfileAndBlob]:
@@ -444,15 +442,20 @@ class GroupSweeper:
         if after != before:
             walk.state.counts.add(profile.number, before, -1)
             walk.state.counts.add(profile.number, after)
-        if after != LOST or not is_abandoned_write(blob.blob_id, walk.date_ms):
-            found.counts.add(profile.number, after)
-            if after != FULL:
-                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
-            if after == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
-                found.counts.unreadable[profile.number] += 1
-        self._note_left(walk, pair, after, found)
+        self._count(walk, pair, after, found)
         if walk.repairs and walk.is_moving():
             self._verify_moved(walk, pair, found)
+
+    def _count(self, walk: GroupWalk, pair: ProfileAndBlob, level: str, found: WalkResult, count: int = 1) -> None:
+        """Count a blob, or `count` that are alike."""
+        profile, blob = pair
+        if level != LOST or not is_abandoned_write(blob.blob_id, walk.date_ms):
+            found.counts.add(profile.number, level, count)
+            if level != FULL:
+                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
+            if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
+                found.counts.unreadable[profile.number] += count
+        self._note_left(walk, pair, level, found)
 
     def _note_left(self, walk: GroupWalk, pair: ProfileAndBlob, after: str, found: WalkResult) -> None:
         """Note whether the fragments that are still missing keep the group from being complete, and are to be tried
@@ -505,6 +508,16 @@ class GroupSweeper:
         self, walk: GroupWalk, blob: FragmentLocations, place: FragmentPlace
     ) -> tuple[int, BlobId, FragmentPlace]:
         return walk.view.placement.current.epoch, blob.blob_id, place
+
+
+def _alike(walk: GroupWalk, pairs: Iterable[ProfileAndBlob]) -> Iterable[tuple[Profile, list[FragmentLocations]]]:
+    """Groups of blobs that are judged the same way. After the loss of a device, nearly all of a page are in one."""
+    groups: dict[object, tuple[Profile, list[FragmentLocations]]] = {}
+    for profile, blob in pairs:
+        where = tuple([(index, *numbers) for index, numbers in blob.where.items()])
+        key = profile.number, where, blob.moved, is_abandoned_write(blob.blob_id, walk.date_ms)
+        groups.setdefault(key, (profile, []))[1].append(blob)
+    return groups.values()
 
 
 def _places_held(profile: Profile, homes: Sequence[int], blob: FragmentLocations) -> list[FragmentPlace]:

@@ -13,8 +13,10 @@ from app.core import limits
 from app.core.errors import Unavailable
 from app.core.model import make_id
 from app.core.placement.cluster_map import blob_id_for, erasure_coded_profile, fragment_id, replicated_profile
+from app.core.placement.margins import margin_of
 from app.ports.storage import BlobName
 from app.services.context import ClockAndIds
+from app.services.healing import sweep
 from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
 from roles.storage.node_devices import run_without_pause
@@ -105,6 +107,17 @@ def test_small_fragments_take_a_few_calls_for_each_batch(profile, blobs):
     assert calls.keys() == {"page", "read_small", "put_many", "verify_small"}
     assert calls.total() < blobs / 10
     node.assert_rebuilt()
+
+
+def test_blobs_that_lack_the_same_fragment_are_judged_together_and_all_counted(monkeypatch):
+    node, margins = Node(), []
+    monkeypatch.setattr(sweep, "margin_of", lambda *given: margins.append(given) or margin_of(*given))
+    node.write([100] * 300)
+    node.devices[2].store.delete_many([fragment_id(blob_id, 1) for blob_id in sorted(node.expected)[:7]])
+    node.healing.compare_turn()
+    report = node.healing.ledger()["1"]
+    assert (report.full, report.reduced, report.critical, report.disks_survived) == (0, 293, 7, 0)
+    assert len(margins) == 2
 
 
 def test_batches_are_bounded_in_bytes_and_leave_large_fragments_out():
