@@ -602,7 +602,7 @@ class Settings(MemberSettings):
         form.size(limits.MIB, limits.TIB),
         64 * limits.MIB,
         "bytes per second",
-        "Maximum rate at which a file host, or a server with several disks, repairs or moves data.",
+        "Maximum rate at which a file host, or a server with several disks, reads and writes to repair or move data.",
     )
     scrub_days: int = _setting(
         (TASKS, (SERVER, FILE_HOST)),
