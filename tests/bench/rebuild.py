@@ -2,8 +2,8 @@
 
 A real server with four disks (2+2), or a cluster of six file hosts with one disk each (4+2), loses a disk. It is
 replaced as the manual says, and the time runs from that command until the product reports full redundancy. The report
-is then checked: with fsck, and by reading every object while two other disks are absent, which needs every rebuilt
-fragment.
+is then checked: with fsck, by reading the objects while two other disks are absent, which needs the rebuilt fragments,
+and by comparing every fragment on the new disk with the original.
 
 All disks are directories on one file system, so the figures show the cost of the work, not the speed of real disks.
 """
@@ -25,7 +25,7 @@ from app.cli.admin.client import AdminClient, AdminCredentials
 from app.cli.serve import local_cluster
 from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize, LocalCluster, PlanOptions
 from tests.bench import machine
-from tests.bench.rebuild_fill import BUCKET, chunk_of, objects_of
+from tests.bench.rebuild_fill import BUCKET, Dataset, chunk_of, objects_of
 from tests.support.server import ROOT, ZAPFS, Server, clean_environment, pids_of_group, temporary_directory
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
@@ -33,8 +33,9 @@ from tests.support.wire.signer import Credentials
 KIB, MIB = 1 << 10, 1 << 20
 SMALL_BYTES, LARGE_BYTES = 8 * KIB, 8 * MIB
 UNLIMITED = 1 << 40
-_POLL_SECONDS = 0.25
+_POLL_SECONDS = 0.5  # the status costs CPU time too
 _WAIT_SECONDS_MAX = 3_600.0
+_WRITTEN_MS = time.time_ns() // 1_000_000 - 3 * 3_600_000  # healing treats blobs of the last two hours differently
 _CLIENT_BYTES = 100 * KIB
 
 
@@ -170,12 +171,13 @@ Store = FourDisks | SixHosts
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`limit`: heal_bytes_per_s of each host. `clients`: one client writes and reads during the rebuild."""
+    """`limit`: heal_bytes_per_s of each host. `verified_max`: with more chunks, fsck is left out, and only about so
+    many are read through S3. `clients`: one client writes and reads during the rebuild."""
 
     chunks: int
     chunk_bytes: int
     limit: int
-    fsck: bool
+    verified_max: int
     clients: bool
 
 
@@ -234,7 +236,8 @@ def _client_requests(s3: RawClient, number: int) -> list[float]:
 
 def verify(store: Store, case: Case) -> str:
     """Exits unless the redundancy is really full; returns what was checked."""
-    if case.fsck:
+    stride = -(-case.chunks // case.verified_max)
+    if stride == 1:
         with _step("fsck"):
             command = [*ZAPFS, "fsck", *store.fsck_arguments()]
             done = subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True)
@@ -245,11 +248,20 @@ def verify(store: Store, case: Case) -> str:
     wait_for(lambda: store.count_down() == 2, "two other disks are down")
     time.sleep(2)  # every worker checks its disks once a second
     with _step("read without two other disks"):
-        for key, members in objects_of(case.chunks, case.chunk_bytes).items():
+        for key, members in list(objects_of(case.chunks, case.chunk_bytes).items())[::stride]:
             answer = store.s3.call("GET", f"/{BUCKET}/{key}")
             if answer.body != b"".join(chunk_of(number, case.chunk_bytes) for number in members):
                 raise SystemExit(f"{key} cannot be read without two other disks: {answer.status} {answer.code}")
-    return "fsck, reads" if case.fsck else "reads"
+    with _step("stop and compare the new disk"):
+        store.stop()
+        _run_offline("compare", store, case)
+    return "fsck, reads, comparison" if stride == 1 else f"1 in {stride} reads, comparison"
+
+
+def _run_offline(action: str, store: Store, case: Case) -> None:
+    dataset = Dataset(str(store.data_dir), list(map(str, store.disks)), case.chunks, case.chunk_bytes, _WRITTEN_MS)
+    command = [sys.executable, "-m", "tests.bench.rebuild_fill", action, json.dumps(dataset)]
+    subprocess.run(command, cwd=ROOT, env=clean_environment(LD_PRELOAD=""), check=True)
 
 
 def run_case(store: Store, case: Case) -> str:
@@ -261,8 +273,7 @@ def run_case(store: Store, case: Case) -> str:
         store.admin.request("POST", "/v1/cluster/repair", {"rate": case.limit})
         store.admin.request("POST", "/v1/cluster/scrub", {"paused": True})
         store.stop()
-        arguments = [store.data_dir, json.dumps(list(map(str, store.disks))), case.chunks, case.chunk_bytes]
-        subprocess.run([sys.executable, "-m", "tests.bench.rebuild_fill", *map(str, arguments)], cwd=ROOT, check=True)
+        _run_offline("fill", store, case)
     with _step("restart and compare"):
         store.start()
         wait_for(lambda: all(one["fragments"] == case.chunks for one in store.devices()), "every disk is reported")
@@ -316,7 +327,7 @@ def _arguments() -> argparse.Namespace:
     add("--small", type=int, nargs="*", default=[30_000, 300_000], help="numbers of 8 KiB chunks, a run for each")
     add("--large", type=int, default=128, help="number of 8 MiB chunks, or 0")
     add("--rate", type=int, help="limit of each host for large chunks in MiB/s, 0 for none (64; in a cluster 8)")
-    add("--fsck-max", type=int, default=30_000, help="run fsck up to this number of chunks; all are read in any case")
+    add("--verify-max", type=int, default=30_000, help="with more chunks, omit fsck and read only so many through S3")
     add("--clients", action="store_true", help="write and read 100 KiB objects meanwhile; their CPU time is included")
     add("--dir", help="where the disks are created; 300,000 chunks need 11 GiB, in a cluster 17 GiB")
     return parser.parse_args()
@@ -332,7 +343,7 @@ def main() -> None:
     for chunks, chunk_bytes, limit in sizes:
         kind = SixHosts if given.cluster else FourDisks
         with temporary_directory(given.dir) as root, closing(kind(root)) as store:
-            rows.append(run_case(store, Case(chunks, chunk_bytes, limit, chunks <= given.fsck_max, given.clients)))
+            rows.append(run_case(store, Case(chunks, chunk_bytes, limit, given.verify_max, given.clients)))
     print(f"{machine.processor()}; load {machine.load_average()}\n", HEAD, *rows, sep="\n")
 
 

@@ -1,4 +1,5 @@
-"""Fills a stopped server or cluster with erasure-coded objects, in bulk through the segment and metadata adapters.
+"""Fills a stopped server or cluster with erasure-coded objects, in bulk through the segment and metadata adapters, and
+compares a rebuilt disk with what was stored.
 
 The result is what appends would store: objects of up to 1,000 chunks with unique content, each fragment on its home
 device. It runs in a process of its own, because the adapters belong to a worker's green threads.
@@ -6,11 +7,12 @@ device. It runs in a process of its own, because the adapters belong to a worker
 
 import hashlib
 import json
+import os
 import sys
-import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import blake3
 
@@ -18,7 +20,7 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqliteStore
 from app.adapters.storage import codecs, recovery
 from app.adapters.storage.index import Index
-from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.segments import PAGE, DeviceFiles, SegmentFile
 from app.adapters.storage.store import BlobWrite, SegmentWriter
 from app.core.checksums import block_checksums
 from app.core.model import NULL_VERSION, ChunkEntry, Content, Version, make_id
@@ -30,7 +32,17 @@ from roles.node.data_dir import DataDir
 BUCKET = "rebuild"
 _OBJECT_CHUNKS_MAX = 1_000
 _OBJECT_BYTES_MAX = 32 << 20
-_AGE_MS = 3 * 3_600_000  # healing skips young blobs, and takes incomplete ones for abandoned writes for two hours
+
+
+class Dataset(NamedTuple):
+    """`data_dir`: of the server or the gateway, whose bucket exists already. `disks`: the paths of all devices.
+    `written_ms`: the time in the ids."""
+
+    data_dir: str
+    disks: list[str]
+    chunks: int
+    chunk_bytes: int
+    written_ms: int
 
 
 def objects_of(chunks: int, chunk_bytes: int) -> dict[str, range]:
@@ -44,52 +56,71 @@ def chunk_of(number: int, length: int) -> bytes:
     return blake3.blake3(b"%d" % number).digest(length)
 
 
-def fill(data_dir: DataDir, paths: list[str], chunks: int, chunk_bytes: int) -> None:
-    """`data_dir`: of the server or the gateway, whose bucket exists already. `paths`: of all devices."""
-    placement = StateFileFollower(data_dir.cluster).state().placement
-    numbers = {device.device_id: number for number, device in placement.devices.items()}
-    then_ms = time.time_ns() // 1_000_000 - _AGE_MS
+def fill(dataset: Dataset) -> None:
+    """Store the objects."""
+    placement, then_ms = _placement(dataset), dataset.written_ms
     with ExitStack() as stack:
-        store = stack.enter_context(closing(SqliteStore(data_dir.database)))
+        store = stack.enter_context(closing(SqliteStore(DataDir(Path(dataset.data_dir)).database)))
         bucket = store.bucket_get(BUCKET)
-        devices = [DeviceFiles(Path(path)) for path in paths]
-        writers = {numbers[recovery.read_marker(one).device_id]: stack.enter_context(_writer(one)) for one in devices}
-        for key, members in objects_of(chunks, chunk_bytes).items():
+        writers = {_number(placement, path): stack.enter_context(_writer(path)) for path in dataset.disks}
+        for key, members in objects_of(dataset.chunks, dataset.chunk_bytes).items():
             ref_id = make_id(then_ms, members.start.to_bytes(10, "big"))
-            bodies = [chunk_of(number, chunk_bytes) for number in members]
-            entries = _store_chunks(placement, writers, bodies, (ref_id, then_ms))
-            size, etag = chunk_bytes * len(bodies), hashlib.md5(b"".join(bodies), usedforsecurity=False).hexdigest()
+            md5, entries = hashlib.md5(usedforsecurity=False), []
+            writes: dict[int, list[BlobWrite]] = {number: [] for number in writers}
+            for body in (chunk_of(number, dataset.chunk_bytes) for number in members):
+                md5.update(body)
+                entry, fragments = _encoded(placement, body, then_ms)
+                entries.append(entry)
+                for home, (fragment, data) in fragments.items():
+                    writes[home].append(
+                        BlobWrite(BlobName(fragment, entry.chunk_id, ref_id), data, block_checksums(data))
+                    )
+            for number, batch in writes.items():
+                assert not any(writers[number].commit(batch))
+            size = dataset.chunk_bytes * len(entries)
             version = Version(
-                bucket.bucket_id, key.encode(), NULL_VERSION, 0, ref_id, size, etag, then_ms, bucket.owner
+                bucket.bucket_id, key.encode(), NULL_VERSION, 0, ref_id, size, md5.hexdigest(), then_ms, bucket.owner
             )
             uploaded = frozenset(entry.chunk_id for entry in entries)
-            store.commit(Commit(version, Content(ref_id, size, None, entries), uploaded=uploaded))
+            store.commit(Commit(version, Content(ref_id, size, None, tuple(entries)), uploaded=uploaded))
 
 
-def _store_chunks(
-    placement: Placement, writers: Mapping[int, SegmentWriter], bodies: list[bytes], written: tuple[bytes, int]
-) -> tuple[ChunkEntry, ...]:
-    """`written`: the reference id and the time of the object."""
-    profile = placement.profile_for(STANDARD)
-    codec = codecs.codec_for(profile.data, profile.parity)
-    writes: dict[int, list[BlobWrite]] = {number: [] for number in writers}
-    entries = []
-    for body in bodies:
-        digest = blake3.blake3(body).digest()
-        chunk_id = chunk_id_for(profile.number, digest)
-        blob_id = blob_id_for(profile.number, make_id(written[1], digest[:10]))
-        entries.append(ChunkEntry(chunk_id, blob_id, len(body)))
-        for index, (home, data) in enumerate(zip(placement.homes(blob_id), codec.encode(body), strict=True)):
-            name = BlobName(fragment_id(blob_id, index), chunk_id, written[0])
-            writes[home].append(BlobWrite(name, data, block_checksums(data)))
-    for number, batch in writes.items():
-        errors = [error for error in writers[number].commit(batch) if error is not None]
-        assert not errors, errors[0]
-    return tuple(entries)
+def compare(dataset: Dataset) -> None:
+    """Exits unless the first disk has its fragment of every chunk, byte for byte."""
+    placement, files = _placement(dataset), DeviceFiles(Path(dataset.disks[0]))
+    own = _number(placement, dataset.disks[0])
+    with closing(Index(files.index)) as index:
+        for number in range(dataset.chunks):
+            fragment, data = _encoded(placement, chunk_of(number, dataset.chunk_bytes), dataset.written_ms)[1][own]
+            place = index.get(fragment)
+            if place is None:
+                sys.exit(f"chunk {number} has no fragment on the new disk")
+            with closing(SegmentFile(files, place.segment_id)) as segment:
+                if os.pread(segment.fd, place.length, place.offset + PAGE) != bytes(data):
+                    sys.exit(f"the rebuilt fragment of chunk {number} is wrong")
+
+
+def _placement(dataset: Dataset) -> Placement:
+    return StateFileFollower(DataDir(Path(dataset.data_dir)).cluster).state().placement
+
+
+def _number(placement: Placement, path: str) -> int:
+    device_id = recovery.read_marker(DeviceFiles(Path(path))).device_id
+    return next(number for number, device in placement.devices.items() if device.device_id == device_id)
+
+
+def _encoded(placement: Placement, body: bytes, then_ms: int) -> tuple[ChunkEntry, dict[int, tuple[bytes, memoryview]]]:
+    """A chunk, and the id and bytes of its fragments by home device."""
+    profile, digest = placement.profile_for(STANDARD), blake3.blake3(body).digest()
+    blob_id = blob_id_for(profile.number, make_id(then_ms, digest[:10]))
+    fragments = zip(placement.homes(blob_id), codecs.codec_for(profile.data, profile.parity).encode(body), strict=True)
+    by_home = {home: (fragment_id(blob_id, index), data) for index, (home, data) in enumerate(fragments)}
+    return ChunkEntry(chunk_id_for(profile.number, digest), blob_id, len(body)), by_home
 
 
 @contextmanager
-def _writer(files: DeviceFiles) -> Iterator[SegmentWriter]:
+def _writer(path: str) -> Iterator[SegmentWriter]:
+    files = DeviceFiles(Path(path))
     recovery.recover(files)
     device, lock = recovery.join_device(files)
     index = Index(device.index)
@@ -100,4 +131,4 @@ def _writer(files: DeviceFiles) -> Iterator[SegmentWriter]:
 
 
 if __name__ == "__main__":
-    fill(DataDir(Path(sys.argv[1])), json.loads(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4]))
+    {"fill": fill, "compare": compare}[sys.argv[1]](Dataset(*json.loads(sys.argv[2])))
