@@ -20,6 +20,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from app.cli.admin.client import AdminClient, AdminCredentials
 from app.cli.serve import local_cluster
@@ -320,6 +321,26 @@ def _step(name: str) -> Iterator[None]:
     print(f"{name}: {time.monotonic() - begun:.1f} s", file=sys.stderr, flush=True)
 
 
+_SLOW_SYNC = """
+#include <sys/syscall.h>
+#include <unistd.h>
+int fsync(int fd) { usleep(DELAY_US); return syscall(SYS_fsync, fd); }
+int fdatasync(int fd) { usleep(DELAY_US); return syscall(SYS_fdatasync, fd); }
+"""
+
+
+@contextmanager
+def _slow_syncs(milliseconds: int) -> Iterator[None]:
+    """Processes that are started meanwhile wait before each sync."""
+    with temporary_directory() as directory, mock.patch.dict(os.environ):
+        if milliseconds:
+            library = str(directory / "slow_sync.so")
+            command = ["cc", "-shared", "-fPIC", f"-DDELAY_US={milliseconds * 1000}", "-xc", "-", "-o", library]
+            subprocess.run(command, input=_SLOW_SYNC, text=True, check=True)
+            os.environ["LD_PRELOAD"] = library
+        yield
+
+
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.rebuild", description=__doc__)
     add = parser.add_argument
@@ -327,7 +348,8 @@ def _arguments() -> argparse.Namespace:
     add("--small", type=int, nargs="*", default=[30_000, 300_000], help="numbers of 8 KiB chunks, a run for each")
     add("--large", type=int, default=128, help="number of 8 MiB chunks, or 0")
     add("--rate", type=int, help="limit of each host for large chunks in MiB/s, 0 for none (64; in a cluster 8)")
-    add("--verify-max", type=int, default=30_000, help="with more chunks, omit fsck and read only so many through S3")
+    add("--verify-max", type=int, help="with more chunks, omit fsck and sample the reads (30,000; in a cluster 3,000)")
+    add("--sync-ms", type=int, default=0, help="delay each fsync and fdatasync of the servers; needs a C compiler")
     add("--clients", action="store_true", help="write and read 100 KiB objects meanwhile; their CPU time is included")
     add("--dir", help="where the disks are created; 300,000 chunks need 11 GiB, in a cluster 17 GiB")
     return parser.parse_args()
@@ -336,14 +358,15 @@ def _arguments() -> argparse.Namespace:
 def main() -> None:
     given = _arguments()
     rate = (8 if given.cluster else 64) if given.rate is None else given.rate
+    verified_max = given.verify_max or (3_000 if given.cluster else 30_000)
     sizes = [(count, SMALL_BYTES, UNLIMITED) for count in given.small]
     sizes += [(given.large, LARGE_BYTES, rate * MIB or UNLIMITED)] if given.large else []
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # leave no server behind
     rows = []
     for chunks, chunk_bytes, limit in sizes:
         kind = SixHosts if given.cluster else FourDisks
-        with temporary_directory(given.dir) as root, closing(kind(root)) as store:
-            rows.append(run_case(store, Case(chunks, chunk_bytes, limit, given.verify_max, given.clients)))
+        with temporary_directory(given.dir) as root, _slow_syncs(given.sync_ms), closing(kind(root)) as store:
+            rows.append(run_case(store, Case(chunks, chunk_bytes, limit, verified_max, given.clients)))
     print(f"{machine.processor()}; load {machine.load_average()}\n", HEAD, *rows, sep="\n")
 
 
