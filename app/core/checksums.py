@@ -1,7 +1,7 @@
 """Digests of data, and the checksums that clients declare for their requests.
 
-Every hasher releases the GIL for large buffers, so hashing in native threads runs in parallel. CRC32 is zlib's, which
-is faster than awscrt's (3.9 against 2.8 GB/s); CRC32C and CRC64NVME are awscrt's (above 15 GB/s).
+Every hasher releases the GIL for large buffers, so hashing in native threads runs in parallel. CRC32 is ISA-L's, which
+is three times as fast as zlib's and awscrt's. CRC32C and CRC64NVME are awscrt's.
 
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/checking-object-integrity-upload.html
 """
@@ -9,7 +9,6 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/checking-object-integrity-
 import binascii
 import hashlib
 import re
-import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -73,7 +72,9 @@ def _crc(name: str) -> Callable[..., int]:
     """A function that computes or combines CRCs, by its name in awscrt. That is loaded when it is needed first, which
     takes 50 ms: only those who store objects need it."""
     if name == "crc32":
-        return zlib.crc32
+        from isal import isal_zlib
+
+        return isal_zlib.crc32
     from awscrt import checksums
 
     found: Callable[..., int] = getattr(checksums, name)
