@@ -31,10 +31,17 @@ class Pages:
         small pages: a huge one would come back with the first byte that is written."""
         if self.is_whole:
             self.is_whole = False
-            with suppress(OSError):  # as below
+            with suppress(OSError):  # a kernel without huge pages
                 self._mapping.madvise(MADV_NOHUGEPAGE, self._offset, len(self.view))
         if end > start:
             self._mapping.madvise(MADV_DONTNEED, self._offset + start, end - start)
+
+
+def prefer_huge_pages(mapping: mmap, start: int, size: int) -> None:
+    """Ask for huge pages in a part of a mapping, if it can contain one."""
+    if size >= _HUGE_BYTES:
+        with suppress(OSError):  # a kernel without huge pages
+            mapping.madvise(MADV_HUGEPAGE, start, size)
 
 
 def map_pages(size: int) -> list[Pages]:
@@ -45,6 +52,5 @@ def map_pages(size: int) -> list[Pages]:
     total = max(size, _HUGE_BYTES)
     mapping = mmap(-1, total + _HUGE_BYTES, MAP_PRIVATE | MAP_ANONYMOUS)  # what is never touched takes no memory
     begin = -ctypes.addressof(ctypes.c_char.from_buffer(mapping)) % _HUGE_BYTES
-    with suppress(OSError):  # a kernel without huge pages
-        mapping.madvise(MADV_HUGEPAGE, begin, total)
+    prefer_huge_pages(mapping, begin, total)
     return [Pages(mapping, begin + at, size) for at in range(0, total, size)]

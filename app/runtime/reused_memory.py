@@ -12,9 +12,10 @@ from typing import Final
 import gevent
 
 from app.core.limits import BLOCK_BYTES
+from app.runtime.pages import prefer_huge_pages
 
 KEPT_SECONDS: Final = 1.0
-"""After the last request. The next one often follows at once."""
+"""After the last request, or up to twice as long. The next one often follows at once."""
 
 
 class ReusedMemory:
@@ -27,6 +28,7 @@ class ReusedMemory:
         self._requests = 0
         self._trimmed_s = 0.0
         self._ending = False  # whether `_clear` will be called
+        self._was_used = False  # whether a request has ended since that call was scheduled
 
     @property
     def buffers(self) -> int:
@@ -40,11 +42,16 @@ class ReusedMemory:
     def end(self) -> None:
         """A request has ended."""
         self._requests -= 1
+        self._was_used = self._ending
         if not self._requests and not self._ending:
             self._ending = True
             gevent.spawn_later(KEPT_SECONDS, self._clear)
 
     def _clear(self) -> None:
+        if self._was_used:
+            self._was_used = False
+            gevent.spawn_later(KEPT_SECONDS, self._clear)
+            return
         self._ending = False
         if not self._requests:
             self._buffers.clear()  # each ends with its last view
@@ -62,6 +69,7 @@ class ReusedMemory:
         is_new = buffer is None
         if buffer is None:
             buffer = mmap(-1, capacity, MAP_PRIVATE | MAP_ANONYMOUS)
+            prefer_huge_pages(buffer, 0, capacity)
             self._buffers.append(buffer)
         view = memoryview(buffer)[:length]
         if is_new or monotonic() - self._trimmed_s > KEPT_SECONDS:

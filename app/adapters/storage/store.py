@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import islice
-from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
 from types import TracebackType
 from typing import Any
 
@@ -38,6 +37,7 @@ from app.core.limits import (
     COMMIT_BATCH_MAX,
     DELETION_WAIT_SECONDS_MAX,
     FAST_INLINE_BYTES_MAX,
+    RECEIVE_IDLE_BYTES_MAX,
     SEGMENT_FDS_MAX,
     SLICE_BYTES,
     SMALL_RANGE_BYTES_MAX,
@@ -45,6 +45,7 @@ from app.core.limits import (
 from app.core.model import BlobId, FileSpan
 from app.ports.storage import BlobFootprint, BlobName, BlobRange, ChunkStoreStats
 from app.runtime.batches import BatchLimits, BatchQueue
+from app.runtime.reused_memory import ReusedMemory
 from app.runtime.tasks import ThreadPool
 
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
@@ -439,6 +440,7 @@ class BlobReaders:
         self._index = index
         self.offload = offload
         self.clock = device.clock
+        self._memory = ReusedMemory(RECEIVE_IDLE_BYTES_MAX)
         self._files: OrderedDict[int, SegmentFile] = OrderedDict()
         self._blocks: OrderedDict[tuple[int, int], _KnownBlocks] = OrderedDict()
         self._closing = False
@@ -595,6 +597,14 @@ class BlobReaders:
             self._blocks.popitem(last=False)
         return blocks
 
+    def take_memory(self, length: int) -> memoryview:
+        """A buffer for a large read. It is used again once nothing refers to it."""
+        self._memory.begin()
+        try:
+            return self._memory.take(length)
+        finally:
+            self._memory.end()
+
     def fetch(self, fd: int, offset: int, length: int) -> bytes | bytearray:
         """Read bytes of a file: at once from the page cache, otherwise in a native thread.
 
@@ -628,14 +638,14 @@ class SegmentReader:
         file = self._check_range(offset, length)
         if not length:
             return memoryview(b"")
-        first = offset // BLOCK_BYTES
-        start = first * BLOCK_BYTES
-        stop = min(-(-(offset + length) // BLOCK_BYTES) * BLOCK_BYTES, self.length)
-        data = memoryview(self._readers.fetch(file.fd, self._place.offset + PAGE + start, stop - start))
-        if len(data) <= _INLINE_BYTES_MAX:
-            bad = segments.damaged_block(self._blocks.table, first, data)
+        start, stop = covering_blocks(offset, length, self.length)
+        at, table = self._place.offset + PAGE, self._blocks.table
+        if stop - start <= _INLINE_BYTES_MAX:
+            data = memoryview(self._readers.fetch(file.fd, at + start, stop - start))
+            bad = segments.damaged_block(table, start // BLOCK_BYTES, data)
         else:
-            bad = self._readers.offload.call(segments.damaged_block, self._blocks.table, first, data)
+            data = self._readers.take_memory(stop - start)
+            bad = self._first_damaged(file.fd, start, stop, data)
         if bad is not None:
             raise self._corrupt(bad)
         return data[offset - start : offset - start + length]
@@ -699,12 +709,16 @@ class SegmentReader:
             data = self._readers.fetch(fd, at + start, stop - start)
             bad = segments.damaged_block(self._blocks.table, first, memoryview(data))
         else:
-            try:
-                bad = self._readers.offload.call(_first_damaged, fd, at, start, stop, self._blocks.table)
-            except OSError as error:
-                raise segments.store_error(error, "reading a segment") from error
+            bad = self._first_damaged(fd, start, stop, self._readers.take_memory(_VERIFIED_AT_ONCE))
         if bad is not None:
             raise self._corrupt(bad)
+
+    def _first_damaged(self, fd: int, start: int, stop: int, room: memoryview) -> int | None:
+        at = self._place.offset + PAGE
+        try:
+            return self._readers.offload.call(_first_damaged, fd, at, range(start, stop), self._blocks.table, room)
+        except OSError as error:
+            raise segments.store_error(error, "reading a segment") from error
 
     def _check_range(self, offset: int, length: int) -> SegmentFile:
         if self._file is None:
@@ -749,18 +763,18 @@ def _block_bits(offset: int, length: int) -> int:
     return (1 << (offset + length - 1) // BLOCK_BYTES + 1) - (1 << offset // BLOCK_BYTES)
 
 
-def _first_damaged(fd: int, at: int, start: int, stop: int, table: bytes) -> int | None:
-    """The first damaged block in payload bytes [start, stop), or None. Raises OSError. Runs in a native thread."""
-    buffer = memoryview(mmap(-1, min(_VERIFIED_AT_ONCE, stop - start), MAP_PRIVATE | MAP_ANONYMOUS))
-    while start < stop:
-        size = min(len(buffer), stop - start)
-        data = buffer[:size]
-        got = os.preadv(fd, [data], at + start)
-        bad = start // BLOCK_BYTES + got // BLOCK_BYTES if got < size else None
-        bad = segments.damaged_block(table, start // BLOCK_BYTES, data) if bad is None else bad
-        if bad is not None:
+def _first_damaged(fd: int, at: int, wanted: range, table: bytes, room: memoryview) -> int | None:
+    """The first damaged block among the `wanted` bytes of the payload at `at`, or None. Runs in a native thread.
+
+    The bytes are left in `room` if it is large enough. Otherwise it has _VERIFIED_AT_ONCE bytes. Raises OSError.
+    """
+    for start in wanted[::_VERIFIED_AT_ONCE]:
+        data = room[(start - wanted.start) % len(room) :][: min(_VERIFIED_AT_ONCE, wanted.stop - start)]
+        count = os.preadv(fd, [data], at + start)
+        if count < len(data):
+            return (start + count) // BLOCK_BYTES
+        if (bad := segments.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
             return bad
-        start += size
     return None
 
 

@@ -11,14 +11,13 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeVar
 
 import gevent
 from gevent.event import AsyncResult
 
 from app.core import limits
 from app.core.errors import Corrupt, Missing, StoreError, Unavailable
-from app.core.limits import BLOCK_BYTES, SLICE_BYTES
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, fragment_id
 from app.core.placement.group_assignment import handoffs
@@ -36,10 +35,10 @@ from app.services.placement.fragments import (
     home_devices,
     home_of,
     member_devices,
-    result_or_error,
     uncompressed_fragment_bytes,
 )
 from app.services.placement.read_times import ReadTimes
+from app.services.placement.readahead import Readahead
 
 _COPY_CALLS_MAX: Final = 4  # ranges of one chunk that are read ahead together
 _CODED_CALLS_MAX: Final = 2
@@ -295,9 +294,13 @@ class ClusterChunkReader:
             self._find_stored_length()
         if self._chunk is not None:
             return memoryview(self._chunk)[offset : offset + length]
-        return self._read_stored(offset, length)
+        return self._join(self._read_stored(offset, length))
 
-    def _read_stored(self, offset: int, length: int) -> memoryview:
+    def _join(self, pieces: Sequence[memoryview]) -> memoryview:
+        (whole,) = pieces
+        return whole
+
+    def _read_stored(self, offset: int, length: int) -> Sequence[memoryview]:
         """A range of the chunk as it is stored."""
         return self._ahead.read(offset, length, self.length)
 
@@ -338,7 +341,7 @@ class ClusterChunkReader:
         if sources.stored_length > self._clear_bytes:
             raise Corrupt(f"blob {sources.blob_id.hex()} is longer than its chunk of {self.length} bytes")
         if sources.stored_length < self._clear_bytes:
-            frame = self._fetch(0, sources.stored_length * (sources.profile.data if self._codec else 1))
+            frame = self._join(self._fetch(0, sources.stored_length * (sources.profile.data if self._codec else 1)))
             deps = sources.deps
             self._chunk = deps.offload.call(deps.compressor.decompress, frame, self.length)
 
@@ -360,8 +363,8 @@ class ClusterChunkReader:
         sources, belonging = self._sources, self._home_places()
         return (place for place in sources.search_all_devices() if place not in belonging or place in sources.failures)
 
-    def _fetch(self, start: int, end: int) -> memoryview:
-        """Bytes [start, end) of the stored chunk; never an empty range."""
+    def _fetch(self, start: int, end: int) -> Sequence[memoryview]:
+        """Bytes [start, end) of the stored chunk, one piece for each fragment; never an empty range."""
         raise NotImplementedError
 
 
@@ -393,7 +396,7 @@ class CopyReader(ClusterChunkReader):
             self._expected = (offset, offset + length)
         return super().span(offset, length)
 
-    def _read_stored(self, offset: int, length: int) -> memoryview:
+    def _read_stored(self, offset: int, length: int) -> Sequence[memoryview]:
         """The devices of other nodes send what is expected while it is read, so nothing needs to be read ahead."""
         end = offset + length
         return self._fetch(offset, end) if self._is_expected(offset, end) else super()._read_stored(offset, length)
@@ -401,7 +404,7 @@ class CopyReader(ClusterChunkReader):
     def _is_expected(self, start: int, end: int) -> bool:
         return self._expected[0] <= start and end <= self._expected[1]
 
-    def _fetch(self, start: int, end: int) -> memoryview:
+    def _fetch(self, start: int, end: int) -> Sequence[memoryview]:
         sources = self._sources
         until = self._expected[1] if self._is_expected(start, end) else end
         at_home, elsewhere = (
@@ -412,7 +415,7 @@ class CopyReader(ClusterChunkReader):
         if not found:
             raise sources.too_few_error(0)
         self._best, data = next(iter(found.items()))
-        return data
+        return [data]
 
     def _home_places(self) -> list[FragmentPlace]:
         """The copy that was read last comes first."""
@@ -486,7 +489,7 @@ class ErasureCodedReader(ClusterChunkReader):
             self._memory.end()
         super().close()
 
-    def _read_stored(self, offset: int, length: int) -> memoryview:
+    def _read_stored(self, offset: int, length: int) -> Sequence[memoryview]:
         """While all data fragments are within reach, they are fetched one after the other. Otherwise the whole chunk is
         fetched at once: what a lost fragment is computed from is then read only once."""
         if length == self.length:
@@ -500,7 +503,7 @@ class ErasureCodedReader(ClusterChunkReader):
             sources.is_prompt(home_of(sources.homes, index)) for index in range(sources.profile.data)
         )
 
-    def _fetch(self, start: int, end: int) -> memoryview:
+    def _fetch(self, start: int, end: int) -> Sequence[memoryview]:
         sources = self._sources
         parts = _fragment_ranges(start, end, sources.stored_length)
         have: dict[FragmentRange, memoryview] = {}
@@ -516,14 +519,16 @@ class ErasureCodedReader(ClusterChunkReader):
         for part, read in lost:
             if not _has_arrived(read, part, have):
                 have[part] = self._reconstruct_range(part, have, read)
-        views = [have[part] for part in parts]
-        if len(views) == 1:
-            return views[0]
-        whole = self._memory.take(end - start)
+        return [have[part] for part in parts]
+
+    def _join(self, pieces: Sequence[memoryview]) -> memoryview:
+        if len(pieces) == 1:
+            return pieces[0]
+        whole = self._memory.take(sum(map(len, pieces)))
         at = 0
-        for view in views:
-            whole[at : at + len(view)] = view
-            at += len(view)
+        for piece in pieces:
+            whole[at : at + len(piece)] = piece
+            at += len(piece)
         return whole
 
     def _enough_are_prompt(self) -> bool:
@@ -631,96 +636,3 @@ def _has_arrived(
     if isinstance(answer, memoryview):
         have[part] = answer
     return isinstance(answer, memoryview)
-
-
-Fetch = Callable[[int, int], memoryview]
-_Fetching: TypeAlias = "AsyncResult[memoryview | StoreError]"
-
-
-class _Window:
-    """Bytes [start, end) being fetched. They count against the budget until the window is dropped and its fetch
-    ended."""
-
-    __slots__ = ("end", "fetching", "start")
-
-    def __init__(self, start: int, end: int, fetching: _Fetching) -> None:
-        self.start = start
-        self.end = end
-        self.fetching = fetching
-
-
-class Readahead:
-    """Fetches what a reader announced it will read, or what follows when it reads sequentially.
-
-    `step`: bytes fetched by one call; `calls_max` are made at a time. Errors of a fetch are raised by the `read` that
-    needs its bytes."""
-
-    def __init__(self, fetch: Fetch, budget: MemoryBudget, step: int, calls_max: int) -> None:
-        self._fetch = fetch
-        self._budget = budget
-        self._calls_max = calls_max
-        self._windows: list[_Window] = []
-        self._next = -1  # where a sequential reader reads next
-        self._expected = (0, 0)
-        self._wanted = (0, 0, 0)  # start, end and size of the windows to be opened
-        self.step = step
-
-    def expect(self, start: int, end: int) -> None:
-        """Announce that bytes [start, end) will be read in order."""
-        self._expected = (start, end)
-
-    def read(self, offset: int, length: int, limit: int) -> memoryview:
-        """Bytes [offset, offset + length). For a sequential reader the bytes up to `limit` are fetched ahead."""
-        end = offset + length
-        window = self._window(offset, end)
-        if window is None:
-            self.close()
-            if self._expected[0] <= offset and end < self._expected[1]:
-                self._want(offset, self._expected[1], length)
-            elif offset == self._next and length >= BLOCK_BYTES:
-                self._want(offset, limit, length)
-            window = self._window(offset, end)
-        self._next = end
-        if window is None:
-            return self._fetch(offset, end)
-        data = window.fetching.get()
-        if isinstance(data, StoreError):
-            self._drop(window)
-            raise data
-        view: memoryview = data[offset - window.start : end - window.start]
-        if end == window.end:
-            self._drop(window)
-            self._open()
-        return view
-
-    def close(self) -> None:
-        """Drop everything that was read ahead."""
-        self._wanted = (0, 0, 0)
-        for window in list(self._windows):
-            self._drop(window)
-
-    def _window(self, start: int, end: int) -> _Window | None:
-        return next((each for each in self._windows if each.start <= start and end <= each.end), None)
-
-    def _want(self, start: int, end: int, length: int) -> None:
-        """Fetch [start, end) in windows. Their size is a multiple of `length`, so that each further read of that length
-        lies within one window."""
-        self._wanted = (start, end, max(length, self.step // SLICE_BYTES * length))
-        self._open()
-
-    def _open(self) -> None:
-        """Start fetching the next windows."""
-        start, limit, size = self._wanted
-        while start < limit and len(self._windows) < self._calls_max:
-            end = min(start + size, limit)
-            if not self._budget.try_take(end - start):
-                break
-            fetching: _Fetching = run_beside(result_or_error, partial(self._fetch, start, end))
-            self._windows.append(_Window(start, end, fetching))
-            start = end
-        self._wanted = (start, limit, size)
-
-    def _drop(self, window: _Window) -> None:
-        self._windows.remove(window)
-        size = window.end - window.start
-        window.fetching.rawlink(lambda _: self._budget.give(size))
