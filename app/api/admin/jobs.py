@@ -34,6 +34,7 @@ _WAIT_SECONDS_MAX: Final = 30
 _OPTIONS: Final = {
     **dict.fromkeys(("target_bucket", "base", "to", "overwrite", "defaults"), (COPY, MOVE)),
     **dict.fromkeys(("tags", "remove_tags"), (TAG,)),
+    "restorable": (DELETE,),
     "filter": (DELETE, COPY, MOVE, TAG),
 }
 """The operations that have each option."""
@@ -47,6 +48,7 @@ class NewJobShape(Shape):
     For copy and move: `to` replaces `base` at the start of each key, in `target_bucket` (default: the same bucket).
     `overwrite`: replace existing objects. `defaults`: use the encryption, storage class, ACL and lock of the target
     bucket instead of the source's. For tag: `tags` are set, `remove_tags` are removed, and other tags remain.
+    For delete: `restorable` skips each key whose deletion would be permanent, because versioning is not enabled.
     """
 
     operation: Literal["delete", "delete-versions", "undelete", "copy", "move", "tag"]
@@ -62,6 +64,7 @@ class NewJobShape(Shape):
     tags: dict[str, str] = Field({}, max_length=50)
     remove_tags: list[str] = Field([], max_length=50)
     filter: FilterShape | None = None
+    restorable: bool = False
 
 
 class BucketRestoreShape(Shape):

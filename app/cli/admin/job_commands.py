@@ -16,6 +16,7 @@ JOB_ARGUMENTS: Final[Mapping[str, str]] = {
     "object": "key of an object; can be repeated",
     "all": "every object of the bucket",
     "all_versions": "permanently delete all versions and delete markers, instead of only the current objects",
+    "restorable": "skip each key whose deletion would be permanent, because versioning is not enabled",
     "keys_per_s": "maximum keys per second (default: no limit)",
     "detach": "print the job's ID and return, instead of waiting for the job",
     "to_bucket": "bucket of the new objects (default: the same bucket)",
@@ -168,7 +169,8 @@ def _starting(text: str, content: Callable[[Arguments], RequestBody], *options: 
 
 
 def _deletion(given: Arguments) -> RequestBody:
-    return {"operation": "delete-versions"} if given.get("all_versions") else {}
+    operation = {"operation": "delete-versions"} if given.get("all_versions") else {}
+    return {**operation, **given_fields("restorable")(given)}
 
 
 _TRANSFERRING: Final = ("to_bucket", "to_prefix", "overwrite!", "defaults!", *_FILTERING)
@@ -177,7 +179,9 @@ _RESTORE: Final = "/v1/buckets/{bucket}/restore"
 _ONE: Final[Mapping[str, Any]] = {"names": ("job",), "check": _require_job}
 
 JOB_COMMANDS: Final[Mapping[str, AdminCommand]] = {
-    "delete": _starting("delete many objects", _new_job("delete", _deletion), "all_versions!", *_FILTERING),
+    "delete": _starting(
+        "delete many objects", _new_job("delete", _deletion), "all_versions!", "restorable!", *_FILTERING
+    ),
     "undelete": _starting("remove the delete markers that hide objects", _new_job("undelete", given_fields())),
     "copy": _starting("copy many objects", _new_job("copy", _destination), *_TRANSFERRING),
     "move": _starting("move many objects", _new_job("move", _destination), *_TRANSFERRING),

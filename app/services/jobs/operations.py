@@ -6,7 +6,8 @@ therefore idempotent, and none deletes or changes an object that was written aft
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Final, NamedTuple, Protocol
+from functools import partial
+from typing import Final, NamedTuple, NoReturn, Protocol
 
 from app.core import limits
 from app.core.errors import Missing, Outdated, S3Error
@@ -64,7 +65,8 @@ class Deletion:
     def apply(self, call: RequestContext, item: Item) -> str:
         place = None if item.version is None else version_ref_of(item.version)
         target = ObjectRef(self._job.request.bucket, item.key, place)
-        is_deleted = delete_if_present(call, self._deleter, target, lambda found: self._check(call, found))
+        check = partial(self._check, call)
+        is_deleted = delete_if_present(call, self._deleter, target, check, restorable=self._job.request.restorable)
         return DELETED if is_deleted else ABSENT
 
     def _check(self, call: RequestContext, found: Version | None) -> None:
@@ -74,9 +76,15 @@ class Deletion:
         require_older(found, self._job, call.now_ms)
 
 
-def delete_if_present(call: RequestContext, deleter: ObjectDeleter, target: ObjectRef, check: VersionCheck) -> bool:
+def _refuse_removal(_: Version | None) -> NoReturn:
+    raise KeySkipped("Versioning is not enabled, so the deletion would be permanent.")
+
+
+def delete_if_present(
+    call: RequestContext, deleter: ObjectDeleter, target: ObjectRef, check: VersionCheck, *, restorable: bool = False
+) -> bool:
     """As DeleteObject, but an absent object gets no further delete marker. `check` never gets None. Returns whether
-    the object existed."""
+    the object existed. `restorable`: raise KeySkipped instead of removing a version permanently."""
 
     def check_present(found: Version | None) -> None:
         if found is None:
@@ -84,7 +92,9 @@ def delete_if_present(call: RequestContext, deleter: ObjectDeleter, target: Obje
         check(found)
 
     try:
-        deleter.delete(call, DeleteRequest(target, check_present))
+        deleter.delete(
+            call, DeleteRequest(target, check_present, refuse_removal=_refuse_removal if restorable else None)
+        )
     except AlreadyDone:
         return False
     return True

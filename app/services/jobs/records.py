@@ -82,6 +82,7 @@ class Submitter:
 class JobRequest:
     """What a job does. It acts on `keys` and on every key that begins with one of `prefixes`.
 
+    Deletions: `restorable` skips each key whose deletion would remove a version permanently.
     Copies: `to` replaces `base` at the start of each key. `overwrite`: existing objects are replaced. `defaults`:
     encryption, storage class, ACL and lock are those of `target_bucket` instead of the source's.
     Restores: from `snapshot`, or else to the time `at_ms`. `delete_newer`: keys that did not exist then are deleted.
@@ -105,6 +106,7 @@ class JobRequest:
     delete_newer: bool = False
     dry_run: bool = False
     filter: Mapping[str, Any] = field(default_factory=dict)
+    restorable: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ multipart uploads in multipart.py.
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from time import perf_counter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from gevent.pool import Pool
 
@@ -558,11 +558,12 @@ DELETES_AT_ONCE = 64  # concurrent deletions of one DeleteObjects; they share gr
 
 class DeleteRequest(NamedTuple):
     """`check`: the precondition. `bypass`: the request has x-amz-bypass-governance-retention; the permission is
-    checked here."""
+    checked here. `refuse_removal`: called, and must raise, if a deletion by key would remove a version permanently."""
 
     target: ObjectRef
     check: VersionCheck | None = None
     bypass: bool = False
+    refuse_removal: Callable[[Version | None], NoReturn] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -606,7 +607,7 @@ class ObjectDeleter:
             target.key,
             self._marker(call, bucket, target.key),
             _combined_check(authorization, request.check),
-            replacing_check(call, bucket),
+            request.refuse_removal or replacing_check(call, bucket),
             event_tasks(call, bucket, DELETED_BY_KEY),
         )
         return DeleteResult(target, done.removed, done.marker)

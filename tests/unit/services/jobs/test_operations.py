@@ -1,9 +1,12 @@
 """Jobs that delete, undelete, tag, copy and move selected keys and prefixes."""
 
+from dataclasses import replace
+
 import pytest
 
 from app.core.cluster import Limits
 from app.core.errors import CommandRefused, Unavailable
+from app.core.model import Versioning
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import MIB, noise
 from tests.support.job_server import SSE_C, SSE_KMS
@@ -78,6 +81,20 @@ def test_objects_of_a_versioned_bucket_are_deleted_undeleted_and_erased(zapfs):
     )
     assert zapfs.run("delete-versions").counts == {"deleted": 11}
     assert zapfs.store.bucket_usage(zapfs.bucket().bucket_id).objects == 0
+
+
+def test_a_restorable_deletion_keeps_what_it_would_remove_permanently(zapfs):
+    def suspend():
+        zapfs.store.bucket_amend(zapfs.bucket().bucket_id, lambda old: replace(old, versioning=Versioning.SUSPENDED))
+
+    before = zapfs.fill("null-version")
+    assert zapfs.run("delete", restorable=True).counts == {"skipped": 1}
+    zapfs.enable_versioning()
+    zapfs.before("delete_current", 1, suspend)
+    status = zapfs.run("delete", restorable=True)
+    assert (status.counts, zapfs.contents()) == ({"skipped": 1}, before)
+    zapfs.enable_versioning()
+    assert zapfs.run("delete", restorable=True).counts == {"deleted": 1}
 
 
 def test_tags_are_merged_within_the_limit(zapfs):

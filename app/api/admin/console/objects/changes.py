@@ -22,7 +22,7 @@ def ask_before_deleting(visit: Visit, bucket: str, error: str = "") -> Any:
     selection = _chosen(bucket)
     too_many = selection.nested and len(selection.keys) > _SCATTERED_KEYS_MAX
     found = None if too_many else _sum(selection._replace(folders=()).pages(visit))
-    state = versioning(visit, bucket)
+    state = versioning(visit, bucket, denied="Unknown")
     return _confirmation(visit, "objects/delete.html", selection, found=found, versioning=state, error=error)
 
 
@@ -82,9 +82,11 @@ def tag(visit: Visit, bucket: str) -> Any:
 def delete(visit: Visit, bucket: str) -> Any:
     """Delete the selection; with `erase` in the form, all versions of it. `restorable`: the page promised that
     versioning keeps the objects."""
-    if "restorable" in request.form and "erase" not in request.form and versioning(visit, bucket) != "Enabled":
+    if "erase" in request.form:
+        return _run(visit, _chosen(bucket), "erase")
+    if "restorable" in request.form and versioning(visit, bucket) != "Enabled":
         return ask_before_deleting(visit, bucket, say("objects.deleting.versioning_changed"))
-    return _run(visit, _chosen(bucket), "erase" if "erase" in request.form else "delete")
+    return _run(visit, _chosen(bucket), "delete", restorable="restorable" in request.form)
 
 
 def undelete(visit: Visit, bucket: str) -> Any:

@@ -149,13 +149,13 @@ def list_address(
     return f"/console/buckets/{bucket}" + (f"?{text}" if text else "")
 
 
-def versioning(visit: Visit, bucket: str) -> str:
-    """Enabled, Suspended, or "" for a bucket that never had it, and for people who may not know."""
+def versioning(visit: Visit, bucket: str, denied: str = "") -> str:
+    """Enabled, Suspended, or "" for a bucket that never had it. `denied` for a user who may not read it."""
     try:
         answer = visit.send_to_s3("GET", target_of(bucket, "", "versioning"))
     except ApiError as error:
         if error.status == 403:
-            return ""
+            return denied
         raise
     try:
         return xml_of(answer.read()).findtext("Status") or ""
