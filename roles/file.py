@@ -20,7 +20,7 @@ from app.runtime.telemetry import metrics
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess, now_ms
-from roles.storage import stores
+from roles.storage import local_devices
 from roles.storage.node_credentials import signing_key, tls_context
 
 
@@ -29,7 +29,9 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     settings = config.settings
     opened: dict[str, IsolatedDevice] = {}
-    state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(stores.open_devices(running, cluster_id)))
+    state = _ClusterStateWaiter(
+        running, lambda cluster_id: opened.update(local_devices.open_devices(running, cluster_id))
+    )
     state.step()
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
     gevent.wait([device.checked for device in opened.values()], limits.BLOB_STALL_SECONDS_MAX)
@@ -37,7 +39,7 @@ def build(config: InheritedConfig) -> Application:
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)
     buffers = BufferPool(limits.HOST_BUFFER_BYTES, spill_directory=aside)
-    handlers = BlobHandlers(opened, stores.repair_queue(settings), buffers, running.offload, state.is_out)
+    handlers = BlobHandlers(opened, local_devices.repair_queue(settings), buffers, running.offload, state.is_out)
     application = BlobApplication(
         handlers.handlers(),
         PeerAuthentication(

@@ -19,7 +19,7 @@ from roles.admin import node_metrics
 from roles.control.cluster_client import follow_managers
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, new_id, now_ms
-from roles.storage import cluster_stores, stores
+from roles.storage import cluster_stores, local_devices
 from roles.storage.node_devices import NodeDevices, is_up
 
 _THREADS: Final = 4
@@ -63,7 +63,7 @@ class FileHost:
         if not cluster_id:
             return
         if not self._healing:
-            self._opened.update(stores.open_devices(self._running, cluster_id))
+            self._opened.update(local_devices.open_devices(self._running, cluster_id))
             self._start_healing()
         up = {device_id for device_id, one in self._opened.items() if is_up(one)}
         known = self._placement().nodes.get(self._settings.node_id)
@@ -93,7 +93,7 @@ class FileHost:
             health=cluster.health,
             is_placement_confirmed=cluster.is_current,
             submit=cluster.submit,
-            repair_queue=stores.repair_queue(self._settings),
+            repair_queue=local_devices.repair_queue(self._settings),
         )
         self.devices.start_healing(deps, hosts.device)
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat).run_now()

@@ -33,7 +33,7 @@ from roles.node import server_places
 from roles.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
 from roles.node.process import CLOCK_AND_IDS
 from roles.node.server_places import Survey
-from roles.storage import cluster_stores, server_disks, stores
+from roles.storage import cluster_stores, local_devices, server_disks, stores
 from roles.storage.disk_preparation import recover_storage
 from roles.storage.node_credentials import node_identity
 from roles.storage.server_disks import ServerDisks, uses_disks
@@ -121,7 +121,9 @@ def _open_cluster_chunks(settings: Settings, offload: ThreadPool) -> ClusterChun
     state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
     identity = node_identity(settings, lambda host: print_error(f"warning: {host} does not offer TLS; using plaintext"))
     hosts = DeviceDirectory(lambda: state.placement, identity, offload)
-    return cluster_stores.open_chunk_store(hosts, lambda: state.placement, stores.repair_queue(settings), offload)
+    return cluster_stores.open_chunk_store(
+        hosts, lambda: state.placement, local_devices.repair_queue(settings), offload
+    )
 
 
 def _print_report(report: CheckReport) -> int:

@@ -54,7 +54,7 @@ from roles.control import credentials
 from roles.node import data_dir
 from roles.node.data_dir import RESTORING, CannotStart, DataDir
 from roles.node.process import CLOCK_AND_IDS, new_id, now_ms
-from roles.storage import stores
+from roles.storage import local_devices
 from roles.storage.disk_preparation import prepare_storage
 
 _PLAN = "plan.json"
@@ -208,7 +208,7 @@ def _prepare_server(
         (work / "cluster").replace(directory.cluster)
         sync_directory(directory.root)
     prepare_storage(settings, CLOCK_AND_IDS, request.say)
-    for device in stores.host_devices(settings):
+    for device in local_devices.host_devices(settings):
         if read_marker(device) is None:
             raise CannotStart(f"{device.root} has lost the data of the interrupted restore: mount its disk")
     _restore_profiles(settings, original.placement, request.say)

@@ -17,7 +17,7 @@ from app.services.cluster.disks import DiskChanges
 from app.services.context import ClockAndIds
 from roles.control.credentials import command_submitter
 from roles.node.data_dir import DataDir
-from roles.storage import disk_paths, stores
+from roles.storage import disk_paths, local_devices, stores
 from roles.storage.server_disks import ServerDisks, uses_disks
 
 PrintLine = Callable[[str], object]
@@ -69,7 +69,7 @@ def recover_storage(settings: Settings) -> None:
         recover(stores.server_device(settings))
     for path in ServerDisks(settings, Placement).known():
         with suppress(OSError, StoreError):  # the check tells what is missing
-            recover(stores.disk_files(settings, path))
+            recover(local_devices.disk_files(settings, path))
 
 
 def _prepare_known(disks: ServerDisks, cluster_id: str, warn: PrintLine) -> tuple[dict[str, PreparedDisk], list[str]]:

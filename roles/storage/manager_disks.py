@@ -50,7 +50,7 @@ from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.node import server_places
 from roles.node.data_dir import DataDir
 from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
-from roles.storage import redundancy_file, stores
+from roles.storage import local_devices, redundancy_file
 from roles.storage.database_status import metadata_copies
 from roles.storage.node_devices import NodeDevices
 from roles.storage.server_disks import ServerDisks, ServerStorage
@@ -101,7 +101,7 @@ def start(
             health=own.health,
             is_placement_confirmed=lambda: True,
             submit=cluster.submit,
-            repair_queue=stores.repair_queue(running.config.settings),
+            repair_queue=local_devices.repair_queue(running.config.settings),
         ),
         disks.device,
     )

@@ -27,7 +27,7 @@ from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
-from roles.storage import disk_paths, stores
+from roles.storage import disk_paths, local_devices, stores
 from roles.storage.known_devices import REMOVED, KnownDevices, follow_moved, relocated
 
 _GONE: Final = DeviceHealth(DEVICE_DOWN, 0, "its path is not in use")
@@ -144,7 +144,7 @@ class ServerDisks:
         return _GONE if device is None else device.health()
 
     def _files(self, path: str) -> DeviceFiles:
-        return stores.disk_files(self._settings, path)
+        return local_devices.disk_files(self._settings, path)
 
     # --- devices
 
@@ -234,7 +234,7 @@ def open_chunks(
             device=disks.device,
             codec=codecs.codec_for,
             compressor=Zstd(),
-            repair_queue=stores.repair_queue(settings),
+            repair_queue=local_devices.repair_queue(settings),
             offload=offload,
             now_s=time.monotonic,
             is_local=lambda _: True,

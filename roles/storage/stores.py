@@ -1,24 +1,15 @@
-"""Opens the metadata database and the devices of this machine."""
+"""Opens the metadata database and the device in the data directory."""
 
-import time
-from collections.abc import Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 from app.adapters.metadata import sqlite
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.store import SqliteStore, SqlStore
-from app.adapters.storage import recovery
-from app.adapters.storage.device import IsolatedDevice
-from app.adapters.storage.repair_queue import FileRepairQueue
 from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.config.settings import Settings
-from app.core import limits
-from app.core.errors import Conflict, StoreError, Unavailable
 from app.core.placement.cluster_map import ZSTD
 from app.ports.storage import Compressor
 from app.runtime.tasks import ThreadPool
@@ -26,24 +17,11 @@ from app.services.placement.compressed_disk import CompressedDisk, IndexedChunks
 from migrations import run
 from migrations.run import migrate_sqlite
 from roles.node.data_dir import DataDir
-from roles.node.process import WorkerProcess
-from roles.storage.known_devices import KnownDevices, follow_moved, relocated
 
 
 def server_device(settings: Settings) -> DeviceFiles:
     """The device of `zapfs server`."""
     return DeviceFiles(DataDir(settings.data_dir).device, reserve_bytes=settings.disk_reserve_bytes)
-
-
-def disk_files(settings: Settings, path: str) -> DeviceFiles:
-    """A device on a disk of its own."""
-    locks = DataDir(settings.data_dir).run.resolve() / "indexes"
-    return DeviceFiles(Path(path), reserve_bytes=settings.disk_reserve_bytes, locks=locks)
-
-
-def host_devices(settings: Settings) -> list[DeviceFiles]:
-    """The devices of a file host, in the order of the setting."""
-    return [disk_files(settings, path) for path in settings.devices]
 
 
 def migrate_metadata(settings: Settings) -> None:
@@ -104,77 +82,3 @@ def _compressor() -> Compressor:
     from app.adapters.storage.codecs import Zstd  # most servers do not need it
 
     return Zstd()
-
-
-# --- devices of a file host: prepared once before its processes start, then opened in each
-
-
-@dataclass(frozen=True, slots=True)
-class PreparedDevices:
-    """`known`: device id by path. `down`: a line for each device that could not be prepared."""
-
-    known: Mapping[str, str]
-    down: tuple[str, ...]
-
-
-def prepare_devices(settings: Settings, cluster_id: str = "") -> PreparedDevices:
-    """Recover and mark every device before any process opens one. `cluster_id`: "" while this node knows none.
-
-    A device that this host used before and that cannot be prepared is left out, and the others serve. Raises Conflict
-    for a device of another cluster, and any error of a new device; neither changes stored data.
-    """
-    stored = KnownDevices(DataDir(settings.data_dir).root)
-    known = stored.read()
-    known = relocated(known, {str(device.root): _device_id(device) for device in host_devices(settings)})
-    down = []
-    prepared: dict[str, Path] = {}
-    for device in host_devices(settings):
-        try:
-            if recovery.check_marker(device, cluster_id) is None and str(device.root) in known:
-                raise Unavailable(f"{device.root} is empty: device {known[str(device.root)]} is not mounted there")
-            device_id = recovery.prepare_device(device, cluster_id, settings.node_id).device_id
-            if device_id in prepared:
-                raise Conflict(f"{prepared[device_id]} and {device.root} are the same device")
-            prepared[device_id], known[str(device.root)] = device.root, device_id
-        except Conflict:
-            raise
-        except (OSError, StoreError) as error:
-            if str(device.root) not in known:
-                raise
-            down.append(str(error))
-    stored.write(known)
-    paths = [str(device.root) for device in host_devices(settings)]
-    return PreparedDevices({path: known[path] for path in paths}, tuple(down))
-
-
-def _device_id(device: DeviceFiles) -> str:
-    """The id in a device's marker; "" when there is none or it cannot be read."""
-    try:
-        marker = recovery.read_marker(device)
-    except (OSError, StoreError):
-        return ""
-    return "" if marker is None else marker.device_id
-
-
-def open_devices(running: WorkerProcess, cluster_id: str) -> dict[str, IsolatedDevice]:
-    """The prepared devices by id. Each is opened in the background as soon as possible, and checked regularly."""
-    settings = running.config.settings
-    known = KnownDevices(DataDir(settings.data_dir).root).read()
-    opened: dict[str, IsolatedDevice] = {}
-    for device in host_devices(settings):
-        found = None if str(device.root) in known else recovery.read_marker(device)
-        device_id = known.get(str(device.root), "" if found is None else found.device_id)
-        if not device_id:
-            running.log.write("error", f"device {device.root} was never prepared")
-            continue
-        guarded = IsolatedDevice(device_id, device, (cluster_id, settings.node_id), time.monotonic)
-        running.run_every(f"device {device_id}", limits.DEVICE_LOOK_SECONDS, guarded.check_health).run_now()
-        running.at_end(guarded.close)
-        opened[device_id] = guarded
-    running.run_every("moved devices", limits.DEVICE_LOOK_SECONDS, lambda: follow_moved(opened.values()))
-    return opened
-
-
-def repair_queue(settings: Settings) -> FileRepairQueue:
-    """The repair queue of this node: its workers add to it, its agent process repairs from it."""
-    return FileRepairQueue(DataDir(settings.data_dir).root / "suspects")

@@ -22,7 +22,7 @@ from app.core.errors import StoreError
 from roles.node import data_dir, inherited_config
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
-from roles.storage import stores
+from roles.storage import local_devices
 from roles.storage.node_credentials import node_identity
 from tests.support.server import ROOT, ServerFailed, clean_environment, pids_of_group
 from tests.support.waiting import wait_until
@@ -60,7 +60,7 @@ class BlobHost:
         data_dir.create_directories(directory)
         directory.cluster.mkdir(exist_ok=True)
         state_file.store(directory.cluster / STATE_FILE, ClusterState(cluster_id=CLUSTER))
-        prepared = stores.prepare_devices(self.settings, CLUSTER)
+        prepared = local_devices.prepare_devices(self.settings, CLUSTER)
         self.device_ids = tuple(prepared.known[str(root)] for root in self.roots)
         with socket.create_server(("127.0.0.1", self.port), backlog=64) as listener:
             self.port = listener.getsockname()[1]

@@ -33,7 +33,7 @@ from roles.jobs.notification_targets import check_targets
 from roles.node import data_dir, inherited_config, server_address, tls
 from roles.node.data_dir import CannotStart, DataDir, InvalidSetting
 from roles.node.inherited_config import InheritedConfig
-from roles.storage import stores
+from roles.storage import local_devices, stores
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ def _prepare_host(settings: Settings) -> None:
         )
     if settings.node_tls != TLS_OFF and settings.worker_class != "lean":
         raise InvalidSetting("node_tls requires worker_class = lean on a file host: remove the setting worker_class")
-    for line in stores.prepare_devices(settings, _cluster_id(settings)).down:
+    for line in local_devices.prepare_devices(settings, _cluster_id(settings)).down:
         print_error(f"starting without a device: {line}")
     disk_checks.warn_about_disks(map(Path, settings.devices), settings.disk_reserve_bytes)
 
