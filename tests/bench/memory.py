@@ -4,11 +4,12 @@
 
 With `--commit ""` only this tree is measured. The clusters run one after the other, so they share no pages. Memory is
 read at the end of each kind of request, and the reading with the highest total is reported. PSS divides a shared page
-among the processes that map it, so it can be added up. Nodes on separate machines share nothing: the second table counts
-the pages of programs and libraries once for each node.
+among the processes that map it, so it can be added up. Nodes on separate machines share nothing: the second table
+counts the pages of programs and libraries once for each node.
 """
 
 import argparse
+import compileall
 import os
 import re
 import tempfile
@@ -34,7 +35,7 @@ from tests.bench.client import MIB
 from tests.bench.crew import Shot, measure
 from tests.bench.machine import processor
 from tests.chaos.upgrade.releases import unpack
-from tests.support.server import ZAPFS, parents_of, pids_of_group
+from tests.support.server import ROOT, ZAPFS, parents_of, pids_of_group
 from tests.support.waiting import wait_until
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
@@ -45,6 +46,7 @@ SIZES = (4096, 100 * 1024)
 CONNECTIONS = 32
 OBJECTS = 64
 DATABASE = "MariaDB"
+TOTAL = "**ZapFS**"
 NODES = {MANAGER: "manager", GATEWAY: "gateway", FILE_HOST: "file host"}
 _PROFILE_SECONDS = 3.0  # until every process has read the new profile
 _MAPPING = re.compile(r"^\w+-\w+ \S+ (\w+) \S+ (\d+).*\n((?:[A-Z].*\n)+)", re.MULTILINE)
@@ -101,7 +103,7 @@ def _kind_of(pid: int, is_front: bool) -> str:
     title = Path(f"/proc/{pid}/cmdline").read_text()
     if is_front:
         return "front process"
-    if "manager-core" in title:
+    if re.search("manager[-_]core", title):
         return "core"
     owner = "agent" if "-keeper" in title else "admin" if "-admin" in title else ""
     part = "gunicorn master" if "master" in title else "worker" if "worker" in title else "other"
@@ -159,13 +161,12 @@ def under_load(cluster: LocalCluster, seconds: float) -> list[Process]:
 def by_kind(processes: Sequence[Process]) -> dict[str, tuple[int, ...]]:
     """Row name -> number of processes, and their PSS, RSS and private bytes."""
     rows = defaultdict(list)
-    for one in sorted(processes, key=lambda one: (one.role, one.kind)):
+    for one in processes:
         rows[DATABASE if one.role == DATABASE else f"{one.role}: {one.kind}"].append(one.usage)
-    database = {DATABASE: rows.pop(DATABASE)} if DATABASE in rows else {}
-    rows["**ZapFS**"] = [one.usage for one in processes if one.role != DATABASE]
+    rows[TOTAL] = [one.usage for one in processes if one.role != DATABASE]
     return {
         name: (len(all_), sum(u.pss for u in all_), sum(u.rss for u in all_), sum(u.private for u in all_))
-        for name, all_ in (rows | database).items()
+        for name, all_ in rows.items()
     }
 
 
@@ -186,15 +187,15 @@ def _of_nodes(nodes: Sequence[Sequence[Usage]]) -> tuple[int, int]:
 
 def tables(now: Sequence[Process], before: Sequence[Process]) -> Iterator[str]:
     """Markdown lines, in MiB. `before` is empty without a baseline."""
-    yield "| MiB | processes | PSS | RSS | private | baseline processes | PSS | RSS | private | PSS relative to baseline |"
+    yield "| MiB | processes | PSS | RSS | private | baseline processes | PSS | RSS | private | relative PSS |"
     yield "|---" * 10 + "|"
     new, old = by_kind(now), by_kind(before) if before else {}
-    for name in old | new:
+    for name in sorted(old | new, key=lambda name: (name == DATABASE, name == TOTAL, name)):
         cells = [[str(side[name][0]), *_mib(side[name][1:])] if name in side else [""] * 4 for side in (new, old)]
         ratio = f"{new[name][1] / old[name][1]:.2f}" if name in new and name in old else ""
         yield f"| {name} | {' | '.join([*cells[0], *cells[1]])} | {ratio} |"
     yield ""
-    yield "| MiB, on separate machines | total | anonymous | baseline total | anonymous | total relative to baseline |"
+    yield "| MiB, on separate machines | total | anonymous | baseline total | anonymous | relative total |"
     yield "|---" * 6 + "|"
     new, old = by_node(now), by_node(before) if before else {}
     for name, values in new.items():
@@ -221,6 +222,9 @@ def main() -> None:
         if options.commit:
             (root / "program").mkdir()
             programs["before"] = unpack(options.commit, root / "program")
+        for tree in (ROOT, *root.iterdir()):  # a process that compiles its modules keeps more memory
+            for package in ("app", "roles", "migrations"):
+                compileall.compile_dir(tree / package, quiet=1)
         found = {}
         for side, zapfs in programs.items():
             with running_cluster(root / side, zapfs, not options.sqlite) as cluster:
