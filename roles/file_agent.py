@@ -3,22 +3,22 @@
 import os
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.storage.device import IsolatedDevice
-from app.api.admin.app import AdminApi, AdminAuthenticator, MetricsAccess, Probes, admin_application
+from app.api.admin.probes import MetricsAccess, ProbeApplication, Probes
 from app.config.values import Bind
 from app.core import limits
 from app.core.cluster.commands import RegisterNode
 from app.core.errors import StoreError, Unavailable
 from app.core.placement.cluster_map import NodeReport, Placement
-from app.services.auth.authentication import CredentialStore
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_metrics
 from roles.control.cluster_client import follow_managers
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, new_id, now_ms
+from roles.node.process import Application, WorkerProcess, new_id, now_ms
 from roles.storage import cluster_stores, local_devices
 from roles.storage.node_devices import NodeDevices, is_up
 
@@ -32,15 +32,10 @@ def build(config: InheritedConfig) -> Application:
     cluster = follow_managers(running)
     host = FileHost(running, cluster)
     running.run_every("join", _JOIN_SECONDS, host.join)
-    # A file host has no master key, so it cannot check signatures; a scraper uses metrics_token.
-    settings = config.settings
-    credentials = CredentialStore(cluster, _no_secrets)
-    authenticator = AdminAuthenticator(
-        cluster, credentials, CLOCK_AND_IDS, scraping=MetricsAccess(settings.metrics_token, settings.dev)
-    )
-    api = AdminApi(Probes(host.unready, node_metrics.exposition(running, host.unready, host.devices.gauges)))
-    flask = admin_application(authenticator, api, lambda error: running.log.failure("operations request failed", error))
-    return Application(flask.wsgi_app, running)
+    probes = Probes(host.unready, node_metrics.exposition(running, host.unready, host.devices.gauges))
+    access = MetricsAccess(config.settings.metrics_token, config.settings.dev)
+    report = partial(running.log.failure, "operations request failed")
+    return Application(ProbeApplication(probes, access, report), running)
 
 
 class FileHost:
@@ -130,7 +125,3 @@ class FileHost:
         if outcome.error:
             raise Unavailable(f"the managers refused to register this node: {outcome.message}")
         self._registered = capacities
-
-
-def _no_secrets(access_key: str, sealed: bytes) -> str:
-    raise Unavailable("a file host cannot decrypt secrets")

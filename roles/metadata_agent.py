@@ -12,9 +12,10 @@ from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import SqlStore
 from app.adapters.shared_counters import FileReadTracker
 from app.api.admin import buckets
-from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.garbage_collection import garbage_collection_endpoints
+from app.api.admin.probes import Probes
 from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster import ClusterState

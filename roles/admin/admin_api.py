@@ -13,9 +13,10 @@ import gevent
 from app.adapters.cluster.backups import BucketAddress, BucketTarget, DirectoryTarget
 from app.adapters.kms.local import Sealer, SessionTokens
 from app.api.admin import buckets, iam, live, system
-from app.api.admin.app import AdminAuthenticator, AdminCallRecord, MetricsAccess
+from app.api.admin.app import AdminAuthenticator, AdminCallRecord
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.identity_import import import_endpoints
+from app.api.admin.probes import MetricsAccess
 from app.api.admin.remotes import remote_endpoints
 from app.api.wsgi import PROBE_AGENT
 from app.config.settings import OLD_NAMES, SETTINGS, Settings

@@ -23,7 +23,7 @@ _ROLES: Final = {
 def exposition(
     running: WorkerProcess, unready: Callable[[], str], *parts: Callable[[], Readings]
 ) -> Callable[[], tuple[bytes, str]]:
-    """For app.api.admin.app.Probes. `unready`: why the node cannot serve, "" when it can.
+    """For app.api.admin.probes.Probes. `unready`: why the node cannot serve, "" when it can.
 
     A part whose store is away is left out: the others are needed most then."""
 

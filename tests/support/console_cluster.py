@@ -12,10 +12,11 @@ from pathlib import Path
 from flask import Flask
 
 from app.adapters.cluster.local import StateFileWriter
-from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
 from app.api.admin.console.site import Doors, add_console
 from app.api.admin.console.visit import ConsoleParts, SessionKey
+from app.api.admin.probes import Probes
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
 from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
 from app.core.placement.cluster_map import (

@@ -26,6 +26,7 @@ from app.api.admin.endpoints import (
     json_response,
     with_openapi_endpoint,
 )
+from app.api.admin.probes import MetricsAccess, Probes
 from app.core.auth import sigv4
 from app.core.errors import CommandRefused, Conflict, Full, Missing, S3Error, StoreError
 from app.core.limits import ADMIN_BODY_BYTES_MAX
@@ -68,13 +69,6 @@ class AdminCallRecord(NamedTuple):
 
 
 RecordAdminCall = Callable[[AdminCallRecord], object]
-
-
-class MetricsAccess(NamedTuple):
-    """Who may read /metrics without a signature: holders of `token` ("" for none), or everybody if `open`."""
-
-    token: str = ""
-    open: bool = False
 
 
 class AdminAuthenticator:
@@ -261,11 +255,7 @@ class AdminAuthenticator:
 
     def is_metrics_open(self, authorization: str) -> bool:
         """Whether a request with this Authorization header may read /metrics without a signature."""
-        expected = f"Bearer {self._metrics_access.token}".encode()
-        return self._metrics_access.open or (
-            bool(self._metrics_access.token)
-            and hmac.compare_digest(authorization.encode("latin-1", "replace"), expected)
-        )
+        return self._metrics_access.allows(authorization)
 
     def require_root(self) -> bytes:
         """The request's body. Raises S3Error unless the operator's root signed the request, with no session."""
@@ -356,18 +346,6 @@ def _signed_request_of_hash(digest: str) -> sigv4.SignedRequest:
     return sigv4.SignedRequest(request.method, path, query, headers, digest)
 
 
-class Probes(NamedTuple):
-    """What /ready and /metrics answer with.
-
-    `unready()`: why the server cannot serve, "" when it can. `exposition()`: the metrics' text and content type.
-    `remark()`: a warning to show although the server is ready, or "".
-    """
-
-    unready: Callable[[], str]
-    exposition: Callable[[], tuple[bytes, str]]
-    remark: Callable[[], str] = str
-
-
 @dataclass(frozen=True, slots=True)
 class AdminApi:
     """What the admin API of one role serves."""
@@ -403,9 +381,8 @@ def _add_probe_routes(blueprint: Blueprint, authenticator: AdminAuthenticator, p
 
     @blueprint.get("/ready")
     def ready() -> Response:
-        reason = probes.unready()
-        text = reason or "; ".join(filter(None, ("ready", probes.remark())))
-        return Response(f"{text}\n", 503 if reason else 200, content_type="text/plain")
+        status, text = probes.readiness()
+        return Response(text, status, content_type="text/plain")
 
     @blueprint.get("/metrics")
     def metrics() -> Response:

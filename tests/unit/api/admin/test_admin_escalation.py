@@ -7,7 +7,8 @@ import pytest
 from app.adapters.kms.local import Sealer
 from app.api.admin import iam as admin_iam
 from app.api.admin import permissions, system
-from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
+from app.api.admin.probes import Probes
 from app.core.cluster import AccessKey, apply
 from app.services.auth.authentication import BearerTokens
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator

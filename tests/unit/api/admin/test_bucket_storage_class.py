@@ -10,7 +10,8 @@ from flask.testing import FlaskClient
 
 from app.adapters.cluster.local import StateFileWriter
 from app.api.admin import buckets
-from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
+from app.api.admin.probes import Probes
 from app.core.cluster import AccessKey, Account, PutRoot
 from app.services.auth.authentication import CredentialStore
 from roles.node.process import CLOCK_AND_IDS

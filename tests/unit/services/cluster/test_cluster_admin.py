@@ -14,7 +14,8 @@ from werkzeug.serving import make_server
 
 from app.adapters.cluster.local import StateFileWriter
 from app.api.admin import cluster
-from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
+from app.api.admin.probes import Probes
 from app.cli import main
 from app.cli.output import format_disks, format_size
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot

@@ -8,8 +8,9 @@ import pytest
 from flask import Response, request
 from werkzeug.test import Client
 
-from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.endpoints import Endpoint
+from app.api.admin.probes import Probes
 from app.config.settings import SettingsError, resolve_settings
 from app.core.errors import Corrupt, Unavailable
 from app.core.placement.cluster_map import NodeHealth, NodeReport
