@@ -11,9 +11,10 @@ from typing import Final
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
 from app.api.admin import permissions, system
-from app.api.admin.app import AdminApi, Probes, admin_application
+from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
+from app.api.admin.probes import Probes
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core import limits
@@ -27,7 +28,8 @@ from app.services.cluster.rollout import Rollout
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
 from roles.admin import admin_api, console, live, node_metrics
-from roles.admin.console import ConsoleDeps, nodes_of_cluster
+from roles.admin.console import ConsoleDeps
+from roles.admin.nodes import nodes_of_cluster
 from roles.control import cluster_client, credentials
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services

@@ -11,11 +11,12 @@ from app.adapters.metadata.store import SqlStore
 from app.adapters.shared_counters import FileReadTracker
 from app.adapters.standby.files import CONTROL_STATE
 from app.api.admin import permissions, system
-from app.api.admin.app import AdminApi, AdminAuthenticator, Probes, admin_application
+from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
+from app.api.admin.probes import Probes
 from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster.key_deletion import key_deletion_warning
@@ -32,7 +33,8 @@ from app.services.kms import KmsKeys
 from app.services.storage.storage_classes import ProfileSelector
 from roles.admin import admin_api, console, live, node_metrics
 from roles.admin.admin_api import Readiness
-from roles.admin.console import ConsoleDeps, nodes_of_server
+from roles.admin.console import ConsoleDeps
+from roles.admin.nodes import nodes_of_server
 from roles.backup import schedules
 from roles.backup.source import MetadataSource
 from roles.control import control_plane, credentials

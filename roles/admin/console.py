@@ -1,6 +1,5 @@
 """Builds the web console into the admin application of a process."""
 
-import socket
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from secrets import token_urlsafe
@@ -22,10 +21,9 @@ from app.api.admin.console.visit import ConsoleParts, MayCall
 from app.api.admin.endpoints import SYSTEM_SCOPE, Endpoint
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
 from app.config.values import Bind
-from app.ports.cluster import Cluster, HeartbeatClient
-from app.ports.nodes import ConsoleNodes, NodeAddress
+from app.ports.cluster import Cluster
+from app.ports.nodes import ConsoleNodes
 from app.services.auth.authentication import CredentialStore, SessionTokenReader
-from app.services.cluster.gateways import Gateways
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.iam.sts import SecurityTokenService, SessionIssuer
 from roles.control import credentials
@@ -33,7 +31,6 @@ from roles.node import tls
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
 
-_CONNECT_SECONDS_MAX: Final = 1.0
 _OF_GATEWAYS: Final = {
     "CancelJob": "/jobs/{job}",
     **dict.fromkeys(
@@ -137,34 +134,6 @@ def public_s3_url(config: InheritedConfig, nodes: ConsoleNodes, host: str) -> st
     url = (settings.public_s3_url or (nodes.s3().url if settings.node_id else own)).lower()
     # Signatures cover the Host header, which browsers send in lower case and without the default port.
     return url.removesuffix(":443" if url.startswith("https:") else ":80")
-
-
-def nodes_of_cluster(cluster: HeartbeatClient) -> ConsoleNodes:
-    """The gateways of a cluster."""
-    gateways = Gateways(cluster.health, _accepts, monotonic)
-    return ConsoleNodes(gateways.s3, gateways.admin, gateways.directory)
-
-
-def _accepts(url: str) -> bool:
-    parts = urlsplit(url)
-    port = parts.port or (443 if parts.scheme == "https" else 80)
-    try:
-        with socket.create_connection((parts.hostname or "", port), _CONNECT_SECONDS_MAX):
-            return True
-    except OSError:
-        return False
-
-
-def nodes_of_server(config: InheritedConfig) -> ConsoleNodes:
-    """The S3 port of `zapfs server`, whose other workers are on this machine."""
-    settings = config.settings
-    url = f"{tls.scheme(settings, tls.S3)}://{Bind(settings.s3_bind.local_host, config.s3_port)}"
-
-    def address() -> NodeAddress:
-        encrypted = tls.is_encrypted(settings, tls.S3)
-        return NodeAddress(url, tls.certificates(settings).certificates[0].leaf if encrypted else "")
-
-    return ConsoleNodes(address, directory=lambda: bool(settings.ldap_url))
 
 
 def _may(deps: ConsoleDeps) -> MayCall:

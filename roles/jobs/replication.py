@@ -20,7 +20,7 @@ from app.services.iam.sts import SessionGrant, SessionIssuer
 from app.services.replication.admin import ReplicationStatus
 from app.services.replication.sender import ReplicaSender
 from app.services.replication.worker import ReplicationDeps, Replicator
-from roles.admin import console
+from roles.admin.nodes import nodes_of_server
 from roles.control import credentials
 from roles.jobs.remotes import CLOCKS, remote_clients
 from roles.jobs.transfers import BackgroundDeps, Transfers
@@ -36,7 +36,7 @@ class OwnStore:
     def __init__(self, running: WorkerProcess, cluster: Cluster, sealer: Sealer) -> None:
         settings = running.config.settings
         self._cluster = cluster
-        self._nodes = console.nodes_of_server(running.config)
+        self._nodes = nodes_of_server(running.config)
         self._clients = S3Clients(KeptConnections(), settings.region, signs_bodies=False)
         self._issuer = SessionIssuer(cluster, SessionTokens(sealer).seal, CLOCK_AND_IDS, credentials.generator())
         self._region = settings.region
