@@ -16,6 +16,7 @@ import gevent.events
 
 from app.core import limits
 from app.runtime import process
+from app.runtime.installation import Installation
 from app.runtime.telemetry import log, metrics
 from roles.node import inherited_config, tls
 
@@ -32,8 +33,11 @@ worker_connections = process.connections_max(process.raise_open_file_limit())
 backlog = _settings.backlog
 reuse_port = False
 # The application is loaded after the fork, because databases and threads do not survive one. Its modules are loaded
-# before, once for all workers (see on_starting).
+# before, once for all workers (see on_starting). A role with one worker loads them after the fork: the worker would
+# copy many of their pages by changing reference counts, and the master would keep the originals.
 preload_app = False
+_preloads = _config.role in inherited_config.MULTI_WORKER_ROLES
+_installation = Installation(Path(__file__).parent, ("app", "roles", "migrations"))
 
 # TLS. The certificates are read before the fork, so that all workers know each other's session tickets.
 if tls.is_encrypted_role(_settings, _config.role):
@@ -70,15 +74,18 @@ control_socket_disable = True
 def on_starting(server):
     """Import the modules that the workers share, before the fork. Nothing is opened here."""
     gc.disable()  # as in app/cli/command.py
-    import_module(inherited_config.BUILDERS[_config.role])
-    if _settings.metadata_url:
-        import_module("app.adapters.metadata.mysql")
+    if _preloads:
+        _import_role()
     metrics.use_shared_files()
     # gevent would search all installed packages for plugins 25 times while it patches a worker. ZapFS uses none.
     gevent.events.notify_and_call_entry_points = gevent.events.notify
-    gc.collect()
-    gc.freeze()  # keeps the collector from touching, and so copying, these pages in the workers
+    gc.freeze()
     gc.enable()
+
+
+def pre_fork(server, worker):
+    """In the master, before each worker."""
+    process.prepare_fork()
 
 
 def when_ready(server):
@@ -95,6 +102,14 @@ def post_fork(server, worker):
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     process.die_with_parent(server.pid)
+    if _preloads:
+        return
+    if worker.age > 1:  # replaces a worker that ended, and must not mix the modules of two releases
+        _installation.require_unchanged()
+    gc.disable()
+    _import_role()
+    gc.freeze()
+    gc.enable()
 
 
 def post_worker_init(worker):
@@ -117,6 +132,13 @@ def worker_exit(server, worker):
 def child_exit(server, worker):
     """In the master, after a worker ended in any way."""
     metrics.forget_process(worker.pid)
+
+
+def _import_role():
+    """Before gevent patches the process."""
+    import_module(inherited_config.BUILDERS[_config.role])
+    if _settings.metadata_url:
+        import_module("app.adapters.metadata.mysql")
 
 
 def _leave_terminal_signals():

@@ -13,7 +13,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
@@ -144,11 +144,14 @@ def _serve(role: str, settings: Settings) -> int:
         from app.cli.serve import cluster_manager
 
         run = cluster_manager.run
-    else:
-        from app.cli.serve import cluster_node
+    elif role == GATEWAY:
+        from app.cli.serve import cluster_gateway
 
-        kind = cluster_node.GATEWAY_KIND if role == GATEWAY else cluster_node.FILE_HOST_KIND
-        run = partial(cluster_node.run, kind=kind)
+        run = cluster_gateway.run
+    else:
+        from app.cli.serve import cluster_file_host
+
+        run = cluster_file_host.run
     gc.freeze()
     gc.enable()
     open_files = process.raise_open_file_limit()

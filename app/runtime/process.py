@@ -6,9 +6,11 @@ Must not import gevent: gunicorn's master, which is not patched, reads this file
 
 import contextlib
 import ctypes
+import gc
 import os
 import resource
 import signal
+import sys
 from collections.abc import Container
 from pathlib import Path
 
@@ -34,6 +36,17 @@ def die_with_parent(parent: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)
+
+
+def prepare_fork() -> None:
+    """Keep more pages shared with the children. A page is copied when one object in it changes.
+
+    The collector writes to every object that it examines, so all are frozen. A collection then only empties the free
+    lists. Their entries lie all over the heap, as do the names that the attribute cache would release one by one.
+    """
+    gc.freeze()
+    gc.collect()
+    (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()  # noqa: SLF001 -- documented; renamed in 3.13
 
 
 def raise_open_file_limit() -> int:

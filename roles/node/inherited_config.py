@@ -40,6 +40,24 @@ PROGRAMS: Final[Mapping[str, str]] = {MANAGER_CORE: "roles.manager_core", COPY_K
 """Role -> its main module, for the roles that gunicorn does not run."""
 MULTI_WORKER_ROLES: Final = frozenset({SERVER_S3, GATEWAY, FILE_HOST})
 """Roles with `workers` processes; the others have one."""
+GUNICORN_MODULES: Final = (
+    "app.runtime.http1.worker",
+    "app.runtime.installation",
+    "gunicorn.app.wsgiapp",
+    "gunicorn.glogging",
+    "concurrent.futures",
+    "encodings.idna",
+    "gevent.events",
+    "gevent.local",
+    "gevent.select",
+    "gevent.selectors",
+    "gevent.signal",
+    "gevent.subprocess",
+    "gevent.thread",
+    "gevent.time",
+    "gevent.util",
+)
+"""What every gunicorn master or its workers load. gevent would import most of these in each worker."""
 _BYTES_MAX = 1 << 20
 
 
@@ -70,7 +88,7 @@ def modules_of(role: str) -> tuple[str, ...]:
     """The modules that the process of a role can import before it has its configuration."""
     if role in PROGRAMS:
         return (PROGRAMS[role],)
-    return BUILDERS[role], "app.runtime.http1.worker", "gunicorn.app.wsgiapp"
+    return (BUILDERS[role], *GUNICORN_MODULES) if role in MULTI_WORKER_ROLES else GUNICORN_MODULES
 
 
 def write(config: InheritedConfig) -> int:

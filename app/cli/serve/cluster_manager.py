@@ -11,8 +11,8 @@ from importlib.metadata import version
 
 from app.adapters.kms.local import Sealer
 from app.cli.health import write_health_url
-from app.cli.output import print_line
-from app.cli.serve import disk_checks
+from app.cli.output import print_line, print_lines
+from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.listeners import listen, local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
@@ -43,6 +43,7 @@ class ManagerStart:
 def run(settings: Settings) -> int:
     """Serve until stopped; returns the exit code, see Supervisor.run."""
     roles = inherited_config.MANAGER_CORE, inherited_config.MANAGER_ADMIN
+    prefork.share(inherited_config.GUNICORN_MODULES)
     return cli_supervisor.run_front_process(lambda: _serve(settings), roles)
 
 
@@ -50,7 +51,7 @@ def _serve(settings: Settings) -> int:
     with service_manager.long_step("checking the data directory"):
         prepared = _prepare_start(settings)
     if prepared.root is not None and prepared.root.generated_now:  # printed first: they are printed only once
-        cli_supervisor.print_root_credentials(prepared.root)
+        print_lines(credentials.credential_lines(prepared.root))
     probe = Probe(local_address(prepared.admin), "/ready", tls.is_encrypted(settings, tls.ADMIN))
     log = data_dir.WatchedDirectory(settings.raft_dir)
     lost = lambda: data_dir.why_lost(prepared.directory.root, prepared.lock) or log.why_lost()  # noqa: E731 -- asked every second

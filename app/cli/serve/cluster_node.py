@@ -1,9 +1,8 @@
-"""`zapfs metadata` and `zapfs file`: check the settings, then start and watch the processes of a gateway or file host.
+"""What `zapfs metadata` and `zapfs file` share: check the settings, then start and watch the processes of the node.
 
 Each has workers, which serve requests, and an agent process, which talks to the managers and does background work.
 """
 
-import ipaddress
 import os
 import socket
 import sqlite3
@@ -12,28 +11,22 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import version
-from pathlib import Path
 
-from app.adapters.cluster.local import StateFileFollower
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.cli.health import write_health_url
-from app.cli.output import print_error, print_line
-from app.cli.serve import disk_checks
+from app.cli.output import print_line
+from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.listeners import local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
 from app.config.settings import Settings
 from app.config.values import Bind
-from app.core.blob_protocol import TLS_OFF
-from app.core.errors import Missing, StoreError
+from app.core.errors import StoreError
 from app.runtime import service_manager
 from migrations.run import MigrationError
-from roles.control import credentials
-from roles.jobs.notification_targets import check_targets
 from roles.node import data_dir, inherited_config, server_address, tls
 from roles.node.data_dir import CannotStart, DataDir, InvalidSetting
 from roles.node.inherited_config import InheritedConfig
-from roles.storage import local_devices, stores
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,56 +45,7 @@ class NodeKind:
     agent: str
     answers: str
     prepare: Callable[[Settings], None]
-
-
-def _prepare_gateway(settings: Settings) -> None:
-    if not credentials.node_master_keys(settings):
-        raise InvalidSetting("iam_master_key is required to verify signatures, and must be the same as on the managers")
-    check_targets(settings)
-    stores.migrate_metadata(settings)
-
-
-def _prepare_host(settings: Settings) -> None:
-    if not settings.devices:
-        raise InvalidSetting("devices is required: set it to the directories in which this host stores data")
-    if not settings.advertise and ipaddress.ip_address(settings.blob_bind.host).is_unspecified:
-        raise InvalidSetting(
-            "advertise is required because blob_bind listens on all addresses: set it to the address at which other "
-            "nodes reach this host"
-        )
-    if settings.node_tls != TLS_OFF and settings.worker_class != "lean":
-        raise InvalidSetting("node_tls requires worker_class = lean on a file host: remove the setting worker_class")
-    for line in local_devices.prepare_devices(settings, _cluster_id(settings)).down:
-        print_error(f"starting without a device: {line}")
-    disk_checks.warn_about_disks(map(Path, settings.devices), settings.disk_reserve_bytes)
-
-
-def _cluster_id(settings: Settings) -> str:
-    """The id of the cluster at the last run of this node, "" if there was none."""
-    try:
-        return StateFileFollower(DataDir(settings.data_dir).cluster).state().cluster_id
-    except Missing:
-        return ""
-
-
-GATEWAY_KIND = NodeKind(
-    "gateway",
-    "S3",
-    lambda s: s.s3_bind,
-    inherited_config.GATEWAY,
-    inherited_config.GATEWAY_AGENT,
-    "",
-    _prepare_gateway,
-)
-FILE_HOST_KIND = NodeKind(
-    "file host",
-    "blobs",
-    lambda s: s.blob_bind,
-    inherited_config.FILE_HOST,
-    inherited_config.FILE_HOST_AGENT,
-    "/health",
-    _prepare_host,
-)
+    master_keys: Callable[[Settings], tuple[bytes, ...]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +61,7 @@ class PreparedNode:
 
 def run(settings: Settings, kind: NodeKind) -> int:
     """Serve until stopped; returns the exit code, see Supervisor.run."""
+    prefork.share(inherited_config.modules_of(kind.workers))  # the agent process needs nearly all of them too
     return cli_supervisor.run_front_process(lambda: _serve(settings, kind), (kind.agent, kind.workers))
 
 
@@ -176,7 +121,7 @@ def _prepare_start(settings: Settings, kind: NodeKind) -> PreparedNode:
 
 def _children(prepared: PreparedNode, kind: NodeKind) -> list[cli_supervisor.ChildProcess]:
     """The agent process first: the workers need the control state that it writes, unless an earlier start left one."""
-    keys = credentials.node_master_keys(prepared.settings)
+    keys = kind.master_keys(prepared.settings)
     agent, workers = (
         cli_supervisor.prepare_child(
             InheritedConfig(role, prepared.settings, keys, listener.fileno(), os.getpid(), *prepared.ports),

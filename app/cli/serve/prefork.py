@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 
 from setproctitle import setproctitle
 
-from app.runtime.process import die_with_parent
+from app.runtime.process import die_with_parent, prepare_fork
 from roles.node import inherited_config
 
 _DESCRIPTORS_MAX: Final = 3  # the configuration, the lock and a listener
@@ -80,10 +80,19 @@ class ForkedProcess:
 _waiting: dict[str, ForkedProcess] = {}
 
 
+def share(modules: Sequence[str]) -> None:
+    """Import modules that stay for the life of the process. Before `fork`, all children share their memory."""
+    gc.disable()  # as in app/cli/command.py
+    for module in modules:
+        import_module(module)
+    gc.freeze()
+    gc.enable()
+
+
 def fork(roles: Sequence[str]) -> None:
     """Fork a process for each role. In those processes this never returns: it raises SystemExit at their end."""
     parent = os.getpid()
-    gc.freeze()  # keeps the collector from touching, and so copying, the shared pages
+    prepare_fork()
     for role in roles:
         ours, theirs = socket.socketpair()
         if (pid := os.fork()) == 0:
@@ -122,11 +131,7 @@ def _leave_front_process(role: str, parent: int, channel: int) -> None:
 def _run(role: str, channel: socket.socket) -> NoReturn:
     if role == inherited_config.MANAGER:  # S3 does not need it to serve, and would share the cores with its imports
         channel.recv(1, socket.MSG_PEEK)
-    gc.disable()
-    for module in inherited_config.modules_of(role):
-        import_module(module)
-    gc.freeze()
-    gc.enable()
+    share(inherited_config.modules_of(role))
     with channel:
         _, descriptors, _, _ = socket.recv_fds(channel, 1, _DESCRIPTORS_MAX)
         if not descriptors:  # the front process refused to start

@@ -18,7 +18,7 @@ from app.adapters.cluster.state_journal import STATE_FILE
 from app.adapters.kms.local import Sealer
 from app.adapters.standby.link import read_link
 from app.cli.health import write_health_url
-from app.cli.output import print_error, print_line
+from app.cli.output import print_error, print_line, print_lines
 from app.cli.serve import disk_checks
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.database_watch import DatabaseWatch
@@ -188,7 +188,7 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
             control_plane.check_seed(settings, sealer, sources)
         root = control_plane.prepare_control_state(directory, sealer, sources, settings, print_line)
         if root.generated_now:  # printed before anything else can fail: they are printed only once
-            cli_supervisor.print_root_credentials(root)
+            print_lines(credentials.credential_lines(root))
         if settings.metadata_url:
             stores.migrate_metadata(settings)
         else:

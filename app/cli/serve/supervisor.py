@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 import app
-from app.cli.output import print_error, print_line
+from app.cli.output import print_error
 from app.cli.serve import prefork
 from app.cli.serve.prefork import ForkedProcess
 from app.cli.serve.probes import Probe, first_failure
@@ -27,8 +27,6 @@ from app.core.limits import READY_SECONDS_MAX
 from app.runtime import service_manager
 from app.runtime.process import adopt_orphans, descendants, give_terminal, lead_group, reap_orphans
 from migrations.run import MigrationError, MigrationPending
-from roles.control import credentials
-from roles.control.credentials import RootCredentials
 from roles.node import inherited_config
 from roles.node.data_dir import CannotStart, InvalidSetting
 from roles.node.inherited_config import InheritedConfig
@@ -306,9 +304,3 @@ def prepare_child(config: InheritedConfig, listener: socket.socket | None, lock:
         arguments=GUNICORN if program is None else ("-m", program),
         forked=prefork.take(config.role),
     )
-
-
-def print_root_credentials(root: RootCredentials) -> None:
-    """Print generated credentials."""
-    for line in credentials.credential_lines(root):
-        print_line(line)

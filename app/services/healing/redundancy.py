@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from itertools import takewhile
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from app.core import limits
 from app.core.cluster import Command, Outcome
@@ -30,11 +30,12 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.group_assignment import handoffs, handoffs_of_group
 from app.core.snapshot_model import Holder, HolderCursor
-from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_DOWN, BlobName, DeviceStore, DiskError, ErasureCodec
 from app.runtime.tasks import ThreadPool
 from app.services.context import ClockAndIds
 
+if TYPE_CHECKING:
+    from app.ports.metadata import MetadataStore  # a file host does without it
 GroupKey = tuple[int, int]
 """Width of profiles, placement group."""
 FragmentPlace = tuple[int, int]
@@ -413,7 +414,7 @@ class BucketRedundancy:
 class BucketRedundancyChecker:
     """Reports how redundant the chunks of a bucket are. `view` is called for each batch of chunks."""
 
-    def __init__(self, store: MetadataStore, devices: DeviceByNumber, view: Callable[[], ClusterView]) -> None:
+    def __init__(self, store: "MetadataStore", devices: DeviceByNumber, view: Callable[[], ClusterView]) -> None:
         self._store = store
         self._devices = devices
         self._view = view

@@ -1,4 +1,4 @@
-"""S3 workers load only what they need: there are several of them, and each takes its memory."""
+"""Each process loads only what it needs: there are many of them, and each takes its memory."""
 
 import subprocess
 import sys
@@ -12,6 +12,34 @@ pytestmark = pytest.mark.system
 UNUSED = ("app.api.admin", "app.services.cluster", "boto3", "flask", "grpc", "jwt", "ldap3", "pydantic", "pymysql")
 
 BROKERS = ("amqp", "confluent_kafka", "nats", "redis")
+
+NOT_ON_FILE_HOSTS = (
+    *("app.adapters.metadata", "app.api.admin.app", "app.api.s3", "app.core.s3.xml", "app.ports.metadata"),
+    *("boto3", "botocore", "flask", "jinja2", "jwt", "ldap3", "pydantic", "pymysql", "urllib3"),
+)
+FILE_HOST = "app.cli.command, app.cli.serve.cluster_file_host, app.runtime.http1.worker, roles.file"
+GATEWAY = "app.cli.command, app.cli.serve.cluster_gateway, app.runtime.http1.worker, roles.metadata"
+
+
+@pytest.mark.parametrize(
+    ("modules", "unused"),
+    [
+        (FILE_HOST, (*NOT_ON_FILE_HOSTS, "app.services.healing", "cryptography", "grpc")),
+        (f"{FILE_HOST}, roles.file_agent", NOT_ON_FILE_HOSTS),
+        (
+            GATEWAY,
+            ("app.api.admin", "app.services.cluster.admin", "boto3", "flask", "grpc", "jwt", "ldap3", "pydantic"),
+        ),
+        (f"{GATEWAY}, roles.metadata_agent", ("app.api.admin.console", "boto3", "jwt", "ldap3", "pysyncobj")),
+        ("app.cli.serve.cluster_manager, roles.manager_core", ("app.api.s3", "boto3", "flask", "pydantic", "pymysql")),
+    ],
+    ids=["file host worker", "file host agent", "gateway worker", "gateway agent", "manager core"],
+)
+def test_process_of_a_cluster_does_not_load_what_only_others_use(modules, unused):
+    """A process inherits the modules of its front process."""
+    code = f"import sys, {modules}; print([name for name in {unused} if name in sys.modules])"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert done.stdout == "[]\n"
 
 
 @pytest.mark.parametrize("role", ["roles.server_agent", "roles.metadata_agent"])
