@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from app.core.limits import SLOW_DEVICE_SECONDS
 from tests.bench import sandbox
 from tests.bench.client import MIB
 from tests.bench.crew import Score
@@ -38,7 +39,8 @@ METHOD = f"""Syncs take {SYNC_S * 1000:g} ms, and round trips between hosts {ROU
 GET reads from the disk, in random order.
 Counts are totals of all disks and hosts for one request of one client, less those of the idle server. *In series*: the
 growth of the median latency with one delay alone, divided by that delay.
-With a slow disk or host, {SLOW_CONNECTIONS} clients read or write objects of {SIZES[MEDIUM]}."""
+With a slow disk or host, {SLOW_CONNECTIONS} clients read or write objects of {SIZES[MEDIUM]}. A *database replica*
+is a standby or a Galera member that is not the writer; MinIO has metadata on every drive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +56,7 @@ class Fault:
         return f"+{self.seconds * 1000:g} ms{', with a database replica' if self.has_metadata else ''}"
 
 
-FAULTS = (Fault(0), Fault(0.03), Fault(0.03, has_metadata=True), Fault(0.2))
+FAULTS = (Fault(0), Fault(0.03), Fault(0.2), Fault(0.03, has_metadata=True))
 
 
 class Probe:
@@ -63,6 +65,7 @@ class Probe:
     def __init__(self, workload: Workload, disks: Sequence[Disk], network: Network | None, seconds: float) -> None:
         self._workload, self._disks, self._network, self._seconds = workload, disks, network, seconds
         self._server = workload.server
+        self._forgotten_s = 0.0  # when the server no longer avoids the device of the last fault
 
     def _delay(self, sync_s: float, round_trip_s: float) -> None:
         for disk in self._disks:
@@ -77,29 +80,29 @@ class Probe:
     def _since(self, before: Sequence[float]) -> list[float]:
         return [now - then for now, then in zip(self._counts(), before, strict=True)]
 
-    def _alone(self, method: str, size: int) -> tuple[Score, list[float]]:
+    def _alone(self, method: str, size: int, seconds: float) -> tuple[Score, list[float]]:
         """Requests of one client, and the growth of the counts."""
         shot = self._workload.writes(size) if method == "PUT" else replace(self._workload.reads(size), once=True)
         if method == "GET":
             evict(self._server.directories)
         before = self._counts()
-        score = self._workload.measured(replace(shot, connections=1, seconds=self._seconds / 4))
+        score = self._workload.measured(replace(shot, connections=1, seconds=seconds))
         time.sleep(0.1)  # for the fragments beyond the quorum
         return score, self._since(before)
 
     def _p50_s(self, method: str, size: int, sync_s: float, round_trip_s: float) -> float:
         self._delay(sync_s, round_trip_s)
-        return self._alone(method, size)[0].p50_s
+        return self._alone(method, size, self._seconds / 4)[0].p50_s
 
     def costs(self) -> Iterator[str]:
         """A line for each of COSTED."""
         evict(self._server.directories)
         before = self._counts()
-        time.sleep(1)
+        time.sleep(self._seconds)
         *idle, idle_s = self._since(before)
         for method, size in COSTED:
             self._delay(SYNC_S, ROUND_TRIP_S)
-            score, (*counts, seconds) = self._alone(method, size)
+            score, (*counts, seconds) = self._alone(method, size, self._seconds / 2)
             syncs, seeks, trips = (
                 f"{max(0, count - unasked * seconds / idle_s) / score.operations:.1f}"
                 for count, unasked in zip(counts, idle, strict=True)
@@ -124,18 +127,20 @@ class Probe:
             self._disks[number].delay(SYNC_S, fault.seconds)
 
     def with_fault(self, fault: Fault) -> str:
-        """The line of a fault. The first requests after it began are not counted."""
-        workload, cells = self._workload, []
+        """The line of a fault. The reads begin with it, so they include those by which a server notices it."""
+        workload = self._workload
         reads = replace(workload.reads(MEDIUM), connections=SLOW_CONNECTIONS, once=True, seconds=self._seconds)
-        for is_counted in (False, True):
-            self._delay(0, 0)
-            evict(self._server.directories)
-            self._slow_down(fault)
-            score = workload.measured(reads if is_counted else replace(reads, seconds=self._seconds / 4))
         writes = replace(workload.writes(MEDIUM), connections=SLOW_CONNECTIONS, seconds=self._seconds)
-        for one in (score, workload.measured(writes)):
-            cells += [f"{one.p50_s * 1000:.1f}", f"{one.p99_s * 1000:.1f}"]
         self._delay(0, 0)
+        evict(self._server.directories)
+        time.sleep(max(0.0, self._forgotten_s - time.monotonic()))
+        self._slow_down(fault)
+        scores = [workload.measured(reads)]
+        if fault.seconds:
+            self._forgotten_s = time.monotonic() + SLOW_DEVICE_SECONDS
+        scores.append(workload.measured(writes))
+        self._delay(0, 0)
+        cells = (f"{seconds * 1000:.1f}" for score in scores for seconds in (score.p50_s, score.p99_s))
         return f"| {fault} | {self._server.name} | {' | '.join(cells)} |"
 
 

@@ -85,8 +85,8 @@ class Site:
 @dataclass(slots=True)
 class Deployment:
     """A running server. `fronts`: the processes that started all others. `lose_one` takes the last disk or host away,
-    and returns when the server has noticed. `metadata_hosts`: the disks or hosts with metadata. `host_ports`: where
-    each host of a cluster receives data and metadata, at `address`."""
+    and returns when the server has noticed. `metadata_hosts`: the disks or hosts with metadata, the writer first.
+    `host_ports`: where each host of a cluster receives data and metadata, at `address`."""
 
     name: str
     site: Site
@@ -213,7 +213,9 @@ def _zapfs_cluster(site: Site) -> Iterator[Deployment]:
         )
         ports = [gateway.bind("s3_bind")[1] for gateway in plan.of_kind(GATEWAY)]
         keys, directories = Credentials(plan.access_key, plan.secret_key), [disk / link.name for link, disk in links]
-        holders = range(site.databases)
+        members = _wait_for(lambda: status()["metadata"]["members"], lambda now: any(one["is_writer"] for one in now))
+        writer = next(one["address"] for one in members if one["is_writer"])
+        holders = sorted(range(site.databases), key=lambda at: plan.databases[at].settings["advertise"] != writer)
         yield Deployment(
             "ZapFS", site, description, ports, keys, fronts(), directories, lose_one, holders, _host_ports(plan)
         )
