@@ -98,7 +98,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--layout", action="append", choices=[*LAYOUTS], help="can be repeated")
     parser.add_argument("--only", action="append", choices=[row.name for row in ROWS], help="can be repeated")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.6, help="of each round")
+    parser.add_argument("--seconds", type=float, default=0.5, help="of each round")
     parser.add_argument("--databases", type=int, default=3, choices=(3, 5), help="Galera members")
     parser.add_argument("--alone", action="store_true", help="without MinIO, for profiling")
     return parser.parse_args()
@@ -116,7 +116,7 @@ def main() -> None:
         print(line, flush=True)
 
     say(f"{processor()}, load {load_average()}. Medians of {options.rounds} rounds of {options.seconds:g} s.")
-    say("CPU is the time of all processes of a side per request, including the database.")
+    say("CPU is the time of all processes of a side per request, including the database and idle work.")
     say("The adjusted ratio credits each side with the CPU time that the other uses while it waits for its turn.")
     results = {}
     for layout in (LAYOUTS[name] for name in dict.fromkeys(options.layout or LAYOUTS)):
