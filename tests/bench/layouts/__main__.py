@@ -38,7 +38,7 @@ def deployed(layout: Layout, root: Path, options: argparse.Namespace, *, tls: bo
                 stack.enter_context(sandbox.loop_disk(disk))
             else:
                 disk.mkdir()
-        site = Site(layout, root, disks, Authority(root) if tls else None, options.databases)
+        site = Site(layout, root, disks, Authority(root) if tls else None, options.databases, options.minio_entries)
         starts = [servers.zapfs] if options.alone else [servers.zapfs, servers.minio]
         yield [stack.enter_context(start(site)) for start in starts]
 
@@ -51,7 +51,7 @@ def idle_cores(running: Sequence[Deployment]) -> list[float]:
 
 
 def description(server: Deployment, idle: float) -> str:
-    clients = f" Connections are spread over {len(server.ports)} S3 ports." if len(server.ports) > 1 else ""
+    clients = f" Clients connect to {len(server.ports)} of its nodes." if server.site.layout.is_cluster else ""
     return f"- {server.name}: {server.description}.{clients} Without requests it uses {idle:.0%} of a core."
 
 
@@ -100,6 +100,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=0.5, help="of each round")
     parser.add_argument("--databases", type=int, default=3, choices=(3, 5), help="Galera members")
+    parser.add_argument("--minio-entries", type=int, default=1, choices=range(1, 7), help="nodes that get requests")
     parser.add_argument("--alone", action="store_true", help="without MinIO, for profiling")
     return parser.parse_args()
 

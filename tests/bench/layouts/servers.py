@@ -70,13 +70,15 @@ LAYOUTS = {layout.name: layout for layout in (ONE_DISK, DISKS, HOSTS)}
 @dataclass(frozen=True, slots=True)
 class Site:
     """Where a layout runs. `disks`: a directory for each fragment, which both servers share. `authority`: the issuer
-    of certificates; None without TLS. `databases`: members of ZapFS's database in a cluster."""
+    of certificates; None without TLS. `databases`: members of ZapFS's database in a cluster. `minio_entries`: the
+    nodes of MinIO that clients connect to. On shared cores, it needs less CPU time with one than with all."""
 
     layout: Layout
     root: Path
     disks: Sequence[Path]
     authority: Authority | None = None
     databases: int = 3
+    minio_entries: int = 1
 
     def client_tls(self) -> ssl.SSLContext | None:
         return self.authority and self.authority.context()
@@ -277,7 +279,7 @@ def minio(site: Site) -> Iterator[Deployment]:
     def lose_one() -> None:
         if layout.is_cluster:
             _kill(peer.processes[-1].pid)
-            ports.pop()
+            found.ports = [port for port in found.ports if port != ports[-1]]
         else:
             _remove_disk(drives[-1])
         _wait_for(backend, lambda now: now.get("onlineDisks") == layout.width - 1)
@@ -288,7 +290,8 @@ def minio(site: Site) -> Iterator[Deployment]:
         peer.until(lambda: all(_client(site, port, KEYS).call("GET", "/").status == 200 for port in ports))
         nodes = f"{len(ports)} nodes with one drive each" if layout.is_cluster else "one server"
         description = f"release {MINIO_RELEASE[:10]}, {nodes}; data and metadata as {layout.data}+{layout.parity}"
-        found = Deployment("MinIO", site, description, ports, KEYS, peer.pids(), drives, lose_one, range(layout.width))
+        entries, holders = ports[: site.minio_entries], range(layout.width)
+        found = Deployment("MinIO", site, description, entries, KEYS, peer.pids(), drives, lose_one, holders)
         if layout.is_cluster:
             found.host_ports, found.address = [[port] for port in ports], ADDRESS
         _check_shards(found)
