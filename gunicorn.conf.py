@@ -4,6 +4,7 @@ Everything that differs between starts comes from the inherited configuration.
 """
 
 import gc
+import html
 import signal
 import sys
 from importlib import import_module
@@ -13,6 +14,7 @@ sys.path.append(sys.path.pop(0))  # gunicorn puts the working directory first, a
 sys.path.insert(0, str(Path(__file__).parent))
 
 import gevent.events
+import gunicorn.util
 
 from app.core import limits
 from app.runtime import process
@@ -79,6 +81,7 @@ def on_starting(server):
     metrics.use_shared_files()
     # gevent would search all installed packages for plugins 25 times while it patches a worker. ZapFS uses none.
     gevent.events.notify_and_call_entry_points = gevent.events.notify
+    gunicorn.util.write_error = _write_error
     gc.freeze()
     gc.enable()
 
@@ -132,6 +135,14 @@ def worker_exit(server, worker):
 def child_exit(server, worker):
     """In the master, after a worker ended in any way."""
     metrics.forget_process(worker.pid)
+
+
+def _write_error(sock, status, reason, message):
+    """The response of gunicorn's own worker to a malformed request. gunicorn builds it with textwrap.dedent, which
+    since Python 3.14 removes the CR from the empty line after the headers."""
+    body = f"<html><body><h1>{reason}</h1>{html.escape(message)}</body></html>\n".encode("latin-1", "xmlcharrefreplace")
+    head = f"HTTP/1.1 {status} {reason}\r\nConnection: close\r\nContent-Type: text/html\r\nContent-Length: {len(body)}"
+    gunicorn.util.write_nonblock(sock, f"{head}\r\n\r\n".encode("latin-1") + body)
 
 
 def _import_role():
