@@ -1,16 +1,18 @@
 # One image for all ZapFS roles. From the repository root: docker build -f deploy/docker/Dockerfile -t zapfs .
 # The image for database members also contains MariaDB: add --target database, and use -t zapfs-database.
 # Any Debian-based image works as the base, with or without Python:
-# --build-arg BASE=docker.io/library/python:3.13-slim
+# --build-arg BASE=docker.io/library/python:3.14-slim-bookworm
 ARG BASE=docker.io/library/debian:12-slim
 
 # Debian's Python is fully optimized, as is the Python of the official images. /data is also writable by group 0,
 # because OpenShift runs containers as an arbitrary user in that group. A new volume inherits the owner of its mount
-# point, so the usual ones of MinIO's Compose files exist too. Their health checks need curl.
+# point, so the usual ones of MinIO's Compose files exist too. Their health checks need curl. The official Python
+# images have no compiled standard library, so every process would compile it again.
 FROM ${BASE} AS python
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates curl $(command -v python3 >/dev/null || echo python3) \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/apt /var/log/dpkg.log \
+    && python3 -c "import compileall, os; compileall.compile_dir(os.path.dirname(os.__file__), quiet=2)" \
     && groupadd --gid 10001 zapfs \
     && useradd --uid 10001 --gid zapfs --home-dir /tmp --no-create-home --shell /usr/sbin/nologin zapfs \
     && install --directory --owner=zapfs --group=root --mode=0770 /data /backups /export /data1 /data2 /data3 /data4
