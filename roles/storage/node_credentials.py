@@ -6,7 +6,7 @@ from ssl import SSLContext
 
 import gevent.ssl
 
-from app.adapters.storage.remote_device import ClientTls, NodeIdentity
+from app.adapters.storage.file_host_client import ClientTls, NodeIdentity
 from app.config.settings import Settings
 from app.core import blob_protocol
 from roles.node.process import now_ms

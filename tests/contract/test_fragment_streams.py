@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 import gevent
 import pytest
 
-from app.adapters.storage.remote_device import FileHostClient, RemoteDevice
+from app.adapters.storage.file_host_client import FileHostClient
+from app.adapters.storage.remote_device import RemoteDevice
 from app.core import limits
 from app.core.errors import Corrupt
 from app.core.limits import BLOCK_BYTES, MIB

@@ -11,7 +11,8 @@ import pytest
 from gevent import socket as green
 from gevent.server import StreamServer
 
-from app.adapters.storage.remote_device import FileHostClient, NodeIdentity, RemoteDevice
+from app.adapters.storage.file_host_client import FileHostClient, NodeIdentity
+from app.adapters.storage.remote_device import RemoteDevice
 from app.core import blob_protocol
 from app.core.blob_protocol import PATH_PREFIX, transfer_checksum
 from app.core.errors import Corrupt, Full, Unavailable

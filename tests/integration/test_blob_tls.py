@@ -13,7 +13,8 @@ import gevent.socket
 import pytest
 from gevent.server import StreamServer
 
-from app.adapters.storage.remote_device import ClientTls, FileHostClient, RemoteDevice
+from app.adapters.storage.file_host_client import ClientTls, FileHostClient
+from app.adapters.storage.remote_device import RemoteDevice
 from app.config.settings import Settings, SettingsError, resolve_settings
 from app.core import limits
 from app.core.errors import Unavailable

@@ -14,7 +14,7 @@ from gevent import monkey
 
 from app.adapters.storage import recovery
 from app.adapters.storage.device import IsolatedDevice
-from app.adapters.storage.remote_device import FileHostClient, NodeIdentity
+from app.adapters.storage.file_host_client import FileHostClient, NodeIdentity
 from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
 from app.config.settings import Settings
 from app.core import blob_protocol, limits

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from app.adapters.cluster import state_file
 from app.adapters.cluster.state_journal import STATE_FILE
-from app.adapters.storage.remote_device import FileHostClient, NodeIdentity
+from app.adapters.storage.file_host_client import FileHostClient, NodeIdentity
 from app.cli.serve.supervisor import GUNICORN
 from app.config.settings import Settings
 from app.core.cluster import ClusterState

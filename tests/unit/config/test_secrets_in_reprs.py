@@ -11,7 +11,7 @@ from app.adapters.cluster import client
 from app.adapters.cluster.backups import BucketAddress
 from app.adapters.kms.local import Sealer
 from app.adapters.raft import RaftConfig
-from app.adapters.storage.remote_device import NodeIdentity
+from app.adapters.storage.file_host_client import NodeIdentity
 from app.api.internal.blobs import PeerAuthentication
 from app.cli import command
 from app.cli.serve.local_cluster import ClusterPlan, ClusterSize, Member, PlanOptions

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 import pytest
 from gevent.server import StreamServer
 
-from app.adapters.storage.remote_device import FileHostClient, NodeIdentity, RemoteDevice
+from app.adapters.storage.file_host_client import FileHostClient, NodeIdentity
+from app.adapters.storage.remote_device import RemoteDevice
 from app.core.blob_protocol import transfer_checksum
 from app.core.errors import Unavailable
 from app.runtime.tasks import ThreadPool

@@ -3,7 +3,8 @@
 from dataclasses import replace
 from pathlib import Path
 
-from app.adapters.storage.remote_device import DeviceDirectory, NodeIdentity
+from app.adapters.storage.file_host_client import NodeIdentity
+from app.adapters.storage.remote_device import DeviceDirectory
 from app.adapters.storage.repair_queue import FileRepairQueue, RemoteRepairQueue
 from app.core.limits import REPAIR_QUEUE_MAX
 from app.core.placement.cluster_map import Node, fragment_id, replicated_profile
