@@ -5,14 +5,13 @@ A command's module is imported when the command is given, so that `zapfs version
 """
 
 import argparse
-import difflib
 import gc
 import os
 import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from types import MappingProxyType
@@ -206,7 +205,7 @@ class _Parser(argparse.ArgumentParser):
         found, unknown = super().parse_known_args(words, namespace)
         if unknown:
             wrong = [argument.partition("=")[0] for argument in unknown if argument.startswith("--")]
-            near = [flag for argument in wrong for flag in difflib.get_close_matches(argument, self._flags(), n=1)]
+            near = [flag for argument in wrong for flag in _close_matches(argument, self._flags(), n=1)]
             self.error(f"unrecognized arguments: {' '.join(unknown)}{_suggestion(near[:1])}")
         return found, unknown
 
@@ -219,15 +218,21 @@ class _Parser(argparse.ArgumentParser):
             return
         if word.startswith("-"):
             flag = word.partition("=")[0]
-            near = difflib.get_close_matches(flag, self._flags(), n=1, cutoff=0.75)
+            near = _close_matches(flag, self._flags(), n=1, cutoff=0.75)
             self.error(f"expected a command, not {flag}{_suggestion(near)}. Options go after the complete command")
         if word == "help":  # the closest name is `health`
             self.error(f"unknown command 'help' (did you mean `{self.prog} --help`?)")
         # A name that exists one level down is more likely than a typing error: `zapfs user` for `zapfs admin user`.
         meant = [below.commands[word] for below in self.commands.values() if word in below.commands]
-        meant = meant or [self.commands[name] for name in difflib.get_close_matches(word.lower(), self.commands)]
+        meant = meant or [self.commands[name] for name in _close_matches(word.lower(), self.commands)]
         near = list(dict.fromkeys(f"`{parser.prog}`" for parser in meant))[:_SUGGESTIONS_MAX]
         self.error(f"unknown command {word!r}{_suggestion(near)}. `{self.prog} --help` lists the commands")
+
+
+def _close_matches(word: str, known: Iterable[str], n: int = 3, cutoff: float = 0.6) -> list[str]:
+    import difflib  # here, because every process would keep it in memory
+
+    return difflib.get_close_matches(word, known, n, cutoff)
 
 
 def _suggestion(names: Sequence[str]) -> str:

@@ -7,7 +7,6 @@ here (reference.py): write the page anew after a change.
 """
 
 import base64
-import difflib
 import ipaddress
 import re
 from collections.abc import Mapping
@@ -865,6 +864,8 @@ def _with_new_names(layer: SettingsLayer, mistakes: list[str]) -> SettingsLayer:
 
 
 def _unknown(source: str, name: str, known: list[str]) -> str:
+    import difflib  # here, because every process would keep it in memory
+
     near = difflib.get_close_matches(name, known, n=1)
     return f"{source}: no such setting" + (f" (did you mean {near[0]}?)" if near else "")
 

@@ -9,7 +9,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from importlib.metadata import version
 
 from app.adapters.cluster.state_journal import STATE_FILE
@@ -61,8 +61,15 @@ class PreparedNode:
 
 def run(settings: Settings, kind: NodeKind) -> int:
     """Serve until stopped; returns the exit code, see Supervisor.run."""
+    _release()
     prefork.share(inherited_config.modules_of(kind.workers))  # the agent process needs nearly all of them too
     return cli_supervisor.run_front_process(lambda: _serve(settings, kind), (kind.agent, kind.workers))
+
+
+@cache
+def _release() -> str:
+    """Read before the fork: the search of the installed packages would copy almost 1 MiB of shared pages."""
+    return version("zapfs")
 
 
 def _serve(settings: Settings, kind: NodeKind) -> int:
@@ -138,7 +145,7 @@ def _children(prepared: PreparedNode, kind: NodeKind) -> list[cli_supervisor.Chi
 def _announce(prepared: PreparedNode, kind: NodeKind) -> None:
     settings = prepared.settings
     workers, agent = prepared.ports
-    print_line(f"ZapFS {version('zapfs')} {kind.name} {settings.node_id} is ready")
+    print_line(f"ZapFS {_release()} {kind.name} {settings.node_id} is ready")
     served = f"{tls.scheme_of_role(settings, kind.workers)}://{Bind(kind.bind(settings).host, workers)}"
     operations = f"{tls.scheme(settings, tls.OPERATIONS)}://{Bind(settings.ops_bind.host, agent)}"
     print_line(f"  {kind.serves:<11} {served}  ({settings.workers} workers)")
