@@ -5,6 +5,7 @@ Runs only inside `tests.bench.sandbox`.
 
 import base64
 import contextlib
+import itertools
 import json
 import os
 import signal
@@ -12,6 +13,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -116,8 +118,15 @@ def _client(site: Site, port: int, keys: Credentials) -> RawClient:
 
 
 def _wait_for(read: Callable[[], Any], is_right: Callable[[Any], object]) -> Any:
-    wait_until(lambda: is_right(read()), SETTLE_SECONDS_MAX, describe=read, interval_s=0.3)
-    return read()
+    """The first value that is right. Raises AssertionError with the last one."""
+    values = []
+
+    def is_done() -> object:
+        values.append(read())
+        return is_right(values[-1])
+
+    wait_until(is_done, SETTLE_SECONDS_MAX, describe=lambda: values[-1], interval_s=0.3)
+    return values[-1]
 
 
 def _remove_disk(directory: Path) -> None:
@@ -294,17 +303,23 @@ def minio(site: Site) -> Iterator[Deployment]:
         found = Deployment("MinIO", site, description, entries, KEYS, peer.pids(), drives, lose_one, holders)
         if layout.is_cluster:
             found.host_ports, found.address = [[port] for port in ports], ADDRESS
-        _check_shards(found)
+        _await_shards(found)
         yield found
     finally:
         peer.close()
 
 
-def _check_shards(server: Deployment) -> None:
-    """The parity in force is read from the size of an object's shards. Raises RuntimeError."""
-    size, layout = 4 << 20, server.site.layout
-    wait_until(lambda: server.raw().call("PUT", "/parity").status in (200, 409), SETTLE_SECONDS_MAX)
-    assert server.raw().call("PUT", "/parity/object", os.urandom(size)).status == 200
-    shards = [path.stat().st_size for drive in server.directories for path in drive.glob("parity/object/*/part.1")]
-    if [round(size / shard) for shard in shards] != [layout.data] * layout.width:
-        raise RuntimeError(f"MinIO does not store {layout.data}+{layout.parity}: {size} bytes have shards of {shards}")
+def _await_shards(server: Deployment) -> None:
+    """Wait until each node that clients use writes a shard of the right size to every drive. A node reports all drives
+    as online before it writes to all of them."""
+    size, layout, names = 4 << 20, server.site.layout, itertools.count()
+
+    def shards_per_object(node: int) -> list[int]:
+        target = f"parity/{next(names)}"
+        server.raw(node).call("PUT", "/parity")
+        server.raw(node).call("PUT", f"/{target}", os.urandom(size))
+        shards = (path for drive in server.directories for path in drive.glob(f"{target}/*/part.1"))
+        return [round(size / shard.stat().st_size) for shard in shards]
+
+    for node in range(len(server.ports)):
+        _wait_for(partial(shards_per_object, node), lambda now: now == [layout.data] * layout.width)
