@@ -345,7 +345,7 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.rebuild", description=__doc__)
     add = parser.add_argument
     add("--cluster", action="store_true", help="six file hosts (4+2) instead of one server with four disks (2+2)")
-    add("--small", type=int, nargs="*", default=[30_000, 300_000], help="numbers of 8 KiB chunks, a run for each")
+    add("--small", type=int, nargs="*", default=[30_000], help="numbers of 8 KiB chunks; 300000 adds about 8 minutes")
     add("--large", type=int, default=128, help="number of 8 MiB chunks, or 0")
     add("--rate", type=int, help="limit of each host for large chunks in MiB/s, 0 for none (64; in a cluster 8)")
     add("--verify-max", type=int, help="with more chunks, omit fsck and sample the reads (30,000; in a cluster 3,000)")
