@@ -15,7 +15,7 @@ import os
 import struct
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -289,7 +289,11 @@ class OpenSegment:
 
 
 class SegmentFile:
-    """A segment opened for reading. `leases`: readers in this process by record offset. `users`: their sum."""
+    """A segment opened for reading. `leases`: readers in this process by record offset. `users`: their sum.
+
+    The descriptor has no readahead. A small read would otherwise queue megabytes of other records on the disk, and
+    submitting those blocks even a read with RWF_NOWAIT. Large reads use `with_readahead`.
+    """
 
     __slots__ = ("fd", "head", "leases", "users")
 
@@ -299,6 +303,7 @@ class SegmentFile:
         self.leases: dict[int, int] = {}
         self.users = 0
         try:
+            os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_RANDOM)
             head = read_head(self.fd)
         except OSError as error:
             self.close()
@@ -349,6 +354,20 @@ def open_segment(device: DeviceFiles, segment_id: int) -> int:
         if error.errno == errno.ENOENT:
             raise
         raise store_error(error, "opening a segment") from error
+
+
+@contextmanager
+def with_readahead(fd: int) -> Iterator[int]:
+    """Another descriptor of the same file, for one sequential read; `fd` itself if there is none to be had."""
+    try:
+        other = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        other = fd
+    try:
+        yield other
+    finally:
+        if other != fd:
+            os.close(other)
 
 
 def read_head(fd: int) -> SegmentHead | None:

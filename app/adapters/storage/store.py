@@ -12,7 +12,7 @@ Manual: docs/internals/storage.md.
 import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from itertools import islice
 from types import TracebackType
@@ -50,6 +50,7 @@ from app.runtime.tasks import ThreadPool
 
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
 _VERIFIED_AT_ONCE = 4 * BLOCK_BYTES  # fits into a core's cache
+_EXACT_BYTES_MAX = _VERIFIED_AT_ONCE  # read in one call, without readahead
 _OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 _LEASE_RETRY_S = 0.002
 _CACHED_S = 10.0  # a block that was verified or sent is assumed to stay in the page cache for this long
@@ -502,9 +503,9 @@ class BlobReaders:
             return None
         self._files.move_to_end(place.segment_id)
         blocks = self._known_blocks(wanted.blob_id, place)
-        if blocks is None and (page := _read_without_waiting(file.fd, place.offset, PAGE)) is not None:
+        if blocks is None and (page := _read_without_waiting(file.fd, place.offset, _head_bytes(place))) is not None:
             with suppress(Missing, Corrupt):
-                blocks = self._learn_blocks(wanted.blob_id, file, place, bytes(page))
+                blocks = self._learn_blocks(wanted.blob_id, file, place, bytes(page[:PAGE]))
         return None if blocks is None else (file, place, blocks)
 
     def release(self, file: SegmentFile, offset: int) -> None:
@@ -568,7 +569,7 @@ class BlobReaders:
     def _make_reader(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation) -> "SegmentReader":
         try:
             blocks = self._known_blocks(blob_id, place) or self._learn_blocks(
-                blob_id, file, place, bytes(self.fetch(file.fd, place.offset, PAGE))
+                blob_id, file, place, bytes(self.fetch(file.fd, place.offset, _head_bytes(place), PAGE)[:PAGE])
             )
         except BaseException:
             self.release(file, place.offset)
@@ -605,10 +606,11 @@ class BlobReaders:
         finally:
             self._memory.end()
 
-    def fetch(self, fd: int, offset: int, length: int) -> bytes | bytearray:
+    def fetch(self, fd: int, offset: int, length: int, required: int = 0) -> bytes | bytearray:
         """Read bytes of a file: at once from the page cache, otherwise in a native thread.
 
-        Raises Corrupt when the file ends before them, Unavailable when the read fails.
+        Raises Corrupt when the file ends before them, or before the first `required` bytes if that is given. Raises
+        Unavailable when the read fails.
         """
         if length <= _INLINE_BYTES_MAX and (data := _read_without_waiting(fd, offset, length)) is not None:
             return data
@@ -616,7 +618,7 @@ class BlobReaders:
             content = self.offload.call(os.pread, fd, length, offset)
         except OSError as error:
             raise segments.store_error(error, "reading a segment") from error
-        if len(content) < length:
+        if len(content) < (required or length):
             raise Corrupt(f"a segment ends at {offset + len(content)}, within a record")
         return content
 
@@ -732,6 +734,11 @@ class SegmentReader:
         return Corrupt(f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged")
 
 
+def _head_bytes(place: RecordLocation) -> int:
+    """How much to read for a record's head. A small payload is read with it, so that the disk gets one request."""
+    return PAGE + (place.length if place.length + PAGE <= _INLINE_BYTES_MAX else 0)
+
+
 def _read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:
     """Bytes of a file if all of them are in the page cache. None also where RWF_NOWAIT is not supported."""
     data = bytearray(length)
@@ -768,13 +775,14 @@ def _first_damaged(fd: int, at: int, wanted: range, table: bytes, room: memoryvi
 
     The bytes are left in `room` if it is large enough. Otherwise it has _VERIFIED_AT_ONCE bytes. Raises OSError.
     """
-    for start in wanted[::_VERIFIED_AT_ONCE]:
-        data = room[(start - wanted.start) % len(room) :][: min(_VERIFIED_AT_ONCE, wanted.stop - start)]
-        count = os.preadv(fd, [data], at + start)
-        if count < len(data):
-            return (start + count) // BLOCK_BYTES
-        if (bad := segments.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
-            return bad
+    with segments.with_readahead(fd) if len(wanted) > _EXACT_BYTES_MAX else nullcontext(fd) as source:
+        for start in wanted[::_VERIFIED_AT_ONCE]:
+            data = room[(start - wanted.start) % len(room) :][: min(_VERIFIED_AT_ONCE, wanted.stop - start)]
+            count = os.preadv(source, [data], at + start)
+            if count < len(data):
+                return (start + count) // BLOCK_BYTES
+            if (bad := segments.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
+                return bad
     return None
 
 
@@ -784,11 +792,12 @@ def _read_into_page_cache(fd: int, offset: int, length: int) -> bool:
     nowhere = os.open(os.devnull, os.O_WRONLY)
     try:
         end = offset + length
-        while offset < end:
-            count = os.sendfile(nowhere, fd, offset, end - offset)
-            if not count:
-                return False
-            offset += count
+        with segments.with_readahead(fd) as source:
+            while offset < end:
+                count = os.sendfile(nowhere, source, offset, end - offset)
+                if not count:
+                    return False
+                offset += count
     finally:
         os.close(nowhere)
     return True

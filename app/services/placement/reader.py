@@ -510,7 +510,8 @@ class ErasureCodedReader(ClusterChunkReader):
         reads: dict[FragmentRange, AsyncResult[memoryview | StoreError]] = {}
         for part in parts:
             place = self._home_place(part)
-            if sources.deps.is_local(place[1]) and (cached := sources.read_cached(place, part[1], part[2])):
+            is_near = sources.deps.is_local(place[1]) and sources.is_prompt(place[1])
+            if is_near and (cached := sources.read_cached(place, part[1], part[2])):
                 have[part] = cached
             else:
                 reads[part] = run_beside(self._read_at_home, part)

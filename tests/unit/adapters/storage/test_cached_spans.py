@@ -1,5 +1,7 @@
 """What a file host sends without reading it ahead: the blocks that it sent a moment ago."""
 
+import os
+
 import pytest
 
 from app.adapters.storage import store as module
@@ -56,3 +58,15 @@ def test_a_file_that_ends_too_early_is_not_taken_for_read(tmp_path):
             for _ in range(2):
                 with pytest.raises(Corrupt, match="ends within the record"):
                     reader.unverified_span(0, SIZE, 1000.0)
+
+
+def test_a_small_record_is_read_from_the_disk_in_one_request_without_readahead(tmp_path, monkeypatch):
+    advice, reads, pread = {}, [], os.pread
+    with opened(device_at(tmp_path)) as store:
+        store.put(name_of(1), memoryview(payload_of(1, 25_000)))
+        monkeypatch.setattr(os, "posix_fadvise", lambda fd, offset, length, kind: advice.update({fd: kind}))
+        monkeypatch.setattr(os, "pread", lambda fd, length, at: reads.append((fd, length)) or pread(fd, length, at))
+        monkeypatch.setattr(module, "_read_without_waiting", lambda *_: None)
+        store.open(name_of(1).blob_id).close()
+        fd, length = reads[-1]
+        assert (advice[fd], length) == (os.POSIX_FADV_RANDOM, module.PAGE + 25_000)
