@@ -211,7 +211,7 @@ def test_batch_takes_one_sync_and_is_read_back_from_the_disk_at_once(tmp_path, m
     assert len(syncs) == 1
     monkeypatch.setattr(os, "posix_fadvise", lambda fd, start, length, advice: dropped.append((length, advice)))
     assert device.verify_small([name.blob_id for name, _ in fragments]) == [len(data) for _, data in fragments]
-    assert dropped == [(len(fragments) * 8192, os.POSIX_FADV_DONTNEED)]
+    assert dropped == [(0, os.POSIX_FADV_RANDOM), (len(fragments) * 8192, os.POSIX_FADV_DONTNEED)]
     device.close()
 
 
