@@ -282,7 +282,7 @@ def test_neighbours_that_were_deleted_together_are_one_dead_record(
     gone = [name_of(number).blob_id for number in range(40) if number not in (0, 17, 39)]
     with opened(device, recovering=False) as store:
         assert all(store.delete_many(gone))
-    assert len(holes) == (4 if punches else 1)  # two gaps, each a payload and a head
+    assert len(holes) == (4 if punches else 2)  # two gaps, each a payload and a head
     shutil.rmtree(device.index)
     unsealed(device)
     report, blobs = recovered_blobs(after_power_loss(device))

@@ -43,7 +43,7 @@ from app.core.limits import (
 )
 from app.core.model import BlobId
 from app.ports.storage import BlobName
-from app.runtime import disk_space
+from app.runtime import disk_space, page_cache
 from app.runtime.durable_files import sync_directory
 
 MERGE_LOCK_BYTE = 0
@@ -354,11 +354,17 @@ def join_adjacent_records(records: Iterable[tuple[BlobId, RecordLocation]]) -> l
 
 
 def punch_records(fd: int, places: Iterable[RecordLocation]) -> None:
-    """Free the pages of dead records. Where the file system has no hole punching, a merge frees them later."""
+    """Free the pages of dead records. A merge later frees what cannot be punched out now."""
     for place in places:
-        if not disk_space.punch(fd, place.offset + PAGE, segments.record_size(place.length) - PAGE):
-            return
-        disk_space.punch(fd, place.offset, PAGE)
+        if _punch_payload(fd, place):
+            disk_space.punch(fd, place.offset, PAGE)
+
+
+def _punch_payload(fd: int, place: RecordLocation) -> bool:
+    """Whether all of the payload was freed. If not, the record needs its head, so that a scan can skip the rest."""
+    payload = place.offset + PAGE, place.offset + segments.record_size(place.length)
+    start, end = page_cache.safe_hole(fd, *payload)
+    return disk_space.punch(fd, start, end - start) and (start, end) == payload
 
 
 def _delete_in_segment(
@@ -403,7 +409,7 @@ def _delete_records(
         index.remove(entries)
     except Full:  # the index needs pages even to remove entries; the payloads provide them
         for _, place in records:
-            disk_space.punch(fd, place.offset + PAGE, segments.record_size(place.length) - PAGE)
+            _punch_payload(fd, place)
         index.remove(entries)
     joined = join_adjacent_records(records)
     if len(joined) < len(records):

@@ -1,0 +1,66 @@
+"""Finds the part of a file range where a hole can be punched without changing data that a socket has yet to deliver.
+
+sendfile(2) queues references to the page cache, not copies. They outlive the call, and over loopback even the
+acknowledgement. Punching a hole detaches the folios that lie wholly within it, which leaves their bytes intact, but it
+writes zeros into a folio that crosses an end of the hole. A client would receive those zeros.
+"""
+
+import ctypes
+import mmap
+import os
+from typing import Final
+
+FOLIO_BYTES_MAX: Final = mmap.PAGESIZE * mmap.PAGESIZE // 8
+"""A huge page. A folio is aligned to its size, which is a power of two."""
+_TMPFS_MAGIC: Final = 0x01021994
+_MAP_FAILED: Final = ctypes.c_void_p(-1).value
+
+_libc = ctypes.CDLL(None)
+_libc.mmap64.restype = ctypes.c_void_p
+_libc.mmap64.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64]
+_libc.mincore.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p]
+_libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
+
+
+def safe_hole(fd: int, start: int, end: int) -> tuple[int, int]:
+    """[start, end) without the folio at either end if that is in use; possibly empty.
+
+    The caller ensures that nobody begins to send the range.
+    """
+    if _is_in_use(fd, start):
+        start = min(end, start + -start % FOLIO_BYTES_MAX)
+    if start < end and _is_in_use(fd, end - 1):
+        end = max(start, end - end % FOLIO_BYTES_MAX)
+    return start, end
+
+
+def _is_in_use(fd: int, offset: int) -> bool:
+    """Whether the folio of a byte cannot be evicted. Only a range that contains all of a folio evicts it, so the range
+    grows step by step, which spares the neighbouring folios.
+
+    tmpfs evicts nothing, and has large folios only if it is mounted with `huge`.
+    """
+    size = mmap.PAGESIZE
+    while _is_cached(fd, offset):
+        if size > FOLIO_BYTES_MAX:
+            return not _is_tmpfs(fd)
+        os.posix_fadvise(fd, offset - offset % size, size, os.POSIX_FADV_DONTNEED)
+        size *= 2
+    return False
+
+
+def _is_cached(fd: int, offset: int) -> bool:
+    """Unlike a read with RWF_NOWAIT, mincore(2) does not access the disk. False if the file cannot be mapped."""
+    address = _libc.mmap64(None, mmap.PAGESIZE, mmap.PROT_READ, mmap.MAP_SHARED, fd, offset - offset % mmap.PAGESIZE)
+    if address == _MAP_FAILED:
+        return False
+    try:
+        flags = ctypes.create_string_buffer(1)
+        return _libc.mincore(address, mmap.PAGESIZE, flags) == 0 and bool(flags.raw[0] & 1)
+    finally:
+        _libc.munmap(address, mmap.PAGESIZE)
+
+
+def _is_tmpfs(fd: int) -> bool:
+    fields = (ctypes.c_long * 32)()  # struct statfs, which begins with the type
+    return bool(_libc.fstatfs(fd, fields) == 0 and fields[0] == _TMPFS_MAGIC)

@@ -1,0 +1,52 @@
+"""Bytes that sendfile has queued in a socket stay intact when their record is deleted."""
+
+import os
+import socket
+from pathlib import Path
+
+import pytest
+
+from app.runtime import page_cache
+from app.runtime.page_cache import FOLIO_BYTES_MAX as FOLIO
+from tests.support.chunk_stores import device_at, name_of, opened, payload_of, segment_files
+
+SIZE = 3_000_000
+SENT = 30_000
+
+
+@pytest.mark.parametrize("offset", [0, SIZE - SENT])
+def test_a_slow_client_receives_a_record_that_was_deleted_after_it_was_sent(tmp_path: Path, offset: int) -> None:
+    sender, client = socket.socketpair()
+    with opened(device_at(tmp_path)) as store, sender, client:
+        store.put_many([(name_of(number), memoryview(payload_of(number, SIZE))) for number in range(3)])
+        with store.open(name_of(1).blob_id) as reader:
+            span = reader.span(offset, SENT)
+            assert os.sendfile(sender.fileno(), span.fd, span.offset, SENT) == SENT
+        assert store.delete(name_of(1).blob_id)
+        assert client.recv(SENT, socket.MSG_WAITALL) == payload_of(1, SIZE)[offset : offset + SENT]
+
+
+def test_a_cached_record_that_no_socket_refers_to_is_freed_entirely(tmp_path: Path) -> None:
+    device = device_at(tmp_path)
+    with opened(device) as store:
+        store.put_many([(name_of(number), memoryview(payload_of(number, SIZE))) for number in range(3)])
+        with store.open(name_of(1).blob_id) as reader:
+            span = reader.span(0, SIZE)
+        assert store.delete(name_of(1).blob_id)
+        assert segment_files(device)[0].read_bytes()[span.offset : span.offset + SIZE].count(0) == SIZE
+
+
+@pytest.mark.parametrize(
+    ("wanted", "in_use", "hole"),
+    [
+        ((4096, 3 * FOLIO + 4096), {0}, (FOLIO, 3 * FOLIO + 4096)),
+        ((4096, 3 * FOLIO + 4096), {3}, (4096, 3 * FOLIO)),
+        ((FOLIO, 2 * FOLIO), {1}, (FOLIO, 2 * FOLIO)),
+        ((4096, 8192), {0}, (8192, 8192)),
+    ],
+)
+def test_a_hole_never_ends_within_a_folio_that_is_in_use(
+    monkeypatch: pytest.MonkeyPatch, wanted: tuple[int, int], in_use: set[int], hole: tuple[int, int]
+) -> None:
+    monkeypatch.setattr(page_cache, "_is_in_use", lambda _, offset: offset // FOLIO in in_use)
+    assert page_cache.safe_hole(-1, *wanted) == hole
