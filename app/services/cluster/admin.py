@@ -307,7 +307,7 @@ class ClusterStatus:
     def devices(self) -> list[JsonObject]:
         """A row for each device. `groups`: the number of placement groups that it is a home of, over all widths."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()
-        reports = _device_reports(health)
+        reports = _device_reports(placement, health)
         places = Counter(n for groups in placement.current.maps.values() for homes in groups for n in homes)
         rows = []
         for number, device in sorted(placement.devices.items()):
@@ -497,7 +497,7 @@ def _work_gauges(rows: list[JsonObject]) -> dict[str, tuple[str, float | Mapping
 
 
 def _device_counts(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[Labels, float]:
-    reports = _device_reports(health)
+    reports = _device_reports(placement, health)
     counts = Counter((d.state, _device_status(d, health, reports.get(n))) for n, d in placement.devices.items())
     return {(("state", state), ("status", status)): float(count) for (state, status), count in counts.items()}
 
@@ -520,8 +520,22 @@ def _up_reports(placement: Placement, health: Mapping[str, NodeHealth]) -> list[
     ]
 
 
-def _device_reports(health: Mapping[str, NodeHealth]) -> dict[int, DeviceReport]:
-    return {each.number: each for one in health.values() if one.report is not None for each in one.report.devices}
+def _device_reports(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[int, DeviceReport]:
+    """A device that was removed from its host's settings is down. That is known once the host omits it from a report
+    for an epoch that uses the device."""
+    nodes = {node_id: one.report for node_id, one in health.items() if one.report is not None}
+    reports = {each.number: each for report in nodes.values() for each in report.devices}
+    for number, device in placement.devices.items():
+        report = nodes.get(device.node_id)
+        if number not in reports and report is not None and _is_home(placement, number, report.epoch):
+            reports[number] = DeviceReport(number, _DOWN, 0, 0, 0)
+    return reports
+
+
+def _is_home(placement: Placement, number: int, epoch: int) -> bool:
+    """Whether the device is a home of a group in a layout that a node at `epoch` knows."""
+    layouts = [one for one in (placement.current, placement.previous) if one is not None and one.epoch <= epoch]
+    return any(number in homes for one in layouts for groups in one.maps.values() for homes in groups)
 
 
 def _node_status(health: NodeHealth | None) -> str:
@@ -539,7 +553,7 @@ def _device_status(device: Device, health: Mapping[str, NodeHealth], report: Dev
 
 def _down_devices(placement: Placement, health: Mapping[str, NodeHealth], silent: set[str]) -> list[Device]:
     """Devices that are in and known not to work. `silent`: hosts that a new leader has not heard of for long."""
-    reports = _device_reports(health)
+    reports = _device_reports(placement, health)
     return [
         device
         for number, device in placement.devices.items()
@@ -564,7 +578,7 @@ def _reasons_not_healed(placement: Placement, health: Mapping[str, NodeHealth]) 
         yield "no device has been added yet"
     if placement.previous is not None or placement.staged:
         yield "a transition is in progress"
-    reports, device_reports = _up_reports(placement, health), _device_reports(health)
+    reports, device_reports = _up_reports(placement, health), _device_reports(placement, health)
     for node_id in sorted({device.node_id for device in placement.devices.values() if device.state == IN}):
         report = next((one for one in reports if one.node_id == node_id), None)
         if report is None:
@@ -585,7 +599,7 @@ def _reasons_not_healed(placement: Placement, health: Mapping[str, NodeHealth]) 
 
 def _devices_summed(placement: Placement, health: Mapping[str, NodeHealth]) -> JsonObject:
     states = Counter(device.state for device in placement.devices.values())
-    reports = _device_reports(health)
+    reports = _device_reports(placement, health)
     serving = [reports[n] for n, d in placement.devices.items() if d.state in (IN, DRAINING) and n in reports]
     total, free = sum(one.bytes_total for one in serving), sum(one.bytes_free for one in serving)
     return {
@@ -662,7 +676,7 @@ class ClusterChanges:
         lost = [d for d in devices if d.state == IN or (d.state == DRAINING and d.number in used)]
         health = self._heartbeats.health()
         for device in lost:
-            if not chosen.lost and _may_work(device, health):
+            if not chosen.lost and _may_work(placement, device, health):
                 text = (
                     "in service: drain it first" if device.state == IN else f"{device.state}: wait until it is drained"
                 )
@@ -687,7 +701,7 @@ class ClusterChanges:
         coming = self._devices(DeviceSelection(by), WAITING, DRAINING, OUT)
         if {one.number for one in leaving} & set(by):
             raise CommandRefused("InvalidInput", "a device cannot replace itself")
-        working = [device for device in leaving if _may_work(device, health)]
+        working = [device for device in leaving if _may_work(before, device, health)]
         broken = [device for device in leaving if device not in working]
         _check_readable(before, health, broken)
         if coming and self._commands.cluster.state().written_formats >= DEVICE_REPLACEMENT:
@@ -772,12 +786,12 @@ class ClusterChanges:
         return found
 
 
-def _may_work(device: Device, health: Mapping[str, NodeHealth]) -> bool:
+def _may_work(placement: Placement, device: Device, health: Mapping[str, NodeHealth]) -> bool:
     """False when the device, or its node, is known to be down."""
     node_health = health.get(device.node_id)
     if node_health is None or not node_health.up:
         return False
-    report = _device_reports(health).get(device.number)
+    report = _device_reports(placement, health).get(device.number)
     return report is None or report.status != _DOWN
 
 

@@ -7,6 +7,7 @@ import re
 import threading
 import time
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -557,6 +558,18 @@ def test_failed_device_is_replaced_in_one_epoch_once_all_nodes_know_that_command
     before = rig.writer.state().placement.current.epoch
     assert "out: 1" in rig("replace-devices", "1", "--by", "7")
     assert rig.writer.state().placement.current.epoch == before + epochs
+
+
+@pytest.mark.parametrize(("is_current", "status", "outcome"), [(True, "down", "out"), (False, "unknown", "draining")])
+def test_a_device_that_its_host_no_longer_has_is_not_drained(rig, is_current, status, outcome):
+    rig.register(1, 2, 3)
+    rig("add", "--waiting")
+    rig.settle()
+    rig.register(4)
+    report = rig.heard.nodes["file-1"].report
+    rig.heard.send_heartbeat(replace(report, devices=report.devices[1:], epoch=report.epoch if is_current else 0))
+    assert rig("devices").splitlines()[1].split()[:4] == ["1", "file-1", "in", status]
+    assert f"{outcome}: 1" in rig("replace-devices", "1", "--by", "7")
 
 
 @pytest.mark.parametrize("formats", [DEVICE_REPLACEMENT - 1, DEVICE_REPLACEMENT])
