@@ -393,7 +393,7 @@ def format_device_changes(answer: Row) -> list[str]:
     lines = [f"{what}: {', '.join(map(str, found))}" for what, found in numbers.items() if found]
     lines += [f"note: {line}" for line in answer.get("effects", ())]
     if answer.get("out"):
-        lines.append("Run the same command again after the transition to remove the devices that are out.")
+        lines.append("Remove the devices that are out with `remove-devices` after the transition.")
     return lines or ["nothing changed"]
 
 

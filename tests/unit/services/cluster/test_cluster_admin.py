@@ -556,8 +556,12 @@ def test_failed_device_is_replaced_in_one_epoch_once_all_nodes_know_that_command
     rig.register(4)
     rig.heard.silence("file-1")
     before = rig.writer.state().placement.current.epoch
-    assert "out: 1" in rig("replace-devices", "1", "--by", "7")
+    told = rig("replace-devices", "1", "--by", "7")
+    assert "out: 1" in told
     assert rig.writer.state().placement.current.epoch == before + epochs
+    assert "with `remove-devices`" in told
+    rig.settle()
+    assert "removed: 1" in rig("remove-devices", "1")
 
 
 @pytest.mark.parametrize(("is_current", "status", "outcome"), [(True, "down", "out"), (False, "unknown", "draining")])
