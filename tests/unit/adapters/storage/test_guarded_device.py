@@ -149,8 +149,8 @@ def test_a_device_prepared_before_its_cluster_was_known_is_claimed_later(tmp_pat
 def test_counting_that_takes_its_time_keeps_nobody_waiting_and_says_nothing_against_the_device(
     env: StallingDevice, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "DEVICE_STATS_SECONDS_MAX", 0.05)
     assert env.guarded.stats().blobs == 0
+    monkeypatch.setattr(limits, "DEVICE_STATS_SECONDS_MAX", 0.05)
     env.guarded.put(name_of(1), DATA)
     env.guarded.delete_many([name_of(1).blob_id])
     env.gate.clear()
