@@ -60,7 +60,9 @@ def test_a_cluster_serves_stops_when_asked_and_has_everything_when_started_again
     with running(root) as process:
         assert client(root).call("GET", "/kept/object").code == "InvalidAccessKeyId"
         assert client(root, keys).call("GET", "/kept/object").body == body
-        host = next(pid for pid in members(root) if b"file" in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"))
+        host = next(
+            pid for pid in members(root) if " file " in Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ")
+        )
         os.kill(host, signal.SIGKILL)
         assert eventually(lambda: b"file-1 exited with code -9" in (tmp_path / "out").read_bytes())
         assert f"zapfs file --config {root}/file-1.toml" in (tmp_path / "out").read_text()

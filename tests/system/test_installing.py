@@ -94,9 +94,9 @@ def test_an_installed_server_keeps_what_is_stored(installed: Path, tmp_path: Pat
 def test_every_installed_role_starts(installed: Path, tmp_path: Path) -> None:
     root = tmp_path / "a cluster"
     with running(root, zapfs=(str(installed / "bin/zapfs"),), cwd=tmp_path) as process:
-        lines = [Path(f"/proc/{pid}/cmdline").read_bytes().decode().split("\0") for pid in members(root)]
-        assert {line[0] for line in lines} == {str(installed / "bin/python")}
-        assert {"manager", "metadata", "file"} <= {word for line in lines for word in line}
+        lines = [Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ") for pid in members(root)]
+        assert {line.partition(" -m ")[0] for line in lines} == {str(installed / "bin/python")}
+        assert {"manager", "metadata", "file"} <= {word for line in lines for word in line.split()}
         assert client(root).call("PUT", "/kept").status == 200
         assert client(root).call("PUT", "/kept/object", b"body").status == 200
         assert client(root).call("GET", "/kept/object").body == b"body"
