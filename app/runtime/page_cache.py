@@ -1,4 +1,4 @@
-"""Finds the part of a file range where a hole can be punched without changing data that a socket has yet to deliver.
+"""What is in the page cache, and where a hole can be punched without changing data that a socket has yet to deliver.
 
 sendfile(2) queues references to the page cache, not copies. They outlive the call, and over loopback even the
 acknowledgement. Punching a hole detaches the folios that lie wholly within it, which leaves their bytes intact, but it
@@ -12,6 +12,7 @@ from typing import Final
 
 FOLIO_BYTES_MAX: Final = mmap.PAGESIZE * mmap.PAGESIZE // 8
 """A huge page. A folio is aligned to its size, which is a power of two."""
+_NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it, and raises NotImplementedError
 _TMPFS_MAGIC: Final = 0x01021994
 _MAP_FAILED: Final = ctypes.c_void_p(-1).value
 
@@ -50,15 +51,34 @@ def _is_in_use(fd: int, offset: int) -> bool:
 
 
 def _is_cached(fd: int, offset: int) -> bool:
-    """Unlike a read with RWF_NOWAIT, mincore(2) does not access the disk. False if the file cannot be mapped."""
+    """mincore(2) is asked first, because it does not access the disk. A system call filter may deny it."""
     address = _libc.mmap64(None, mmap.PAGESIZE, mmap.PROT_READ, mmap.MAP_SHARED, fd, offset - offset % mmap.PAGESIZE)
-    if address == _MAP_FAILED:
-        return False
+    if address != _MAP_FAILED:
+        try:
+            flags = ctypes.create_string_buffer(1)
+            if _libc.mincore(address, mmap.PAGESIZE, flags) == 0:
+                return bool(flags.raw[0] & 1)
+        finally:
+            _libc.munmap(address, mmap.PAGESIZE)
+    return read_without_waiting(fd, offset, 1) is not None
+
+
+def read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:
+    """Bytes of a file if all of them are in the page cache. None also where RWF_NOWAIT is not supported."""
+    data = bytearray(length)
     try:
-        flags = ctypes.create_string_buffer(1)
-        return _libc.mincore(address, mmap.PAGESIZE, flags) == 0 and bool(flags.raw[0] & 1)
-    finally:
-        _libc.munmap(address, mmap.PAGESIZE)
+        return data if os.preadv(fd, [data], offset, _NOWAIT) == length else None
+    except (OSError, NotImplementedError):
+        return None
+
+
+def is_evicted(fd: int, offset: int) -> bool:
+    """Whether the kernel says that a byte is not in the page cache. Without RWF_NOWAIT, it does not say."""
+    try:
+        os.preadv(fd, [bytearray(1)], offset, _NOWAIT)
+    except (OSError, NotImplementedError) as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def _is_tmpfs(fd: int) -> bool:

@@ -44,7 +44,7 @@ def segment_of_second_fragment(disks, tmp_path):
 def test_data_fragments_are_verified_once_and_sent_from_their_files(disks, monkeypatch):
     data, verified, verify = disks.put(1, SIZE), [], segment_store._first_damaged
     monkeypatch.setattr(segment_store, "_first_damaged", lambda *args: verified.append(args) or verify(*args))
-    monkeypatch.setattr(segment_store, "_is_evicted", lambda fd, offset: False)
+    monkeypatch.setattr(segment_store, "is_evicted", lambda fd, offset: False)
     assert send(disks) == send(disks) == (data, 2)
     assert len(verified) == 2
 
@@ -59,7 +59,7 @@ def test_damage_on_the_medium_after_a_verification_is_rebuilt(disks, tmp_path, m
     if cause == "time":
         disks.now_s += segment_store._CACHED_S + 1
     else:
-        monkeypatch.setattr(segment_store, "_is_evicted", lambda fd, offset: True)
+        monkeypatch.setattr(segment_store, "is_evicted", lambda fd, offset: True)
     assert send(disks, size) == (data, 0)
     assert disks.suspects.told == [(disks.name(1).blob_id, "corrupt")]
 

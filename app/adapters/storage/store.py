@@ -45,6 +45,7 @@ from app.core.limits import (
 from app.core.model import BlobId, FileSpan
 from app.ports.storage import BlobFootprint, BlobName, BlobRange, ChunkStoreStats
 from app.runtime.batches import BatchLimits, BatchQueue
+from app.runtime.page_cache import is_evicted, read_without_waiting
 from app.runtime.reused_memory import ReusedMemory
 from app.runtime.tasks import ThreadPool
 
@@ -54,7 +55,6 @@ _EXACT_BYTES_MAX = _VERIFIED_AT_ONCE  # read in one call, without readahead
 _OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 _LEASE_RETRY_S = 0.002
 _CACHED_S = 10.0  # a block that was verified or sent is assumed to stay in the page cache for this long
-_NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it, and raises NotImplementedError
 
 
 class SegmentStore:
@@ -421,7 +421,7 @@ class _KnownBlocks:
         """
         changed_ns, requested = _change_time_ns(fd), _block_bits(offset, length)
         is_valid = changed_ns == self.changed_ns and now_s - self.verified_s <= _CACHED_S
-        if not is_valid or (requested & self.good and _is_evicted(fd, payload_at + offset)):
+        if not is_valid or (requested & self.good and is_evicted(fd, payload_at + offset)):
             self.good, self.changed_ns, self.verified_s = 0, changed_ns, now_s
         return requested & ~self.good
 
@@ -469,7 +469,7 @@ class BlobReaders:
             return None
         file, place, blocks = found
         start, stop = covering_blocks(wanted.offset, wanted.length, wanted.size)
-        cached = _read_without_waiting(file.fd, place.offset + PAGE + start, stop - start)
+        cached = read_without_waiting(file.fd, place.offset + PAGE + start, stop - start)
         if cached is None:
             return None
         data, skipped = memoryview(cached), wanted.offset - start
@@ -503,7 +503,7 @@ class BlobReaders:
             return None
         self._files.move_to_end(place.segment_id)
         blocks = self._known_blocks(wanted.blob_id, place)
-        if blocks is None and (page := _read_without_waiting(file.fd, place.offset, _head_bytes(place))) is not None:
+        if blocks is None and (page := read_without_waiting(file.fd, place.offset, _head_bytes(place))) is not None:
             with suppress(Missing, Corrupt):
                 blocks = self._learn_blocks(wanted.blob_id, file, place, bytes(page[:PAGE]))
         return None if blocks is None else (file, place, blocks)
@@ -612,7 +612,7 @@ class BlobReaders:
         Raises Corrupt when the file ends before them, or before the first `required` bytes if that is given. Raises
         Unavailable when the read fails.
         """
-        if length <= _INLINE_BYTES_MAX and (data := _read_without_waiting(fd, offset, length)) is not None:
+        if length <= _INLINE_BYTES_MAX and (data := read_without_waiting(fd, offset, length)) is not None:
             return data
         try:
             content = self.offload.call(os.pread, fd, length, offset)
@@ -737,24 +737,6 @@ class SegmentReader:
 def _head_bytes(place: RecordLocation) -> int:
     """How much to read for a record's head. A small payload is read with it, so that the disk gets one request."""
     return PAGE + (place.length if place.length + PAGE <= _INLINE_BYTES_MAX else 0)
-
-
-def _read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:
-    """Bytes of a file if all of them are in the page cache. None also where RWF_NOWAIT is not supported."""
-    data = bytearray(length)
-    try:
-        return data if os.preadv(fd, [data], offset, _NOWAIT) == length else None
-    except (OSError, NotImplementedError):
-        return None
-
-
-def _is_evicted(fd: int, offset: int) -> bool:
-    """Whether the kernel says that a byte is not in the page cache. Without RWF_NOWAIT, it does not say."""
-    try:
-        os.preadv(fd, [bytearray(1)], offset, _NOWAIT)
-    except (OSError, NotImplementedError) as error:
-        return isinstance(error, BlockingIOError)
-    return False
 
 
 def _change_time_ns(fd: int) -> int:

@@ -66,7 +66,7 @@ def test_a_small_record_is_read_from_the_disk_in_one_request_without_readahead(t
         store.put(name_of(1), memoryview(payload_of(1, 25_000)))
         monkeypatch.setattr(os, "posix_fadvise", lambda fd, offset, length, kind: advice.update({fd: kind}))
         monkeypatch.setattr(os, "pread", lambda fd, length, at: reads.append((fd, length)) or pread(fd, length, at))
-        monkeypatch.setattr(module, "_read_without_waiting", lambda *_: None)
+        monkeypatch.setattr(module, "read_without_waiting", lambda *_: None)
         store.open(name_of(1).blob_id).close()
         fd, length = reads[-1]
         assert (advice[fd], length) == (os.POSIX_FADV_RANDOM, module.PAGE + 25_000)

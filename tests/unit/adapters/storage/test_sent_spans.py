@@ -26,6 +26,15 @@ def test_a_slow_client_receives_a_record_that_was_deleted_after_it_was_sent(tmp_
         assert client.recv(SENT, socket.MSG_WAITALL) == payload_of(1, SIZE)[offset : offset + SENT]
 
 
+@pytest.mark.parametrize("is_cached", [True, False])
+def test_the_page_cache_is_probed_by_a_read_if_mincore_is_denied(tmp_path, monkeypatch, is_cached):
+    monkeypatch.setattr(page_cache._libc, "mincore", lambda *_: -1)
+    monkeypatch.setattr(page_cache, "read_without_waiting", lambda *_: b"x" if is_cached else None)
+    (tmp_path / "file").write_bytes(b"x")
+    with (tmp_path / "file").open("rb") as file:
+        assert page_cache._is_cached(file.fileno(), 0) is is_cached
+
+
 def test_a_cached_record_that_no_socket_refers_to_is_freed_entirely(tmp_path: Path) -> None:
     device = device_at(tmp_path)
     with opened(device) as store:
