@@ -6,6 +6,7 @@ server it learns as a user would.
 
 import contextlib
 import http.client
+import itertools
 import os
 import signal
 import socket
@@ -14,7 +15,6 @@ import sys
 import tempfile
 import threading
 import time
-from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -38,18 +38,22 @@ class ServerFailed(AssertionError):
     """The server did not do what was asked in time; carries the end of its log."""
 
 
-_given: deque[int] = deque(maxlen=100)
+_PORTS_EACH = 280
+_FIRST_PORT = 61_000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 16 * _PORTS_EACH
+_turns = itertools.count(os.getpid() * 37)
 
 
 def free_port() -> int:
-    """A loopback port nobody listens on now, and that was not given lately: it may still be about to be used."""
-    while True:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            port = int(probe.getsockname()[1])
-        if port not in _given:
-            _given.append(port)
+    """A loopback port that is unused now, and that was not given lately: it may still be about to be used.
+
+    Each test process has its own range, above the ports that the kernel gives to clients and to other listeners.
+    """
+    for _ in range(_PORTS_EACH):
+        port = _FIRST_PORT + next(_turns) % _PORTS_EACH
+        with contextlib.suppress(OSError), socket.socket() as probe:
+            probe.bind(("127.0.0.1", port))
             return port
+    raise ServerFailed(f"all {_PORTS_EACH} ports from {_FIRST_PORT} on are in use")
 
 
 def clean_environment(**settings: str) -> dict[str, str]:
