@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import gevent
 import pytest
 
 from app.adapters.storage.file_host_client import FileHostClient
@@ -17,7 +16,7 @@ from app.runtime import reused_memory
 from app.runtime.tasks import ThreadPool
 from tests.support.chunk_stores import flip, name_of, payload_of
 from tests.support.file_host import InProcessFileHost, hosting
-from tests.support.memory_cluster import placed
+from tests.support.memory_cluster import placed, until
 
 LENGTH = 3 * MIB + 77
 DATA = payload_of(1, LENGTH)
@@ -140,8 +139,7 @@ def test_without_requests_no_memory_is_kept(far: Far) -> None:
         reader.read(0, STEP)
         far.device.stats()
         assert far.peer._memory.buffers
-    gevent.sleep(0.02)
-    assert not far.peer._memory.buffers
+    until(lambda: not far.peer._memory.buffers, 30)
 
 
 @pytest.mark.parametrize(

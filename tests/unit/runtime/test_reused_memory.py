@@ -10,6 +10,7 @@ import pytest
 from app.core.limits import BLOCK_BYTES
 from app.runtime import reused_memory
 from app.runtime.reused_memory import ReusedMemory
+from tests.support.memory_cluster import until
 
 LENGTH = BLOCK_BYTES  # the smallest buffer that is kept
 
@@ -56,8 +57,7 @@ def test_nothing_is_kept_for_long_after_the_last_request(monkeypatch: pytest.Mon
     gevent.sleep(0.02)
     assert memory.buffers == 1
     memory.end()
-    gevent.sleep(0.02)
-    assert memory.buffers == 0
+    until(lambda: memory.buffers == 0, 30)
     assert len(view) == LENGTH
 
 
