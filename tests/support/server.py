@@ -39,14 +39,14 @@ class ServerFailed(AssertionError):
 
 
 _PORTS_EACH = 280
-_FIRST_PORT = 61_000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 16 * _PORTS_EACH
+_FIRST_PORT = 16_000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 16 * _PORTS_EACH
 _turns = itertools.count(os.getpid() * 37)
 
 
 def free_port() -> int:
     """A loopback port that is unused now, and that was not given lately: it may still be about to be used.
 
-    Each test process has its own range, above the ports that the kernel gives to clients and to other listeners.
+    Each test process has its own range, below the ports that the kernel gives out, and apart from those of ports.py.
     """
     for _ in range(_PORTS_EACH):
         port = _FIRST_PORT + next(_turns) % _PORTS_EACH
