@@ -26,7 +26,7 @@ _libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 def safe_hole(fd: int, start: int, end: int) -> tuple[int, int]:
     """[start, end) without the folio at either end if that is in use; possibly empty.
 
-    The caller ensures that nobody begins to send the range.
+    The caller must prevent new reads of the range.
     """
     if _is_in_use(fd, start):
         start = min(end, start + -start % FOLIO_BYTES_MAX)
