@@ -43,6 +43,7 @@ from roles.database import gateway_database
 from roles.jobs import background, declared_endpoints, snapshots
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
+from roles.node import state_files
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
@@ -185,7 +186,7 @@ def _open_control_state(running: WorkerProcess) -> StateFileWriter:
     copy = copied_files(settings, CONTROL_STATE)
     cluster = StateFileWriter(DataDir(settings.data_dir).cluster, running.offload.call, copy=copy)
     running.at_end(cluster.close)
-    running.run_every("state files", limits.STATE_FILES_LOOK_SECONDS, partial(_repair_state_files, running, cluster))
+    state_files.start_verification(running, cluster.repair)
     control_plane.serve_commands(running, cluster)
     return cluster
 
@@ -200,12 +201,6 @@ def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[Sq
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)  # first, so that it runs after the binding's last use of the store
     return store, gateway_database.start_binding(running, verified, cluster)
-
-
-def _repair_state_files(running: WorkerProcess, cluster: StateFileWriter) -> None:
-    if cluster.repair():
-        reason = "the files of the control state were damaged, deleted or replaced; they were rewritten from memory"
-        running.log.write("error", "control state repaired", reason=reason)
 
 
 def _owns_buckets(store: MetadataStore, owner: str) -> bool:

@@ -6,6 +6,7 @@ from time import monotonic
 from app.adapters.cluster.client import ManagerAccess, RemoteCluster
 from app.adapters.cluster.local import StateFileMirror
 from app.config.settings import Settings
+from roles.node import state_files
 from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
@@ -48,6 +49,7 @@ def follow_managers(running: WorkerProcess, *first: str) -> RemoteCluster:
     cluster = RemoteCluster(access, monotonic)
     mirror.start(lambda error: log.write("warning", "control state not written to disk", reason=str(error)))
     cluster.start(mirror.save, lambda line: log.write("warning", "manager connection lost", reason=line), saved)
+    state_files.start_verification(running, mirror.repair)
     running.at_end(mirror.close)
     running.at_end(cluster.close)
     return cluster

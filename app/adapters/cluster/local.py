@@ -169,9 +169,8 @@ class StateFileWriter:
         self._written = self._files.signatures()
 
     def _repair(self) -> bool:
-        if self._files.is_intact():
+        if not self._files.repair():
             return False
-        self._files.rewrite()
         self._written = self._files.signatures()
         return True
 
@@ -214,6 +213,7 @@ class StateFileMirror:
         self._run = run
         self._files = JournaledStateWriter(self._path)
         self._turn = threading.Lock()
+        self._writing = threading.Lock()  # guards `_files`
         self._newest: ClusterState | None = None
         self._changes: list[JournalEntry] | None = None  # since the state on disk; None: write the whole state
         self._wake = threading.Event()
@@ -260,13 +260,19 @@ class StateFileMirror:
             self._newest = state
         self._wake.set()
 
+    def repair(self) -> bool:
+        """See StateFileWriter."""
+        with self._writing:
+            return not self._closing.is_set() and bool(self._run(self._files.repair))
+
     def close(self) -> None:
         """Write the newest state if possible, then stop."""
         self._closing.set()
         self._wake.set()
         if self._thread is not None:
             self._thread.join()
-        self._files.close()
+        with self._writing:
+            self._files.close()
 
     def _serve(self, on_error: Callable[[StoreError], object]) -> None:
         last = False
@@ -276,7 +282,8 @@ class StateFileMirror:
             last = self._closing.is_set()
             pause = STATE_FILE_WRITE_SECONDS_MIN
             try:
-                self._write()
+                with self._writing:
+                    self._write()
             except StoreError as error:
                 on_error(error)
                 self._wake.set()

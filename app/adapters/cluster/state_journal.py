@@ -82,9 +82,11 @@ def decode_entries(data: bytes) -> tuple[list[JournalEntry], int]:
 
 
 def entries_after_document(entries: Sequence[JournalEntry], checksum: str) -> Sequence[JournalEntry] | None:
-    """The entries after the mark of the document with this checksum. None when the journal has no such mark."""
-    marks = (index for index, entry in enumerate(entries) if entry.marked_checksum == checksum)
-    mark = next(marks, None)
+    """The entries after the last mark of the document with this checksum. None when the journal has no such mark.
+
+    A document has two marks when the same state was written twice.
+    """
+    mark = max((index for index, entry in enumerate(entries) if entry.marked_checksum == checksum), default=None)
     return None if mark is None else entries[mark + 1 :]
 
 
@@ -182,35 +184,52 @@ def journal_path(path: Path) -> Path:
     return path.with_name(path.name + ".journal")
 
 
-class _ReadPosition(NamedTuple):
-    """How far a reader has read. `checksum`: of the last document whose state it has.
+class _Lineage(NamedTuple):
+    """Identifies a state: the checksum of a document, and the CRC-32 of the commands applied to it.
 
-    `journal_id` and `offset`: the next line. `is_at_end`: whether the journal had no further lines.
+    The version does not, because a restore reuses versions.
     """
 
     checksum: str
+    commands_crc: int = 0
+
+    def after(self, entries: Iterable[JournalEntry]) -> "_Lineage":
+        """The lineage after more entries."""
+        checksum, crc = self
+        for entry in entries:
+            marked = entry.marked_checksum
+            checksum, crc = (marked, 0) if marked else (checksum, zlib.crc32(entry.command, crc))
+        return _Lineage(checksum, crc)
+
+
+class _ReadPosition(NamedTuple):
+    """How far a reader has read.
+
+    `journal_id` and `offset`: the next line; without an id the whole journal is read again. `is_at_end`: whether the
+    journal had no further lines.
+    """
+
+    lineage: _Lineage
     journal_id: bytes = b""
     offset: int = HEADER_BYTES
     is_at_end: bool = True
 
 
-def _position_after(checksum: str, lines: JournalLines) -> _ReadPosition:
+def _position_after(lineage: _Lineage, lines: JournalLines) -> _ReadPosition:
     """The position after the acknowledged lines."""
     return _ReadPosition(
-        checksum, lines.journal_id, lines.begin + lines.acknowledged, len(lines.data) <= lines.acknowledged
+        lineage, lines.journal_id, lines.begin + lines.acknowledged, len(lines.data) <= lines.acknowledged
     )
 
 
-def _replay(state: ClusterState, checksum: str, entries: Sequence[JournalEntry]) -> tuple[ClusterState, str]:
-    """The state after journal entries, and the checksum of the last document that they mark. Raises Corrupt."""
+def _replay(state: ClusterState, entries: Sequence[JournalEntry]) -> ClusterState:
+    """The state after journal entries. Raises Corrupt."""
     for entry in entries:
-        if entry.marked_checksum:
-            checksum = entry.marked_checksum
-        elif entry.version > state.version:
+        if not entry.marked_checksum and entry.version > state.version:
             state, _ = apply(state, state_file.decode_command(entry.command))
             if state.version != entry.version:
                 raise Corrupt(f"version {entry.version} does not follow from {state.version - 1}")
-    return state, checksum
+    return state
 
 
 def _journal_error(path: Path, error: Corrupt) -> Corrupt:
@@ -230,16 +249,16 @@ def _read_state(path: Path, codec: state_file.StateCodec) -> tuple[ClusterState,
         state, checksum = state_file.load_with_checksum(path, codec)
         try:
             lines = read_lines(journal_path(path))
-            if lines is None:
-                return state, _ReadPosition(checksum)
-            rest = entries_after_document(lines.acknowledged_entries(), checksum)
-            if rest is not None:
-                state, checksum = _replay(state, checksum, _entries_before_break(rest))
+            rest = None if lines is None else entries_after_document(lines.acknowledged_entries(), checksum)
+            applied = _entries_before_break(rest or ())
+            state, lineage = _replay(state, applied), _Lineage(checksum).after(applied)
         except Corrupt as error:
             raise _journal_error(path, error) from error
-        # Otherwise document and journal were replaced between the two reads.
-        if rest is not None or file_signature(path) == signature:
-            return state, _position_after(checksum, lines)
+        if lines is not None and applied == rest:
+            return state, _position_after(lineage, lines)
+        # The journal's last lines belong to another document, so later lines must not be applied to this state.
+        if file_signature(path) == signature:
+            return state, _ReadPosition(lineage)
     raise Unavailable(f"{path} changes faster than it can be read; try again")
 
 
@@ -283,15 +302,24 @@ class JournaledStateReader:
                 return None
             entries: Sequence[JournalEntry] | None = lines.acknowledged_entries()
             if entries is not None and lines.journal_id != position.journal_id:
-                entries = entries_after_document(entries, position.checksum)
+                entries = self._entries_after_own_state(entries)
             if entries is None or any(entry.is_break for entry in entries):
                 return None
-            state, checksum = _replay(self.state, position.checksum, entries)
+            state, lineage = _replay(self.state, entries), position.lineage.after(entries)
         except Corrupt as error:
             raise _journal_error(self._path, error) from error
-        if document != self._read_signatures[0] and state_file.file_checksum(self._path) != checksum:
+        if document != self._read_signatures[0] and state_file.file_checksum(self._path) != lineage.checksum:
             return None  # the document was replaced by hand
-        return state, _position_after(checksum, lines)
+        return state, _position_after(lineage, lines)
+
+    def _entries_after_own_state(self, entries: Sequence[JournalEntry]) -> Sequence[JournalEntry] | None:
+        """The entries of a whole journal that continue `state`. None when the journal does not lead to `state`."""
+        lineage = self._position.lineage
+        rest = entries_after_document(entries, lineage.checksum)
+        if rest is None:
+            return None
+        applied = list(takewhile(lambda entry: not entry.marked_checksum and entry.version <= self.state.version, rest))
+        return rest[len(applied) :] if _Lineage(lineage.checksum).after(applied) == lineage else None
 
     def _signatures(self) -> tuple[FileSignature | None, FileSignature | None]:
         return file_signature(self._path), file_signature(self._journal)
@@ -321,7 +349,7 @@ class JournaledStateWriter:
             # Complete lines may have been acknowledged just before a crash, incomplete ones were not.
             rest = entries_after_document(entries, self._checksum)
             if rest is not None:
-                state, _ = _replay(state, self._checksum, _entries_before_break(rest))
+                state = _replay(state, _entries_before_break(rest))
         except Corrupt as error:
             raise _journal_error(self._path, error) from error
         if rest is not None and not any(entry.marked_checksum for entry in rest):
@@ -358,17 +386,19 @@ class JournaledStateWriter:
         self._write(state, breaks=True)
         self._erase_destroyed_keys()
 
-    def rewrite(self) -> None:
-        """Write the newest state again, keeping nothing of the damaged files. Raises Full, Unavailable."""
-        assert self._state is not None
-        self._checksum = ""
+    def repair(self) -> bool:
+        """Write the newest state again if the files no longer have it; whether it did. Raises Full, Unavailable."""
+        if self._state is None or self._is_intact():
+            return False
+        self._checksum = ""  # nothing of the damaged journal is kept
         self._write(self._state, breaks=False)
+        return True
 
     def signatures(self) -> tuple[FileSignature | None, FileSignature | None]:
         """Of document and journal. Raises Unavailable."""
         return file_signature(self._path), file_signature(journal_path(self._path))
 
-    def is_intact(self) -> bool:
+    def _is_intact(self) -> bool:
         """Whether the files still have the newest state, by their checksums. Raises Unavailable."""
         try:
             document = self._path.read_bytes()
@@ -449,7 +479,8 @@ class JournaledStateWriter:
         rest = entries_after_document(entries, self._checksum)
         if rest is None:
             return [document_mark(0, self._checksum)]
-        return [entries[len(entries) - len(rest) - 1], *(entry for entry in rest if not entry.marked_checksum)]
+        commands = [entry for entry in _entries_before_break(rest) if not entry.marked_checksum]
+        return [entries[len(entries) - len(rest) - 1], *commands]
 
     def _set_compaction_point(self, begin: int, document_bytes: int) -> None:
         self._compact_at = begin + max(STATE_JOURNAL_BYTES_MIN, document_bytes // STATE_FILE_BYTES_PER_JOURNAL_BYTE)
