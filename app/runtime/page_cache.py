@@ -51,7 +51,8 @@ def _is_in_use(fd: int, offset: int) -> bool:
 
 
 def _is_cached(fd: int, offset: int) -> bool:
-    """mincore(2) is asked first, because it does not access the disk. A system call filter may deny it."""
+    """True also if that is unknown. mincore(2) is asked first, because it does not access the disk. A system call
+    filter may deny it."""
     address = _libc.mmap64(None, mmap.PAGESIZE, mmap.PROT_READ, mmap.MAP_SHARED, fd, offset - offset % mmap.PAGESIZE)
     if address != _MAP_FAILED:
         try:
@@ -60,7 +61,7 @@ def _is_cached(fd: int, offset: int) -> bool:
                 return bool(flags.raw[0] & 1)
         finally:
             _libc.munmap(address, mmap.PAGESIZE)
-    return read_without_waiting(fd, offset, 1) is not None
+    return not is_evicted(fd, offset)
 
 
 def read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:

@@ -1,5 +1,6 @@
 """Bytes that sendfile has queued in a socket stay intact when their record is deleted."""
 
+import errno
 import os
 import socket
 from pathlib import Path
@@ -26,10 +27,15 @@ def test_a_slow_client_receives_a_record_that_was_deleted_after_it_was_sent(tmp_
         assert client.recv(SENT, socket.MSG_WAITALL) == payload_of(1, SIZE)[offset : offset + SENT]
 
 
-@pytest.mark.parametrize("is_cached", [True, False])
-def test_the_page_cache_is_probed_by_a_read_if_mincore_is_denied(tmp_path, monkeypatch, is_cached):
+@pytest.mark.parametrize(("error", "is_cached"), [(None, True), (errno.EAGAIN, False), (errno.EOPNOTSUPP, True)])
+def test_without_mincore_a_page_counts_as_cached_unless_a_read_says_otherwise(tmp_path, monkeypatch, error, is_cached):
+    def preadv(*_):
+        if error:
+            raise OSError(error, os.strerror(error))
+        return 1
+
     monkeypatch.setattr(page_cache._libc, "mincore", lambda *_: -1)
-    monkeypatch.setattr(page_cache, "read_without_waiting", lambda *_: b"x" if is_cached else None)
+    monkeypatch.setattr(os, "preadv", preadv)
     (tmp_path / "file").write_bytes(b"x")
     with (tmp_path / "file").open("rb") as file:
         assert page_cache._is_cached(file.fileno(), 0) is is_cached
