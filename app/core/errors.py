@@ -6,8 +6,10 @@ exception is a bug.
 https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
 """
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Final, TypeVar
+
+T = TypeVar("T")
 
 S3_ERRORS: Mapping[str, tuple[int, str]] = {
     "AccessControlListNotSupported": (400, "The bucket does not allow ACLs"),
@@ -234,6 +236,19 @@ class S3Error(Exception):
 
 class StoreError(Exception):
     """A store refused or failed. Adapters raise only its subclasses."""
+
+
+def result_or_error(call: Callable[[], T]) -> T | StoreError:
+    """The result of `call`, or its StoreError."""
+    try:
+        return call()
+    except StoreError as error:
+        return error
+
+
+def copy_error(error: StoreError) -> StoreError:
+    """A copy for one of several greenlets. Raising the same error in each would mix their tracebacks."""
+    return type(error)(*error.args)
 
 
 class Missing(StoreError):

@@ -10,10 +10,9 @@ from app.adapters.storage.remote_device import RemoteDevice
 from app.api.internal import blobs
 from app.core import blob_batches, limits
 from app.core.blob_protocol import PATH_PREFIX
-from app.core.errors import Conflict, Corrupt, Missing, Unavailable
+from app.core.errors import Conflict, Corrupt, Missing, Unavailable, result_or_error
 from app.runtime.batches import BatchLimits, BatchQueue
 from app.runtime.tasks import ThreadPool
-from app.services.placement.fragments import result_or_error
 from tests.support.chunk_stores import flip, name_of, payload_of
 from tests.support.file_host import hosting
 

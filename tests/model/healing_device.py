@@ -5,9 +5,8 @@ Knows the rules of app.ports.storage. Rot is flipped into what is stored; every 
 
 from functools import partial
 
-from app.core.errors import Conflict, Corrupt, Missing, Unavailable
+from app.core.errors import Conflict, Corrupt, Missing, Unavailable, result_or_error
 from app.ports.storage import ChunkStoreStats
-from app.services.placement.fragments import result_or_error
 
 
 class WorldDevice:

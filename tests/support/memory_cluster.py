@@ -16,12 +16,12 @@ from gevent.event import Event
 from app.adapters.storage import codecs
 from app.adapters.storage.codecs import Zstd
 from app.core import limits
-from app.core.errors import Corrupt, Full, Missing, StoreError, Unavailable
+from app.core.errors import Corrupt, Full, Missing, StoreError, Unavailable, result_or_error
 from app.core.model import BlobId, FileSpan, make_id
 from app.core.placement.cluster_map import IN, Device, Layout, Node, Placement, Profile, blob_id_for
 from app.ports.storage import BlobName, BlobRange, ChunkStoreStats
 from app.runtime.tasks import ThreadPool
-from app.services.placement.fragments import PlacementDeps, result_or_error
+from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 from tests.support.chunk_stores import payload_of
 from tests.support.memory_chunk_store import MemoryStore

@@ -30,7 +30,7 @@ from app.core.blob_protocol import (
     covering_blocks,
     transfer_checksum,
 )
-from app.core.errors import Corrupt, StoreError, Unavailable
+from app.core.errors import Corrupt, StoreError, Unavailable, copy_error
 from app.core.limits import BLOCK_BYTES, FRAGMENT_BYTES_MAX, FRAGMENT_NAMES_MAX
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import OUT, Placement
@@ -106,7 +106,7 @@ class RemoteDevice:
             if outcomes is not None and len(outcomes) != len(items):
                 raise Unavailable(f"invalid response from file host: {len(outcomes)} entries, expected {len(items)}")
         except StoreError as error:
-            return [type(error)(*error.args) for _ in items]
+            return [copy_error(error) for _ in items]
         if outcomes is not None:
             return outcomes
         calls = [run_beside(call_one, item) for item in items]

@@ -28,7 +28,7 @@ from app.adapters.storage.segments import PAGE, DeviceFiles, OpenSegment, Record
 from app.adapters.storage.small_records import SmallRead, read_small_records
 from app.core.blob_protocol import covering_blocks
 from app.core.checksums import block_checksums
-from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable, copy_error
 from app.core.limits import (
     BATCH_BYTES_MAX,
     BLOCK_BYTES,
@@ -95,7 +95,7 @@ class SegmentStore:
         """See ChunkStore. Puts of many greenlets share one fdatasync."""
         error = self._writes.submit(self._write_of(name, data))
         if error is not None:
-            raise _copy_error(error)
+            raise copy_error(error)
 
     def put_many(self, blobs: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         """`put` for each blob, with a shared fdatasync. Returns None or the error for each, in order."""
@@ -135,7 +135,7 @@ class SegmentStore:
         outcomes = self._deletes.submit(blob_ids)
         errors = [outcome for outcome in outcomes if isinstance(outcome, StoreError)]
         if errors and len(errors) == len(outcomes):
-            raise _copy_error(errors[0])
+            raise copy_error(errors[0])
         return [outcome is True for outcome in outcomes]
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
@@ -787,8 +787,3 @@ def _read_into_page_cache(fd: int, offset: int, length: int) -> bool:
 
 def _call_all(tasks: list[Callable[[], Any]]) -> list[Any]:
     return [task() for task in tasks]
-
-
-def _copy_error(error: StoreError) -> StoreError:
-    """A copy of the error: the greenlets of a batch share one, and raising it in each would mix their tracebacks."""
-    return type(error)(*error.args)

@@ -30,7 +30,7 @@ from app.core.blob_protocol import (
     transfer_checksum,
     unpack_ids,
 )
-from app.core.errors import S3Error, StoreError, Unavailable
+from app.core.errors import S3Error, StoreError, Unavailable, result_or_error
 from app.core.model import BlobId, BodyPiece, FileSpan
 from app.ports.storage import BlobName, BlobRange, DeviceTimeout, LocalDevice, RepairQueue
 from app.runtime.buffers import BufferPool
@@ -203,7 +203,10 @@ class BlobHandlers:
         device = self._device(blob)
         body = self._small_body(request, blob_batches.READS_BYTES_MAX)
         ranges = [BlobRange(*each) for each in _parsed(blob_batches.unpack_reads, body)]
-        reads = [device.read_cached(each) or run_beside(_read_or_error, device, each) for each in ranges]
+        reads = [
+            device.read_cached(each) or run_beside(result_or_error, partial(_read_range, device, each))
+            for each in ranges
+        ]
         outcomes = [read if isinstance(read, memoryview) else read.get() for read in reads]
         return _checksummed_response(blob_batches.pack_outcomes(outcomes))
 
@@ -345,12 +348,9 @@ def _parsed(unpack: Callable[[memoryview], T], body: memoryview) -> T:
         raise RequestRejected(400, str(error)) from None
 
 
-def _read_or_error(device: LocalDevice, wanted: BlobRange) -> blob_batches.Outcome:
-    try:
-        with device.open(wanted.blob_id, wanted.size) as reader:
-            return reader.read(wanted.offset, wanted.length)
-    except StoreError as error:
-        return error
+def _read_range(device: LocalDevice, wanted: BlobRange) -> memoryview:
+    with device.open(wanted.blob_id, wanted.size) as reader:
+        return reader.read(wanted.offset, wanted.length)
 
 
 def _receive_exactly(request: Request, view: memoryview) -> None:

@@ -1,13 +1,12 @@
 """The commands of `zapfs admin` that start and follow durable jobs, among them restores and clones."""
 
-import json
 from collections.abc import Callable, Mapping
 from os.path import commonprefix
 from typing import Any, Final
 
 from app.cli.admin.search_commands import FILTER_HELPS, FILTER_OPTIONS, filter_fields
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, given_fields, key_value_options, number_field
-from app.cli.output import format_table
+from app.cli.output import format_table, printable
 
 Job = Mapping[str, Any]
 
@@ -103,21 +102,16 @@ def _format_job(job: Job) -> list[str]:
     lines = [_progress(job) if job["total"] is not None or not job["finished"] else f"job {job['id']}: {job['state']}"]
     counts = ", ".join(f"{count} {outcome}" for outcome, count in sorted(job["counts"].items()))
     lines += [f"{'dry run, nothing was changed: ' if job['dry_run'] else ''}{counts}"] if counts else []
-    lines += [f"would be {each['outcome']}: {_printable(each['key'])}" for each in job["changes"]]
+    lines += [f"would be {each['outcome']}: {printable(each['key'])}" for each in job["changes"]]
     changes = sum(job["counts"].get(outcome, 0) for outcome in ("restored", "deleted")) if job["dry_run"] else 0
     lines += [f"and {more} more changes"] if (more := changes - len(job["changes"])) > 0 else []
-    lines += [f"{each['outcome']}: {_printable(each['key'])}: {_printable(each['reason'])}" for each in job["problems"]]
+    lines += [f"{each['outcome']}: {printable(each['key'])}: {printable(each['reason'])}" for each in job["problems"]]
     lines += [f"and {more} more skipped or failed"] if (more := _problem_count(job) - len(job["problems"])) > 0 else []
     if job["counts"].get("kept"):
         lines.append("newer keys are kept; --delete-newer deletes them")
     if job["undo_snapshot"]:
         lines.append(f"the previous state is in the snapshot {job['undo_snapshot']}")
     return lines
-
-
-def _printable(text: str) -> str:
-    """Text with control characters is quoted, so that it cannot pass for another line."""
-    return text if text.isprintable() else json.dumps(text)
 
 
 def _problem_count(job: Job) -> int:
@@ -127,7 +121,7 @@ def _problem_count(job: Job) -> int:
 def _failure(job: Job) -> str:
     return {
         "incomplete": f"the job is incomplete: {_problem_count(job)} of {job['processed']} keys were skipped or failed",
-        "failed": f"the job failed: {_printable(job['error'])}",
+        "failed": f"the job failed: {printable(job['error'])}",
         "cancelled": "the job was cancelled; the changes that it had made remain",
     }.get(job["state"], "")
 

@@ -1,11 +1,10 @@
 """The commands of `zapfs admin` about bucket snapshots."""
 
-import json
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, given_fields
-from app.cli.output import format_fields, format_size, format_table
+from app.cli.output import format_fields, format_size, format_table, printable
 
 _SNAPSHOTS: Final = "/v1/buckets/{bucket}/snapshots"
 _SNAPSHOT: Final = _SNAPSHOTS + "/{snapshot}"
@@ -35,10 +34,7 @@ def _listing(answer: Mapping[str, Any]) -> list[str]:
 
 def _differences(answer: Mapping[str, Any]) -> list[str]:
     """A key with control characters is quoted, so that it cannot pass for another line."""
-    return [
-        f"{each['change']:9} {each['key'] if each['key'].isprintable() else json.dumps(each['key'])}"
-        for each in answer["changes"]
-    ] or ["no differences"]
+    return [f"{each['change']:9} {printable(each['key'])}" for each in answer["changes"]] or ["no differences"]
 
 
 SNAPSHOT_COMMANDS: Final[Mapping[str, AdminCommand]] = {

@@ -14,7 +14,7 @@ from gevent.event import AsyncResult
 from gevent.queue import Empty, Queue
 
 from app.core import limits
-from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable, result_or_error
 from app.core.limits import HEDGES_AT_ONCE_MAX, HEDGES_PER_READ, SLOW_DEVICE_SECONDS
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
@@ -365,14 +365,6 @@ def first_successful(
         else:
             found[key] = outcome
     return found
-
-
-def result_or_error(call: Callable[[], T]) -> T | StoreError:
-    """The result of `call`, or its StoreError."""
-    try:
-        return call()
-    except StoreError as error:
-        return error
 
 
 def _next_answer(answers: "Queue[AsyncResult[T]]", seconds: float) -> "AsyncResult[T] | None":

@@ -6,11 +6,10 @@ from typing import TypeAlias
 
 from gevent.event import AsyncResult
 
-from app.core.errors import StoreError
+from app.core.errors import StoreError, result_or_error
 from app.core.limits import BLOCK_BYTES, SLICE_BYTES
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
-from app.services.placement.fragments import result_or_error
 
 Fetch = Callable[[int, int], Sequence[memoryview]]
 """Returns bytes [start, end) as consecutive pieces."""
