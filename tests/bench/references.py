@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from deploy.needs import PATH
-from tests.support.server import free_port
+from tests.support.ports import free_port
 
 MIB = 1024 * 1024
 

@@ -18,7 +18,8 @@ from pathlib import Path
 
 from tests.bench.machine import load_average, processor
 from tests.chaos.upgrade.releases import unpack
-from tests.support.server import ROOT, ZAPFS, Server, free_port
+from tests.support.ports import free_port
+from tests.support.server import ROOT, ZAPFS, Server
 from tests.support.waiting import wait_until
 
 

@@ -26,7 +26,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.support.certificates import Authority
 from tests.support.fetched import fetch_from_conda_forge, fetched_once
-from tests.support.server import free_port
+from tests.support.ports import free_port
 
 PASSWORD = 'pass "word" <%ü>'
 START_SECONDS_MAX = 300.0

@@ -17,7 +17,8 @@ from app.core.errors import Unavailable
 from migrations import run
 from tests.support import sql_server
 from tests.support.metadata_values import BUCKET, bucket, chunked, drain, entry, marker
-from tests.support.server import ROOT, free_port
+from tests.support.ports import free_port
+from tests.support.server import ROOT
 
 pytestmark = pytest.mark.system
 

@@ -18,8 +18,9 @@ from app.cli.serve.supervisor import GUNICORN
 from app.config.settings import resolve_settings
 from roles.node import inherited_config
 from roles.node.inherited_config import InheritedConfig
+from tests.support.ports import free_port
 from tests.support.preloaded import preloaded
-from tests.support.server import ROOT, free_port
+from tests.support.server import ROOT
 from tests.support.waiting import eventually
 
 SECRET = bytes(range(32))

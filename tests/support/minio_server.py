@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.fetched import fetch_from_conda_forge
-from tests.support.server import clean_environment, free_port, sdk_client
+from tests.support.ports import free_port
+from tests.support.server import clean_environment, sdk_client
 from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials
 

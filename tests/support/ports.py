@@ -1,20 +1,46 @@
-"""Reserves ports for the clusters of one test process.
+"""Reserves loopback ports for one test process.
 
-A cluster chooses its ports long before its nodes bind them, and keeps them while a node is stopped. Two clusters that
+A test chooses ports long before its servers bind them, and keeps them while a server is stopped. Two processes that
 choose from the same range at the same time collide now and then.
 """
 
 import socket
+from contextlib import suppress
 from functools import cache
 
-_PORTS = range(61_000, 65_500)  # above the ports of outgoing connections
+_PORTS = range(61_000, 65_500)  # above the ports of outgoing connections, and those that `zapfs cluster` chooses
 _BLOCK = 100
+_RECENT = 40
 _claims: list[socket.socket] = []
+_single_ports: list[int] = []  # the least recently returned first
 
 
 @cache
 def own_ports() -> range:
-    """A block of ports that no other test process on this machine uses while this one runs."""
+    """A block of ports for the clusters of this process."""
+    return _claim_block()
+
+
+def free_port() -> int:
+    """A port that is unused now. It is not returned again soon, because its server may not have started yet."""
+    for port in _single_ports[:-_RECENT]:
+        if _is_unused(port):
+            _single_ports.remove(port)
+            _single_ports.append(port)
+            return port
+    _single_ports[:0] = _claim_block()
+    return free_port()
+
+
+def _is_unused(port: int) -> bool:
+    with suppress(OSError), socket.socket() as probe:
+        probe.bind(("127.0.0.1", port))
+        return True
+    return False
+
+
+def _claim_block() -> range:
+    """Ports that no other test process on this machine uses while this one runs."""
     for first in _PORTS[::_BLOCK]:
         claim = socket.socket(socket.AF_UNIX)
         try:
@@ -24,4 +50,4 @@ def own_ports() -> range:
             continue
         _claims.append(claim)
         return range(first, first + _BLOCK)
-    raise AssertionError("too many test processes run clusters at the same time; lower WORKERS")
+    raise AssertionError("too many test processes run servers at the same time; lower WORKERS")

@@ -16,7 +16,8 @@ from pathlib import Path
 
 from deploy.needs import PATH
 from tests.support.certificates import Authority
-from tests.support.server import ROOT, Server, clean_environment, free_port
+from tests.support.ports import free_port
+from tests.support.server import ROOT, Server, clean_environment
 
 PAGE = ROOT / "docs" / "tls.md"
 START_SECONDS_MAX = 30.0

@@ -6,10 +6,8 @@ server it learns as a user would.
 
 import contextlib
 import http.client
-import itertools
 import os
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -22,6 +20,7 @@ from typing import Any
 
 import boto3
 
+from tests.support.ports import free_port
 from tests.support.preloaded import preloaded
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
@@ -36,24 +35,6 @@ PORT_ATTEMPTS = 5
 
 class ServerFailed(AssertionError):
     """The server did not do what was asked in time; carries the end of its log."""
-
-
-_PORTS_EACH = 280
-_FIRST_PORT = 16_000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 16 * _PORTS_EACH
-_turns = itertools.count(os.getpid() * 37)
-
-
-def free_port() -> int:
-    """A loopback port that is unused now, and that was not given lately: it may still be about to be used.
-
-    Each test process has its own range, below the ports that the kernel gives out, and apart from those of ports.py.
-    """
-    for _ in range(_PORTS_EACH):
-        port = _FIRST_PORT + next(_turns) % _PORTS_EACH
-        with contextlib.suppress(OSError), socket.socket() as probe:
-            probe.bind(("127.0.0.1", port))
-            return port
-    raise ServerFailed(f"all {_PORTS_EACH} ports from {_FIRST_PORT} on are in use")
 
 
 def clean_environment(**settings: str) -> dict[str, str]:

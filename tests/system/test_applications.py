@@ -26,7 +26,8 @@ from arro3.core import Array, DataType, Table
 from deltalake import DeltaTable, write_deltalake
 
 from tests.support.certificates import certificate
-from tests.support.server import Server, free_port
+from tests.support.ports import free_port
+from tests.support.server import Server
 from tests.support.shell import Shell, tree_digests
 
 MIB = 1024 * 1024

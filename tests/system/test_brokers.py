@@ -10,7 +10,8 @@ from app.core.errors import Unavailable
 from app.core.s3.event_targets import parse_broker_url
 from tests.brokers.programs import PASSWORD, Nats, Redis
 from tests.brokers.targets import keys_of, notify, put, setting, until, waiting_reasons
-from tests.support.server import Server, free_port
+from tests.support.ports import free_port
+from tests.support.server import Server
 
 KEPT = ("list", "stream", "nats")
 

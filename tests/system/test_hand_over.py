@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from app.cli.serve.local_cluster import is_ready
-from tests.support.server import ROOT, Server, clean_environment, free_port, sdk_client
+from tests.support.ports import free_port
+from tests.support.server import ROOT, Server, clean_environment, sdk_client
 from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials
 

@@ -15,8 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.ports import free_port
 from tests.support.processes import masters
-from tests.support.server import ROOT, Server, clean_environment, free_port, pids_of_group
+from tests.support.server import ROOT, Server, clean_environment, pids_of_group
 from tests.support.waiting import SECONDS_MAX, eventually
 from tests.support.wire.signer import UNSIGNED, Credentials
 

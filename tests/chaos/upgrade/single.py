@@ -16,7 +16,8 @@ from app.runtime.process import die_with_parent
 from tests.chaos.upgrade.balancer import Balancer
 from tests.chaos.upgrade.clients import Application, Load, client_of
 from tests.chaos.upgrade.rolling import Outcome
-from tests.support.server import DEVELOPMENT, free_port
+from tests.support.ports import free_port
+from tests.support.server import DEVELOPMENT
 
 BUCKET = "load"
 READY_SECONDS_MAX = 120.0

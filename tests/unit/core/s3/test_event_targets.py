@@ -10,7 +10,7 @@ from app.core.s3.event_targets import parse_broker_url
 from app.services.events import EventTarget
 from roles.jobs.notification_targets import check_targets
 from roles.node.data_dir import InvalidSetting
-from tests.support.server import free_port
+from tests.support.ports import free_port
 
 ARN = "arn:aws:sqs:us-east-1:0:t"
 
