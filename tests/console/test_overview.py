@@ -17,6 +17,7 @@ from tests.console.browsing import sign_in
 from tests.support.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.shell import Shell
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -134,3 +135,33 @@ def test_the_banner_does_not_report_health_that_it_could_not_check():
     answer.set()
     gevent.idle()
     assert banner.problem(visit).level == "unchecked"
+
+
+def test_the_overview_shows_replication_and_tiers_whose_remote_is_unreachable(server, root: Page, accessible, tmp_path):
+    s3, enabled = server.client(), {"Status": "Enabled"}
+    replication, tiers = (root.get_by_role("region", name=name, exact=True) for name in ("Replication", "Tiers"))
+    root.goto("/console/overview")
+    assert (replication.count(), tiers.count()) == (0, 0)
+    with Server(tmp_path / "other", dev=True, workers=1) as other:
+        for client, bucket in ((s3, "near"), (other.client(), "far"), (other.client(), "cold")):
+            client.create_bucket(Bucket=bucket)
+            client.put_bucket_versioning(Bucket=bucket, VersioningConfiguration=enabled)
+        (tmp_path / "secret").write_text(DEVELOPMENT.secret_key)
+        keys = ("--access-key", DEVELOPMENT.access_key, "--secret-key-file", str(tmp_path / "secret"))
+        server.admin("remote", "add", "other", other.endpoint, *keys)
+        server.admin("tier", "add", "COLD", "--remote", "other", "--bucket", "cold")
+        rule = {**enabled, "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:other::far"}}
+        configuration = {"Role": "arn:aws:iam::111111111111:role/any", "Rules": [rule]}
+        s3.put_bucket_replication(Bucket="near", ReplicationConfiguration=configuration)
+        root.reload()
+        expect(replication).to_have_text(re.compile(r"Waiting: 0\s*$"))
+    s3.put_object(Bucket="near", Key="replicated", Body=b"x")
+    s3.create_bucket(Bucket="tiered")
+    s3.put_object(Bucket="tiered", Key="large", Body=bytes(200_000), StorageClass="COLD")
+
+    def shows_both() -> bool:
+        root.reload()
+        return "Failing destinations: 1" in replication.inner_text() and "with errors: 1" in tiers.inner_text()
+
+    wait_until(shows_both, 90, interval_s=1)
+    accessible(root)

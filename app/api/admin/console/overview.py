@@ -1,4 +1,4 @@
-"""The overview page: health, capacity, savings, traffic, jobs, backups and snapshots, and the first steps.
+"""The overview page: health, capacity, savings, traffic, jobs, backups, snapshots, remote copies, first steps.
 
 Each panel is loaded on its own. One that the user may not see is omitted, and one that fails shows the cause.
 """
@@ -82,6 +82,29 @@ def _backup(visit: Visit) -> Mapping[str, Any]:
     return {"last_ms": None, "destination": "", **(visit.admin("GET", "/v1/cluster")["metadata"].get("backup") or {})}
 
 
+def _replication(visit: Visit) -> Mapping[str, Any] | None:
+    """None without rules. `problems`: the destinations that rejected versions, or at which sending fails."""
+    routes = [route for route in visit.admin("GET", "/v1/replication")["routes"] if route["active"]]
+    if not routes:
+        return None
+    return {
+        "waiting": sum(route["waiting"] for route in routes),
+        "lag_s": max(route["lag_s"] for route in routes),
+        "problems": [route for route in routes if route["failed"] or (route["error"] and route["waiting"])],
+    }
+
+
+def _tiers(visit: Visit) -> Mapping[str, Any] | None:
+    """None without tiers. `problems`: those that have had an error and have versions left to move."""
+    tiers = visit.admin("GET", "/v1/tiers")["tiers"]
+    if not tiers:
+        return None
+    return {
+        "waiting": sum(tier["waiting"] for tier in tiers),
+        "problems": [tier for tier in tiers if tier["error"] and (tier["waiting"] or tier["emptying"])],
+    }
+
+
 _PANELS: Final[Mapping[str, Callable[[Visit], Any]]] = {
     "status": machines.status,
     "buckets": _buckets,
@@ -90,5 +113,7 @@ _PANELS: Final[Mapping[str, Callable[[Visit], Any]]] = {
     "traffic": live.last_hour,
     "backup": _backup,
     "snapshots": lambda visit: visit.admin("GET", "/v1/snapshots"),
+    "replication": _replication,
+    "tiers": _tiers,
     "jobs": lambda visit: visit.admin("GET", "/v1/jobs?unfinished=true")["jobs"],
 }
