@@ -23,8 +23,9 @@ def build(
 
     @cache
     def applier() -> DeclaredState:
-        from roles.jobs.declared_state import build_applier
+        from roles.jobs.declared_state import DeclaredDeps, build_applier
 
-        return build_applier(settings, deps.store, deps.cluster, sealer, authenticator, preparations)
+        declared = DeclaredDeps(deps.store, deps.cluster, lambda: deps.remotes)
+        return build_applier(settings, declared, sealer, authenticator, preparations)
 
     return declared_state_endpoints(applier)

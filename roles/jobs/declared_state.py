@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import cast
+from typing import NamedTuple, cast
 
 from app.adapters.kms.local import Sealer
 from app.api.admin.app import AdminAuthenticator
@@ -21,18 +21,21 @@ from app.api.s3.buckets import (
 )
 from app.api.s3.local_calls import call_locally, handlers_of
 from app.api.s3.objects import LockHandlers
+from app.api.s3.replicas import ReplicationHandlers
 from app.api.s3.request import Handler
 from app.config.settings import Settings
 from app.core.errors import Missing
 from app.core.limits import BUCKETS_PAGE
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
+from app.ports.remotes import Remotes
 from app.services.auth.acls import AclResolver, BucketAccess, BucketConfigEditor, BucketPolicies
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.auth.principals import PrincipalTranslator
 from app.services.iam.iam import Accounts, DryRunCluster, Iam
 from app.services.limits import BucketSummaries, LimitSettings
+from app.services.replication.config import ReplicationSettings
 from app.services.s3.buckets import BucketConfigs, Buckets
 from app.services.s3.rehearsed_buckets import RehearsedBuckets
 from app.services.s3.tags_and_locks import ObjectLocks
@@ -45,15 +48,23 @@ from roles.node.process import CLOCK_AND_IDS
 from roles.storage.declared_buckets import bucket_defaults
 
 
+class DeclaredDeps(NamedTuple):
+    """What a declaration changes. `remotes` are only read, to check the destinations of replication rules."""
+
+    store: MetadataStore
+    cluster: Cluster
+    remotes: Callable[[], Remotes]
+
+
 def build_applier(
     settings: Settings,
-    store: MetadataStore,
-    cluster: Cluster,
+    deps: DeclaredDeps,
     sealer: Sealer,
     authenticator: AdminAuthenticator,
     preparations: Sequence[Callable[[], object]],
 ) -> Applier:
     """`preparations`: see declared_endpoints.py."""
+    store, cluster = deps.store, deps.cluster
 
     def gate() -> None:
         require_upgraded(store, cluster.state())
@@ -61,18 +72,17 @@ def build_applier(
     def real() -> Target:
         for prepare in preparations:
             prepare()
-        return _target(settings, store, cluster, sealer, gate)
+        return _target(settings, deps, sealer, gate)
 
     def rehearsal() -> Target:
         copy = cast(MetadataStore, RehearsedBuckets(store))
-        return _target(settings, copy, DryRunCluster(cluster.state()), sealer, gate)
+        return _target(settings, deps._replace(store=copy, cluster=DryRunCluster(cluster.state())), sealer, gate)
 
     return Applier(real, rehearsal, sealer.unseal, authenticator.record)
 
 
-def _target(
-    settings: Settings, store: MetadataStore, cluster: Cluster, sealer: Sealer, gate: Callable[[], None]
-) -> Target:
+def _target(settings: Settings, deps: DeclaredDeps, sealer: Sealer, gate: Callable[[], None]) -> Target:
+    store, cluster = deps.store, deps.cluster
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     iam = Iam(submitter)
     endpoints = [
@@ -84,14 +94,15 @@ def _target(
     ]
     return Target(
         {endpoint.operation or endpoint.action: endpoint for endpoint in endpoints},
-        partial(call_locally, _bucket_handlers(settings, store, cluster)),
+        partial(call_locally, _bucket_handlers(settings, deps)),
         cluster.state,
         partial(_owner_of, store),
         partial(_bucket_names, store),
     )
 
 
-def _bucket_handlers(settings: Settings, store: MetadataStore, cluster: Cluster) -> dict[str, Handler]:
+def _bucket_handlers(settings: Settings, deps: DeclaredDeps) -> dict[str, Handler]:
+    store, cluster = deps.store, deps.cluster
     directory = AccountDirectory(cluster)
     guard, ownership = Authorizer(store, directory), AclResolver(directory)
     editor = BucketConfigEditor(store, guard)
@@ -103,6 +114,7 @@ def _bucket_handlers(settings: Settings, store: MetadataStore, cluster: Cluster)
         **handlers_of(PublicAccessHandlers(BucketAccess(editor, ownership))),
         **handlers_of(LockHandlers(ObjectLocks(store, guard))),
         **config_handlers(BucketConfigs(store, guard)),
+        **ReplicationHandlers(ReplicationSettings(store, guard, cluster.state, deps.remotes)).by_operation(),
         **rule_config_handlers(background.rule_config_deps(settings, store, guard, profiles, cluster)),
     }
 

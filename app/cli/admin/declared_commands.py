@@ -18,7 +18,11 @@ from app.core.limits import SEED_BYTES_MAX
 from app.core.typed_text import decode_text, parse_secret, parse_toml
 
 _PATH: Final = "/v1/declared-state"
-_DOCUMENT_FILES: Final = {"policy": ("file", "document"), "bucket": ("policy_file", "policy")}
+_DOCUMENT_FILES: Final = {
+    "policy": ("file", "document"),
+    "bucket": ("policy_file", "policy"),
+    "role": ("trust_file", "trust"),
+}
 _SECRET_SOURCES: Final = ("secret_key_file", "secret_key_env")
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 _HEADING: Final = "# Apply with `zapfs admin apply FILE`. To create a key, add secret_key_file or secret_key_env to it."
@@ -148,7 +152,7 @@ def _policy(document: Any) -> str:
 def _entry_lines(kind: str, entry: Mapping[str, Any]) -> list[str]:
     lines, tables = ["", f"[[{kind}]]"], list[str]()
     for name, value in entry.items():
-        if name in ("document", "policy"):
+        if name in ("document", "policy", "trust") and value:
             lines.append(f"{name} = {_policy(value)}")
         elif name == "inline":
             lines += [f"inline.{_key(policy)} = {_policy(document)}" for policy, document in value.items()]

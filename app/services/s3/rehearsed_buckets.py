@@ -17,6 +17,7 @@ class RehearsedBuckets:
         self._by_name: dict[str, Bucket] = {}
         self._names: dict[BucketId, str] = {}
         self._created = 0
+        self._notes: dict[str, bytes | None] = {}
 
     def bucket_get(self, name: str) -> Bucket:
         """See MetadataStore."""
@@ -43,6 +44,17 @@ class RehearsedBuckets:
     def bucket_usage(self, bucket_id: BucketId) -> Usage:
         """See MetadataStore."""
         return self._store.bucket_usage(bucket_id)
+
+    def note_get(self, name: str) -> bytes:
+        """See MetadataStore."""
+        document = self._notes[name] if name in self._notes else self._store.note_get(name)
+        if document is None:
+            raise Missing("no such note")
+        return document
+
+    def note_put(self, name: str, document: bytes | None) -> None:
+        """See MetadataStore."""
+        self._notes[name] = document
 
     def _keep(self, bucket: Bucket) -> Bucket:
         self._by_name[bucket.name], self._names[bucket.bucket_id] = bucket, bucket.name

@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from app.api.admin.declared.replication import REPLICATION
 from app.api.admin.declared.sections import Section, Setting, single
 from app.api.admin.declared.session import Session
 from app.api.admin.declared.values import (
@@ -12,6 +13,7 @@ from app.api.admin.declared.values import (
     document_of,
     fold,
     policy_document,
+    rule_list,
     string_table,
     strings,
     table,
@@ -261,12 +263,6 @@ def _write_tags(session: Session, name: str, _: Any, declared: Any) -> None:
 # --- rules
 
 
-def _rules(value: Any) -> list[Table]:
-    if isinstance(value, dict):
-        raise InvalidDeclaration("must be a list of rules; begin each with two pairs of brackets, [[bucket.NAME]]")
-    return [] if value is False else [typed(rule, dict) for rule in typed(value, list)]
-
-
 def _read_lifecycle(session: Session, name: str) -> Any:
     return _stored(session, "GetBucketLifecycleConfiguration", name, LIFECYCLE_GRAMMAR).get("rules", [])
 
@@ -280,7 +276,7 @@ def _lifecycle_rule(rule: Table) -> Table:
 
 
 def _write_lifecycle(session: Session, name: str, _: Any, declared: Any) -> None:
-    rules = _rules(declared)
+    rules = rule_list(declared)
     if not rules:
         session.write_s3("DeleteBucketLifecycle", name)
         return
@@ -292,7 +288,7 @@ def _write_lifecycle(session: Session, name: str, _: Any, declared: Any) -> None
 
 
 def _write_cors(session: Session, name: str, _: Any, declared: Any) -> None:
-    if rules := _rules(declared):
+    if rules := rule_list(declared):
         session.write_s3("PutBucketCors", name, document_of(CORS_GRAMMAR, {"cors_rules": rules}))
     else:
         session.write_s3("DeleteBucketCors", name)
@@ -351,7 +347,7 @@ def _notification_markup(value: Table) -> str:
 
 
 def _write_notifications(session: Session, name: str, _: Any, declared: Any) -> None:
-    rules = "".join(map(_notification_markup, _rules(declared)))
+    rules = "".join(map(_notification_markup, rule_list(declared)))
     document = f"<NotificationConfiguration>{rules}</NotificationConfiguration>"
     session.write_s3("PutBucketNotificationConfiguration", name, document.encode("utf-8", "replace"))
 
@@ -377,7 +373,7 @@ def _schedule(rule: Table) -> Table:
 
 
 def _write_schedules(session: Session, name: str, present: list[Table], declared: Any) -> None:
-    wanted = [_schedule(rule) for rule in _rules(declared)]
+    wanted = [_schedule(rule) for rule in rule_list(declared)]
     intervals, keeps = {each["every"] for each in wanted}, {each["every"]: each["keep"] for each in present}
     if len(intervals) < len(wanted):
         raise InvalidDeclaration("two schedules have the same interval; keep one of them")
@@ -418,6 +414,7 @@ BUCKETS: Final = Section(
         single(
             "logging", _reader("GetBucketLogging", LOGGING_GRAMMAR, "logging_enabled", {}), _write_logging, late=True
         ),
+        REPLICATION,
     ),
     _complete,
 )

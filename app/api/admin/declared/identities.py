@@ -1,4 +1,4 @@
-"""The sections [[policy]], [[group]] and [[user]]. Their keys are named as in the seed file (iam_seed)."""
+"""The sections [[policy]], [[group]], [[user]] and [[role]]. Their keys are named as in the seed file (iam_seed)."""
 
 import hmac
 from collections.abc import Callable
@@ -24,7 +24,12 @@ from app.core.limits import POLICY_VERSIONS_MAX
 Unseal = Callable[[str, bytes], str]
 """(access key, stored secret) -> the secret."""
 _BUILT_IN: Final = "arn:aws:iam::aws:policy/"
-_PLURALS: Final = {"Policy": "policies", "Group": "groups", "User": "users"}
+_PLURALS: Final = {"Policy": "policies", "Group": "groups", "User": "users", "Role": "roles"}
+_NO_TRUST: Final = {
+    "Version": "2012-10-17",
+    "Statement": [{"Effect": "Deny", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole"}],
+}
+"""Of a new role, until every user and role exists that its trust policy may name."""
 
 
 def _names(word: str, session: Session) -> list[str]:
@@ -52,7 +57,11 @@ def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
         if "document" not in entry:
             raise InvalidDeclaration("a new policy needs document or file")
         body |= {"document": policy_document(entry["document"]), "description": entry.get("description", "")}
-    if word == "User" and entry.get("boundary"):  # a caller may be allowed to create users only with a boundary
+    if word == "Role":
+        if "trust" not in entry:
+            raise InvalidDeclaration("a new role needs trust or trust_file, the policy that says who may assume it")
+        body["trust"] = _NO_TRUST
+    if word in ("User", "Role") and entry.get("boundary"):  # a caller may be allowed to create them only with one
         body["boundary"] = _policy_arn(session, typed(entry["boundary"], str))
     session.admin(f"Create{word}", body)
     return True
@@ -70,7 +79,7 @@ def _path(word: str) -> Setting:
     def write(session: Session, name: str, present: str, path: Any) -> None:
         if (typed(path, str) or "/") == (present or "/"):
             return
-        if word == "Policy":
+        if word in ("Policy", "Role"):
             _refuse_change(session, name, present, path)
         session.admin(f"Update{word}", {"new_path": path or "/"}, name=name)
 
@@ -78,7 +87,7 @@ def _path(word: str) -> Setting:
 
 
 def _refuse_change(session: Session, name: str, present: Any, declared: Any) -> None:
-    raise InvalidDeclaration(f"cannot be changed in an existing policy, where it is {present!r}")
+    raise InvalidDeclaration(f"cannot be changed after creation; it is {present!r}")
 
 
 def _tags(word: str) -> Setting:
@@ -123,7 +132,7 @@ def _policy_reference(session: Session, arn: str) -> str:
     return arn.rpartition("/")[2] if arn.startswith(f"arn:aws:iam::{session.account.account_id}:") else arn
 
 
-# --- the policies of users and groups
+# --- the policies of users, groups and roles
 
 
 def _attached(word: str) -> Setting:
@@ -155,20 +164,44 @@ def _inline(word: str) -> Setting:
     return single("inline", read, write)
 
 
+def _boundary(word: str) -> Setting:
+    def read(session: Session, name: str) -> str:
+        return _policy_reference(session, _field(word, "boundary")(session, name))
+
+    def write(session: Session, name: str, present: str, declared: Any) -> None:
+        if typed(declared, str, bool) is True:
+            raise InvalidDeclaration("must be the name of a policy, or false")
+        if declared and _policy_reference(session, declared) != present:
+            session.admin(f"Put{word}PermissionsBoundary", {"arn": _policy_arn(session, declared)}, name=name)
+        elif present and not declared:
+            session.admin(f"Delete{word}PermissionsBoundary", name=name)
+
+    return single("boundary", read, write)
+
+
+# --- roles
+
+
+def _write_description(session: Session, name: str, _: str, declared: Any) -> None:
+    session.admin("UpdateRole", {"description": typed(declared, str)}, name=name)
+
+
+def _read_trust(session: Session, name: str) -> Table:
+    role = session.admin("GetRole", name=name)
+    trust = False if role["trust"] == _NO_TRUST else role["trust"]
+    return {"trust": trust, "session_seconds_max": role["session_seconds_max"]}
+
+
+def _write_trust(session: Session, name: str, present: Table, declared: Table) -> None:
+    wanted = {**present, **declared}
+    trust = False if wanted["trust"] is False else policy_document(wanted["trust"])
+    seconds = typed(wanted["session_seconds_max"], int)
+    if (trust, seconds) != (present["trust"], present["session_seconds_max"]):
+        body = {"document": trust or _NO_TRUST, "session_seconds_max": seconds}
+        session.admin("UpdateAssumeRolePolicy", body, name=name)
+
+
 # --- users
-
-
-def _read_boundary(session: Session, name: str) -> str:
-    return _policy_reference(session, _field("User", "boundary")(session, name))
-
-
-def _write_boundary(session: Session, name: str, present: str, declared: Any) -> None:
-    if typed(declared, str, bool) is True:
-        raise InvalidDeclaration("must be the name of a policy, or false")
-    if declared and _policy_reference(session, declared) != present:
-        session.admin("PutUserPermissionsBoundary", {"arn": _policy_arn(session, declared)}, name=name)
-    elif present and not declared:
-        session.admin("DeleteUserPermissionsBoundary", name=name)
 
 
 def _write_groups(session: Session, name: str, present: list[str], declared: Any) -> None:
@@ -222,8 +255,8 @@ def _has_other_secret(unseal: Unseal, session: Session, name: str, key: Table) -
 
 
 def identity_sections(unseal: Unseal) -> list[Section]:
-    """In the order in which they can refer to each other. Keys come last, so that they never work with permissions
-    that the declaration takes away."""
+    """In the order in which they can refer to each other. Keys and trust policies come last, so that they never give
+    access to permissions that the declaration takes away."""
     settings = {
         "Policy": [
             _path("Policy"),
@@ -235,12 +268,21 @@ def identity_sections(unseal: Unseal) -> list[Section]:
         "User": [
             _path("User"),
             single("disabled", _field("User", "disabled"), _write_disabled),
-            single("boundary", _read_boundary, _write_boundary),
+            _boundary("User"),
             _tags("User"),
             single("groups", lambda session, name: sorted(_field("User", "groups")(session, name)), _write_groups),
             _attached("User"),
             _inline("User"),
             single("keys", _read_keys, partial(_write_keys, unseal)),
+        ],
+        "Role": [
+            _path("Role"),
+            single("description", _field("Role", "description"), _write_description),
+            _boundary("Role"),
+            _tags("Role"),
+            _attached("Role"),
+            _inline("Role"),
+            Setting(("trust", "session_seconds_max"), _read_trust, _write_trust, late=True, explicit=True),
         ],
     }
     return [

@@ -17,7 +17,7 @@ _KINDS: Final = {
     list: "a list",
 }
 _WORD_START: Final = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
-_NUMBER: Final = re.compile(r"Days|Years|Seconds|ObjectSize|NewerNoncurrent")
+_NUMBER: Final = re.compile(r"Days|Years|Seconds|ObjectSize|NewerNoncurrent|Priority|Minutes")
 _FLAG: Final = re.compile(r"DeleteMarker$|KeyEnabled$|AllVersions$")
 
 
@@ -66,6 +66,13 @@ def strings(value: Any) -> list[str]:
 def string_table(value: Any) -> dict[str, str]:
     """A table of strings, such as tags. Raises InvalidDeclaration."""
     return dict(table(value, **dict.fromkeys(typed(value, dict), str)))
+
+
+def rule_list(value: Any) -> list[Table]:
+    """A list of tables; `false` is an empty one. Raises InvalidDeclaration."""
+    if isinstance(value, dict):
+        raise InvalidDeclaration("must be a list of rules; begin each with two pairs of brackets, [[bucket.NAME]]")
+    return [] if value is False else [typed(rule, dict) for rule in typed(value, list)]
 
 
 def policy_document(value: Any) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from app.core.model import Bucket
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.iam.iam import DryRunCluster
 from migrations.run import migrate_sqlite
-from roles.jobs.declared_state import build_applier
+from roles.jobs.declared_state import DeclaredDeps, build_applier
 from roles.storage import declared_buckets
 
 ROOT = Account(account_id="0" * 12, canonical_id="root", name="root", email="", created_ms=0, keys=(), root=True)
@@ -58,7 +58,9 @@ def cluster() -> DryRunCluster:
 def test_failure_stops_the_rest_and_is_reported_and_audited(store: FailingStore, cluster: DryRunCluster) -> None:
     audited: list[tuple[Any, ...]] = []
     authenticator: Any = SimpleNamespace(record=lambda _, *entry: audited.append(entry))
-    applier = build_applier(Settings(), store, cluster, Sealer(bytes(32), urandom), authenticator, ())
+    applier = build_applier(
+        Settings(), DeclaredDeps(store, cluster, dict), Sealer(bytes(32), urandom), authenticator, ()
+    )
     call = RequestContext(Caller(ROOT.account_id, "root", "", "", root=True), "", 0, RequestTrace())
     body = DeclarationShape(state={"bucket": [{"name": name} for name in ("one", "two", "three")]})
     request = AdminRequest(call, "root", {}, {}, body)
@@ -88,7 +90,9 @@ def test_empty_condition_does_not_make_a_rule_expire_every_object(
     store: FailingStore, cluster: DryRunCluster, condition: dict[str, Any]
 ) -> None:
     authenticator: Any = SimpleNamespace(record=lambda *_: None)
-    applier = build_applier(Settings(), store, cluster, Sealer(bytes(32), urandom), authenticator, ())
+    applier = build_applier(
+        Settings(), DeclaredDeps(store, cluster, dict), Sealer(bytes(32), urandom), authenticator, ()
+    )
     call = RequestContext(Caller(ROOT.account_id, "root", "", "", root=True), "", 0, RequestTrace())
     bucket = {"name": "one", "lifecycle": [{"filter": condition, "expiration": {"days": 1}}]}
     with pytest.raises(S3Error, match=f"filter: {next(iter(condition))}: must be"):
