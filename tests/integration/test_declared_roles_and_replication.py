@@ -79,6 +79,10 @@ def test_declared_rules_replicate_to_a_bucket_that_is_declared_later(declared, a
         name = "origin"
         versioning = true
         [[bucket.replication]]
+        priority = 7
+        filter = { prefix = "c/" }
+        destination = { bucket = "arn:aws:s3:::replica" }
+        [[bucket.replication]]
         filter = { prefix = "a/" }
         destination = { bucket = "arn:aws:s3:::replica" }
         existing_object_replication = { status = "Enabled" }
@@ -96,8 +100,8 @@ def test_declared_rules_replicate_to_a_bucket_that_is_declared_later(declared, a
         s3.put_object(Bucket="origin", Key=key, Body=b"x")
     assert [each["Key"] for each in wait_until(lambda: s3.list_objects_v2(Bucket="replica").get("Contents"))] == ["a/1"]
     exported = next(each for each in tomllib.loads(declared.admin("export"))["bucket"] if each["name"] == "origin")
-    assert exported["replication"][0]["priority"] == 1
-    apply('[[bucket]]\nname = "origin"\nreplication = false')
+    assert [rule["priority"] for rule in exported["replication"]] == [7, 8]
+    apply('[[bucket]]\nname = "origin"\nversioning = false\nreplication = false')
     assert refusal(s3.get_bucket_replication, Bucket="origin") == "ReplicationConfigurationNotFoundError"
 
 

@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from app.api.admin.declared.replication import REPLICATION
+from app.api.admin.declared.replication import REPLICATION, REPLICATION_REMOVAL
 from app.api.admin.declared.sections import Section, Setting, single
 from app.api.admin.declared.session import Session
 from app.api.admin.declared.values import (
@@ -398,6 +398,7 @@ BUCKETS: Final = Section(
     _names,
     _ensure,
     (
+        REPLICATION_REMOVAL,
         single("versioning", _read_versioning, _write_versioning),
         single("object_lock", _read_lock, _write_lock),
         single("encryption", _read_encryption, _write_encryption, explicit=True),

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from app.api.admin.declared.sections import single
 from app.api.admin.declared.session import Session
-from app.api.admin.declared.values import Table, document_of, fold, rule_list, table_of
+from app.api.admin.declared.values import Table, document_of, fold, rule_list, table_of, typed
 from app.core.s3.buckets import REPLICATION_GRAMMAR
 
 
@@ -13,19 +13,32 @@ def _configuration(session: Session, name: str) -> Table:
     return table_of(REPLICATION_GRAMMAR, document) if document else {}
 
 
-def _with_defaults(rule: Table, position: int) -> Table:
+def _read(session: Session, name: str) -> list[Table]:
+    rules: list[Table] = _configuration(session, name).get("rules", [])
+    return rules
+
+
+def _with_defaults(declared: Any) -> list[Table]:
     """A rule with `prefix` is of S3's older schema, which has neither filter nor priority."""
-    given = set(map(fold, rule))
-    defaults: dict[str, Any] = {"status": "Enabled"}
-    if "prefix" not in given:
-        defaults |= {"filter": {}, "priority": position, "delete_marker_replication": {"status": "Disabled"}}
-    return {key: value for key, value in defaults.items() if fold(key) not in given} | dict(rule)
+    rules, highest = [], 0
+    for rule in rule_list(declared):
+        given = {fold(key): value for key, value in rule.items()}
+        defaults: dict[str, Any] = {"status": "Enabled"}
+        if "prefix" not in given:
+            defaults |= {"filter": {}, "priority": highest + 1, "delete_marker_replication": {"status": "Disabled"}}
+        highest = max(highest, typed(given.get("priority", highest + 1), int))
+        rules.append({key: value for key, value in defaults.items() if fold(key) not in given} | dict(rule))
+    return rules
+
+
+def _remove(session: Session, name: str, present: list[Table], declared: Any) -> None:
+    if present and (declared is False or declared == []):
+        session.write_s3("DeleteBucketReplication", name)
 
 
 def _write(session: Session, name: str, present: list[Table], declared: Any) -> None:
-    rules = [_with_defaults(rule, position) for position, rule in enumerate(rule_list(declared), 1)]
+    rules = _with_defaults(declared)
     if not rules:
-        session.write_s3("DeleteBucketReplication", name)
         return
     # S3 requires a role. ZapFS stores it but does not use it.
     role = _configuration(session, name).get("role", f"arn:aws:iam::{session.account.account_id}:role/replication")
@@ -36,6 +49,6 @@ def _write(session: Session, name: str, present: list[Table], declared: Any) -> 
         session.write_s3("PutBucketReplication", name, document)
 
 
-REPLICATION: Final = single(
-    "replication", lambda session, name: _configuration(session, name).get("rules", []), _write, late=True
-)
+REPLICATION_REMOVAL: Final = single("replication", _read, _remove)
+"""Comes before `versioning`, which cannot be suspended while the bucket has rules."""
+REPLICATION: Final = single("replication", _read, _write, late=True)

@@ -73,7 +73,7 @@ def plan(session: Session, sections: Sequence[Section], declaration: Table) -> N
 
 def _entries(session: Session, section: Section, given: Any) -> Mapping[str, Table]:
     kind, entries = section.kind, dict[str, Table]()
-    known = ["name", *(key for setting in section.settings for key in setting.keys)]
+    known = dict.fromkeys(["name", *(key for setting in section.settings for key in setting.keys)])
     if not isinstance(given, list):
         with session.checking(_FILE):
             raise InvalidDeclaration(f'begin each {kind} with [[{kind}]], followed by name = "..."')
