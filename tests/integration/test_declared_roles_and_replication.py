@@ -41,7 +41,7 @@ def test_a_declared_role_can_be_assumed_until_its_trust_is_removed(declared, app
     text = f"""
         [[role]]
         name = "chained"
-        trust = '{trusting(f"{arn}:role/reader")}'
+        trust = '{trusting("arn:aws:iam:::role/reader")}'
         [[role]]
         name = "reader"
         trust_file = "trust.json"
@@ -56,6 +56,7 @@ def test_a_declared_role_can_be_assumed_until_its_trust_is_removed(declared, app
     """
     assert "+ role reader" in apply(text)
     assert apply(text) == apply(declared.admin("export")) == "No changes.\n"
+    assert arn not in declared.admin("export")
 
     keys = {"aws_access_key_id": "job-key", "aws_secret_access_key": "secret-of-the-job"}
     server = {"endpoint_url": declared.endpoint, "region_name": "us-east-1"}

@@ -171,6 +171,7 @@ def test_every_setting_is_applied_exported_and_removed(declared: Server, apply: 
 
     exported = declared.admin("export")
     assert apply(exported).stdout == "No changes.\n"
+    assert f"arn:aws:iam::{account}:" not in exported
     entry = next(each for each in tomllib.loads(exported)["bucket"] if each["name"] == "all.settings")
     assert entry.keys() == {*tomllib.loads(EVERYTHING)["bucket"][0], "policy", "versioning"} - {"policy_file"}
     assert "+ bucket copy.settings" in apply(exported.replace("all.settings", "copy.settings")).stdout

@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from app.api.admin.declared.principals import with_account, without_account
 from app.api.admin.declared.replication import REPLICATION, REPLICATION_REMOVAL
 from app.api.admin.declared.sections import Section, Setting, single
 from app.api.admin.declared.session import Session
@@ -190,7 +191,7 @@ def _is_plain_prefix(prefix: str) -> bool:
 def _read_policy(session: Session, name: str) -> Table:
     """The statement of `public_prefixes` is shown as that key, and the other statements as `policy`."""
     document, _ = session.read_s3("GetBucketPolicy", name)
-    policy = json.loads(document) if document else {}
+    policy = without_account(json.loads(document), session.account.account_id) if document else {}
     for statement in _statements(policy):
         resources = statement.get("Resource")
         prefixes = [arn.partition("/")[2][:-1] for arn in resources] if isinstance(resources, list) else []
@@ -202,7 +203,8 @@ def _read_policy(session: Session, name: str) -> Table:
 
 def _write_policy(session: Session, name: str, present: Table, declared: Table) -> None:
     wanted = {**present, **declared}
-    policy = {} if wanted["policy"] is False else policy_document(wanted["policy"])
+    account_id = session.account.account_id
+    policy = {} if wanted["policy"] is False else without_account(policy_document(wanted["policy"]), account_id)
     prefixes = strings([] if wanted["public_prefixes"] is False else wanted["public_prefixes"])
     if (policy or False, prefixes) == (present["policy"], present["public_prefixes"]):
         return
@@ -217,7 +219,7 @@ def _write_policy(session: Session, name: str, present: Table, declared: Table) 
         statements = [*_statements(policy), _public_statement(name, prefixes)]
         policy = {**(policy or {"Version": "2012-10-17"}), "Statement": statements}
     if policy:
-        text = json.dumps(policy, ensure_ascii=False, separators=(",", ":"))
+        text = json.dumps(with_account(policy, account_id), ensure_ascii=False, separators=(",", ":"))
         session.write_s3("PutBucketPolicy", name, text.encode("utf-8", "replace"))
     else:
         session.write_s3("DeleteBucketPolicy", name)

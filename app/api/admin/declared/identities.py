@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from app.api.admin.declared.principals import with_account, without_account
 from app.api.admin.declared.sections import Section, Setting, single
 from app.api.admin.declared.session import Change, Session
 from app.api.admin.declared.values import (
@@ -188,16 +189,17 @@ def _write_description(session: Session, name: str, _: str, declared: Any) -> No
 
 def _read_trust(session: Session, name: str) -> Table:
     role = session.admin("GetRole", name=name)
-    trust = False if role["trust"] == _NO_TRUST else role["trust"]
+    trust = False if role["trust"] == _NO_TRUST else without_account(role["trust"], session.account.account_id)
     return {"trust": trust, "session_seconds_max": role["session_seconds_max"]}
 
 
 def _write_trust(session: Session, name: str, present: Table, declared: Table) -> None:
     wanted = {**present, **declared}
-    trust = False if wanted["trust"] is False else policy_document(wanted["trust"])
+    account_id = session.account.account_id
+    trust = False if wanted["trust"] is False else without_account(policy_document(wanted["trust"]), account_id)
     seconds = typed(wanted["session_seconds_max"], int)
     if (trust, seconds) != (present["trust"], present["session_seconds_max"]):
-        body = {"document": trust or _NO_TRUST, "session_seconds_max": seconds}
+        body = {"document": with_account(trust or _NO_TRUST, account_id), "session_seconds_max": seconds}
         session.admin("UpdateAssumeRolePolicy", body, name=name)
 
 
