@@ -8,7 +8,8 @@ from app.services.replication.admin import ReplicationStatus, RouteStatus
 class RouteShape(Shape):
     """The replication of a bucket to one destination. `active`: a rule currently replicates to it. `waiting`: versions
     not sent yet, counted up to 100,000. `lag_s`: seconds since the oldest of them was written. `completed`, `failed`:
-    total versions. `resyncing`: existing versions are being queued. `error`: the last error."""
+    total versions. `failed_since_resync`: the failures that no resync has retried. `resyncing`: existing versions are
+    being queued. `error`: the last error."""
 
     bucket: str
     destination: str
@@ -17,6 +18,7 @@ class RouteShape(Shape):
     lag_s: int
     completed: int
     failed: int
+    failed_since_resync: int
     resyncing: bool
     error: str
     error_at: str

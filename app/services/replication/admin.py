@@ -12,7 +12,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.context import ClockAndIds
 from app.services.replication.config import RESYNCS, ROUTES, Resync, Route, start_resync
-from app.services.replication.routes import STANDINGS, Standing, routes
+from app.services.replication.routes import RETRIED, STANDINGS, Standing, failed_since_resync, routes
 
 
 class Backlog(NamedTuple):
@@ -35,6 +35,7 @@ class RouteStatus(NamedTuple):
     lag_s: int
     completed: int
     failed: int
+    failed_since_resync: int
     resyncing: bool
     error: str
     error_ms: int
@@ -55,7 +56,7 @@ class ReplicationStatus:
         for route in list(routes(self._store)):
             queue = queue_name(route.bucket_id, route.destination)
             if self._source(route) is None and not self._store.tasks_count(queue, 1):
-                for note in (route.note, STANDINGS + route.note.removeprefix(ROUTES)):
+                for note in map(route.note_below, (ROUTES, STANDINGS, RETRIED)):
                     self._store.note_put(note, None)
             for oldest in self._store.tasks_due(queue, now_ms, 1):
                 versions += self._store.tasks_count(queue, limits.REPLICATION_COUNT_MAX)
@@ -91,6 +92,7 @@ class ReplicationStatus:
                     lag_s=max(0, now_ms - oldest[0].due_ms) // 1000 if oldest else 0,
                     completed=standing.completed,
                     failed=standing.failed,
+                    failed_since_resync=failed_since_resync(store, route, standing.failed),
                     resyncing=route.bucket_id.hex() in resyncing,
                     error=standing.error,
                     error_ms=standing.error_ms,
@@ -109,7 +111,11 @@ class ReplicationStatus:
             raise CommandRefused("InvalidInput", f"The bucket {name} has no replication configuration.")
         if ACTIVE_CONFIG not in bucket.configs:
             self._put_again(name)
+        own = (route for route in routes(self._store) if route.bucket_id == bucket.bucket_id)
+        failed = {route: Standing.read(self._store, route).failed for route in own}  # the resync may miss later ones
         start_resync(self._store, bucket.bucket_id, Resync(only_failed, self._sources.now_ms()))
+        for route, count in failed.items():
+            self._store.note_put(route.note_below(RETRIED), b"%d" % count)
 
     def _put_again(self, name: str) -> None:
         """Putting a configuration checks its destinations."""

@@ -48,7 +48,11 @@ class Route(NamedTuple):
 
     @property
     def note(self) -> str:
-        return f"{ROUTES}{self.bucket_id.hex()}/{self.destination.token}"
+        return self.note_below(ROUTES)
+
+    def note_below(self, prefix: str) -> str:
+        """The name of this route's note of another kind."""
+        return f"{prefix}{self.bucket_id.hex()}/{self.destination.token}"
 
     @classmethod
     def of(cls, note: str, document: bytes) -> "Route":

@@ -12,6 +12,8 @@ from app.services.replication.config import ROUTES, Route
 
 STANDINGS: Final = "replicated/"
 """Prefix of the notes with each route's Standing; the rest of the name is as in ROUTES."""
+RETRIED: Final = "retried/"
+"""Prefix of the notes with each route's count of failed versions at its last resync, which queued them again."""
 _WRITE_MS: Final = 2_000  # between two writes of the counts
 _ERROR_CHARS_MAX: Final = 1_000
 
@@ -41,12 +43,21 @@ class Standing:
     def read(cls, store: MetadataStore, route: Route) -> "Standing":
         """As it was last written."""
         try:
-            return cls(**json.loads(store.note_get(STANDINGS + route.note.removeprefix(ROUTES))))
+            return cls(**json.loads(store.note_get(route.note_below(STANDINGS))))
         except (Missing, ValueError, TypeError):
             return cls()
 
     def write(self, store: MetadataStore, route: Route) -> None:
-        store.note_put(STANDINGS + route.note.removeprefix(ROUTES), json.dumps(asdict(self)).encode())
+        store.note_put(route.note_below(STANDINGS), json.dumps(asdict(self)).encode())
+
+
+def failed_since_resync(store: MetadataStore, route: Route, failed: int) -> int:
+    """How many of a route's `failed` versions have not been queued again."""
+    try:
+        retried = int(store.note_get(route.note_below(RETRIED)))
+    except (Missing, ValueError):
+        return failed
+    return failed - retried if retried <= failed else failed
 
 
 class Standings:

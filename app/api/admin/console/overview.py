@@ -90,7 +90,7 @@ def _replication(visit: Visit) -> Mapping[str, Any] | None:
     return {
         "waiting": sum(route["waiting"] for route in routes),
         "lag_s": max(route["lag_s"] for route in routes),
-        "problems": [route for route in routes if route["failed"] or (route["error"] and route["waiting"])],
+        "problems": [one for one in routes if one["failed_since_resync"] or (one["error"] and one["waiting"])],
     }
 
 

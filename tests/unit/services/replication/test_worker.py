@@ -71,6 +71,22 @@ def test_a_refused_version_comes_late_and_the_newest_after_it(sites: Sites) -> N
     assert sites.remote.bodies() == [b"new", b"old", b"new"]
 
 
+def test_the_status_counts_failures_until_a_resync_retries_them(sites: Sites) -> None:
+    def failures() -> tuple[int, int]:
+        sites.work(6)
+        (route,) = sites.status.status("bucket")
+        return route.failed, route.failed_since_resync
+
+    sites.remote.refuses.add("k")
+    sites.zapfs.put(b"k", b"data")
+    assert failures() == (1, 1)
+    sites.status.resync("bucket", only_failed=True)
+    assert failures() == (2, 1)
+    sites.remote.refuses.clear()
+    sites.status.resync("bucket", only_failed=True)
+    assert failures() == (2, 0)
+
+
 def test_a_version_that_alone_fails_is_given_up(sites: Sites) -> None:
     sites.remote.ignores.add("k")
     sites.zapfs.put(b"k", b"data")
