@@ -117,8 +117,8 @@ def _rule(node: Node) -> ReplicationRule:
         priority=node.number("Priority") or 0,
         prefix=(node if several is None else several).text("Prefix").encode(),
         tags={} if several is None else {tag.text("Key"): tag.text("Value") for tag in several.nodes("Tag")},
-        # Without a Filter the rule is of the first version of S3's schema, which always copies them.
-        markers=chosen is None or _is_on(node, "DeleteMarkerReplication"),
+        # Without a Filter the rule is of the first version of S3's schema, which copies them by default.
+        markers=_is_on(node, "DeleteMarkerReplication") or (chosen is None and "DeleteMarkerReplication" not in node),
         existing=_is_on(node, "ExistingObjectReplication"),
         replica_changes=_is_on(node, criteria, "ReplicaModifications"),
         kms=_is_on(node, criteria, "SseKmsEncryptedObjects"),

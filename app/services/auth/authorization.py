@@ -11,7 +11,7 @@ The owner's root user is allowed without evaluation on a bucket without a policy
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from typing import Final, NamedTuple, Protocol
@@ -23,6 +23,7 @@ from app.core.errors import Missing, S3Error
 from app.core.model import Bucket, BucketId, Version, VersionRef
 from app.core.policy.document import BUCKET_POLICY, IDENTITY_POLICY, Policy, PolicyRequest, parse_policy
 from app.core.policy.evaluation import Decision, Effect, decide, is_public_policy
+from app.core.policy.example_keys import example_keys
 from app.core.policy.s3_context import ResourceFacts, S3Context
 from app.core.s3 import acl
 from app.core.s3.acl import (
@@ -214,15 +215,19 @@ def _is_public_document(document: bytes) -> bool:
 def asks_for_object_tags(call: RequestContext, bucket: Bucket) -> bool:
     """Whether a policy that applies to the call has conditions on the object's tags. An unreadable policy has none:
     it denies everything."""
-    principal = call.caller.identity
-    attached = (*principal.identity, *principal.session, *((principal.boundary,) if principal.boundary else ()))
     try:
-        policy = _policy(bucket, deny_only=False)
-        if policy is not None and policy.asks_object_tags:
-            return True
-        return any(parse_policy(each.text, IDENTITY_POLICY).asks_object_tags for each in attached)
+        return any(policy.asks_object_tags for policy in _applicable_policies(call, bucket))
     except S3Error:
         return False
+
+
+def _applicable_policies(call: RequestContext, bucket: Bucket) -> Iterator[Policy]:
+    """Those of the bucket and of the caller. Raises MalformedPolicy."""
+    if (policy := _policy(bucket, deny_only=False)) is not None:
+        yield policy
+    principal = call.caller.identity
+    for each in (*principal.identity, *principal.session, *((principal.boundary,) if principal.boundary else ())):
+        yield parse_policy(each.text, IDENTITY_POLICY)
 
 
 def _is_restricted_as_public(call: RequestContext, bucket: Bucket) -> bool:
@@ -433,6 +438,20 @@ class Authorizer:
         finally:
             call.stages.decision = before
         return True
+
+    def require_below(self, call: RequestContext, bucket: Bucket, actions: Sequence[str], prefix: bytes) -> None:
+        """Require one of the actions, and that none is denied, for the keys below a prefix (see `example_keys`).
+
+        The root user of the bucket's account is exempt, because it can remove any denial. Raises AccessDenied.
+        """
+        if call.caller.root or (call.caller.canonical_id == bucket.owner and _is_root(call)):
+            return
+        for key in example_keys(_applicable_policies(call, bucket), prefix.decode("utf-8", "replace")):
+            each = [RequestedAction(bucket, action, key.encode("utf-8", "replace")) for action in actions]
+            decisions = [(requested, self._evaluator.evaluate(call, requested)) for requested in each]
+            denied = [found for found in decisions if found[1].effect is Effect.EXPLICIT_DENY]
+            if denied or not any(decision.allowed for _, decision in decisions):
+                raise self._access_denied(call, *(denied or decisions)[0])
 
     def may_list_key(self, call: RequestContext, bucket: Bucket, key: bytes, prefix: bytes) -> bool:
         """Whether the caller may list the key, by its own name or by `prefix`, with which it begins. A denial of its

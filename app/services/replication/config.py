@@ -33,6 +33,7 @@ ROUTES: Final = "replication/"
 RESYNCS: Final = "resync/"
 """Notes of buckets whose older versions are being queued."""
 _PERMISSIONS: Final = ("s3:ReplicateObject", "s3:ReplicateDelete", "s3:ReplicateTags")
+_READING: Final = ("s3:GetObjectVersionForReplication", "s3:GetObjectVersion", "s3:GetObject")
 _NO_VERSIONING: Final = "Destination bucket must have versioning enabled."
 
 
@@ -93,8 +94,8 @@ class ReplicationSettings:
         self._catch_up = catch_up
 
     def put(self, call: RequestContext, target: BucketRef, read: ReadDocument) -> None:
-        """Replace the configuration, which acts from now on; durable on return. The caller needs the permissions to
-        replicate at each destination here, and admin:UseRemote for a remote.
+        """Replace the configuration, which acts from now on; durable on return. For a destination here, the caller
+        must be allowed to read the source and to replicate at the destination. A remote needs admin:UseRemote.
 
         Raises InvalidRequest without versioning on both sides, or for an unknown remote.
         """
@@ -104,7 +105,7 @@ class ReplicationSettings:
         rules = rules_of(node)
         for destination in _destinations(rules):
             prefixes = {rule.prefix for rule in rules if rule.destination == destination}
-            self._check_destination(call, destination, prefixes)
+            self._check_destination(call, bucket.bucket, destination, prefixes)
             if reason := migration_loop(bucket.bucket, destination, self._state().remotes.get):
                 raise S3Error("InvalidRequest", reason)
         self.activate(bucket.bucket, node, call.now_ms)
@@ -137,7 +138,9 @@ class ReplicationSettings:
         if REPLICATION.name in bucket.bucket.configs:
             amend_bucket(self._store, bucket.bucket, partial(_without, (REPLICATION.name, ACTIVE_CONFIG)))
 
-    def _check_destination(self, call: RequestContext, destination: Destination, prefixes: Iterable[bytes]) -> None:
+    def _check_destination(
+        self, call: RequestContext, source: Bucket, destination: Destination, prefixes: set[bytes]
+    ) -> None:
         if destination.remote:
             self._check_remote(call, destination)
             return
@@ -148,7 +151,10 @@ class ReplicationSettings:
         if versioning is not Versioning.ENABLED:
             raise S3Error("InvalidRequest", _NO_VERSIONING)
         for action, prefix in product(_PERMISSIONS, prefixes):
-            self._guard.authorize(call, destination.bucket, action, prefix + b"*")
+            there = self._guard.authorize(call, destination.bucket, action, prefix + b"*").bucket
+            self._guard.require_below(call, there, (action,), prefix)
+        for prefix in prefixes:
+            self._guard.require_below(call, source, _READING, prefix)
 
     def _check_remote(self, call: RequestContext, destination: Destination) -> None:
         name, state = destination.remote, self._state()
