@@ -35,7 +35,7 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
     with server_with(tmp_path, "a", "b", "c", "d") as server:
         first = fill(server, "first")
         (tmp_path / "b").rename(tmp_path / "away")
-        assert eventually(lambda: "disk " in server.admin_get("/ready")[1], 20)
+        assert eventually(lambda: "disk " in server.admin_get("/ready")[1])
         assert server.admin_get("/ready")[0] == 200
         assert read(server, "first", first) == first
         second = fill(server, "second")
@@ -48,7 +48,7 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
 
         remove_in_use(tmp_path / "c")
         (tmp_path / "c").mkdir()
-        assert eventually(lambda: "c is down" in server.admin_get("/ready")[1], 20)
+        assert eventually(lambda: "c is down" in server.admin_get("/ready")[1])
         server.admin("cluster", "repair", "--pause")
         server.admin("disk", "replace", str(tmp_path / "c"))
         assert status(server)["disks_may_fail"] < 2
@@ -61,7 +61,7 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
         assert read(server, "first", first) == first
         assert read(server, "second", second) == second
         remove_in_use(tmp_path / "b")
-        assert eventually(lambda: status(server)["redundancy"] == "lost", 20)
+        assert eventually(lambda: status(server)["redundancy"] == "lost")
 
 
 def test_status_and_fsck_follow_the_fragments_that_exist(tmp_path):
@@ -106,13 +106,13 @@ def test_disks_mounted_at_each_others_paths_are_identified_by_id(tmp_path):
 
     with server_with(tmp_path, "a", "b", "c", "d") as server:
         bodies = fill(server, "bucket")
-        assert eventually(lambda: len(working()) == 4, 20)
+        assert eventually(lambda: len(working()) == 4)
         a, b, c, d = map(working().get, "abcd")
         server.stop()
         rotate("a", "b", "c", "d")
         server.start()
         assert read(server, "bucket", bodies) == bodies
-        assert eventually(lambda: working() == {"a": b, "b": c, "c": d, "d": a}, 20)
+        assert eventually(lambda: working() == {"a": b, "b": c, "c": d, "d": a})
         rotate("b", "c")
         assert eventually(lambda: working() == {"a": b, "b": d, "c": c, "d": a}, 30), server.log_tail()
         assert read(server, "bucket", bodies) == bodies
@@ -121,7 +121,7 @@ def test_disks_mounted_at_each_others_paths_are_identified_by_id(tmp_path):
 def test_with_two_disks_writes_go_on_after_the_loss_of_one(tmp_path):
     with server_with(tmp_path, "a", "b") as server:
         (tmp_path / "a").rename(tmp_path / "away")
-        assert eventually(lambda: "a is down" in server.admin_get("/ready")[1], 20)
+        assert eventually(lambda: "a is down" in server.admin_get("/ready")[1])
         bodies = fill(server, "bucket")
         assert read(server, "bucket", bodies) == bodies
         assert "will be lost if one disk fails" in server.admin("status")

@@ -11,6 +11,7 @@ import pytest
 
 from app.adapters.cluster.local import StateFileWriter
 from app.core.cluster.commands import ScheduleKmsKeyDestruction, SetKmsKeyState
+from tests.support.live_files import read_tree
 from tests.support.refusals import refusal
 from tests.support.waiting import eventually
 
@@ -36,8 +37,12 @@ def test_a_due_key_is_destroyed_on_every_disk_and_an_old_deletion_is_reported(ow
         cluster.submit(SetKmsKeyState("old", "old", "PendingDeletion", 1_000_000_000_000))
 
     def holders():
-        files = [file for root in (tmp_path, second) for file in root.rglob("state*") if file.is_file()]
-        return [file for file in files if material in file.read_bytes()]
+        files = read_tree(tmp_path, "state*") | read_tree(second, "state*")
+        return [file for file, data in files.items() if material in data]
+
+    def journals_are_equal():
+        journals = (read_tree(tmp_path, "state.journal") | read_tree(second, "state.journal")).values()
+        return len(journals) > len(set(journals)) == 1
 
     def shown(key_id):
         return json.loads(server.admin("kms", "show", key_id, "--json"))
@@ -50,8 +55,7 @@ def test_a_due_key_is_destroyed_on_every_disk_and_an_old_deletion_is_reported(ow
     server.admin("gc", "resume", "--clock")
     assert eventually(lambda: shown("due")["state"] == "Deleted")
     assert eventually(lambda: holders() == [])
-    journals = [file.read_bytes() for root in (tmp_path, second) for file in root.rglob("state.journal")]
-    assert len(journals) > len(set(journals)) == 1
+    assert eventually(journals_are_equal)
     assert (shown("old")["state"], shown("old")["awaits_confirmation"]) == ("PendingDeletion", True)
     assert eventually(lambda: refusal(server.client().get_object, Bucket="bucket", Key="k").startswith("KMS."))
     checked = server.fsck()

@@ -18,6 +18,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tests.support.disk_server import remove_in_use
+from tests.support.live_files import remove_tree
 from tests.support.preloaded import install_aws
 from tests.support.server import Server, ServerFailed, temporary_directory
 from tests.support.stopped_server import flip_text
@@ -179,7 +180,7 @@ def test_one_disk_recovers_deleted_objects_a_damaged_object_and_the_master_key(s
 
 def test_a_running_server_with_one_disk_survives_the_deletion_of_its_database_files(site):
     one = site()
-    shutil.rmtree(one.database.parent)
+    remove_tree(one.database.parent)
     assert eventually(lambda: one.server.log_path.read_text().count("is ready") == 2, 60)
     one.put("afterwards", 900)
     one.recover("paused")

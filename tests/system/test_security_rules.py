@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.support.live_files import read_tree
 from tests.support.payloads import MIB, code_of, noise
 from tests.support.raw_requests import put
 from tests.support.server import Server
@@ -272,9 +273,7 @@ def test_no_secret_and_no_signature_reaches_log_or_answer(server: Server, bucket
         assert secret not in shown
         assert secret not in listed
         assert not any(secret.encode() in answer.body for answer in answers)
-    for path in server.data_dir.rglob("*"):
-        if path.is_file():
-            assert keys.secret_key.encode() not in path.read_bytes(), path
+    assert [path for path, data in read_tree(server.data_dir).items() if keys.secret_key.encode() in data] == []
 
 
 def test_whether_a_bucket_exists_is_told_to_no_stranger_to_the_keys(server: Server, bucket: str) -> None:

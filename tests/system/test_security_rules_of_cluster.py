@@ -24,6 +24,7 @@ from app.core.blob_protocol import PATH_PREFIX as BLOBS
 from app.core.blob_protocol import transfer_checksum
 from app.proto import control
 from app.proto import control_pb2 as pb
+from tests.support.live_files import read_tree
 from tests.support.local_cluster import running
 from tests.support.server import ROOT, clean_environment
 from tests.support.waiting import wait_until
@@ -219,9 +220,11 @@ def test_no_secret_of_a_cluster_is_where_others_could_read_it(faces: Faces) -> N
     names = ("cluster_secret", "iam_master_key", "secret_key", "database_password")
     secrets = [str(faces.kept[name]).encode() for name in names if faces.kept.get(name)]
     for path in [faces.root, *faces.root.rglob("*")]:
-        assert path.stat().st_mode & 0o077 == 0 or path.name in WORTHLESS, path
-        if path.is_file() and path.name != "cluster.json" and path.suffix != ".toml":
-            assert not any(secret in path.read_bytes() for secret in secrets), path
+        with contextlib.suppress(FileNotFoundError):  # a temporary file of a running node
+            assert path.stat().st_mode & 0o077 == 0 or path.name in WORTHLESS, path
+    for path, data in read_tree(faces.root).items():
+        if path.name != "cluster.json" and path.suffix != ".toml":
+            assert not any(secret in data for secret in secrets), path
     for entry in Path("/proc").iterdir():
         for name in ("cmdline", "environ"):
             with contextlib.suppress(OSError):

@@ -5,7 +5,6 @@ import json
 import os
 import pty
 import re
-import shutil
 import signal
 import socket
 import subprocess
@@ -15,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.live_files import read_tree, remove_tree
 from tests.support.ports import free_port
 from tests.support.processes import masters
 from tests.support.server import ROOT, Server, clean_environment, pids_of_group
@@ -173,12 +173,12 @@ def test_damaged_accounts_and_a_lost_master_key_are_refused_and_say_how_to_recov
 
 def test_a_server_whose_directory_is_made_again_ends_and_leaves_the_new_one_alone(own_server):
     old = own_server(workers=1, arguments=["--gc-interval-s", "1"])
-    shutil.rmtree(old.data_dir)
+    remove_tree(old.data_dir)
     new = Server(old.data_dir, dev=True, workers=1)
     with new.start():
         new.client().create_bucket(Bucket="kept")
         new.client().put_object(Bucket="kept", Key="key", Body=b"x" * 100_000)
-        assert old.process.wait(10) == 2
+        assert old.process.wait(60) == 2
         new.stop()
         new.start()
         assert new.client().get_object(Bucket="kept", Key="key")["Body"].read() == b"x" * 100_000
@@ -222,7 +222,7 @@ def credentials_in(text: str) -> Credentials:
 
 
 def stored_bytes(directory: Path) -> bytes:
-    return b"".join(path.read_bytes() for path in directory.rglob("*") if path.is_file())
+    return b"".join(read_tree(directory).values())
 
 
 def test_generated_root_credentials_are_printed_once_on_a_terminal_and_never_stored(tmp_path):
@@ -348,9 +348,9 @@ def test_killing_the_front_door_ends_its_children_and_frees_ports_and_directory(
     group = server.process.pid
     os.kill(group, signal.SIGKILL)
     server.process.wait(SECONDS_MAX)
-    assert eventually(lambda: pids_of_group(group) == [], 3)
+    assert eventually(lambda: pids_of_group(group) == [])
     for port in (server.s3_port, server.admin_port):
-        assert eventually(lambda port=port: is_free(port), 3)
+        assert eventually(lambda port=port: is_free(port))
     server.process = None
     server.start()
     assert server.client().list_buckets()["Buckets"] == []

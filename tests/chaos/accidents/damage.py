@@ -2,13 +2,13 @@
 
 import os
 import random
-import shutil
 from collections.abc import Iterator
 from hashlib import md5
 from pathlib import Path
 
 from app.adapters.metadata import mysql, mysql_dialect
 from tests.chaos.accidents.sandbox import call
+from tests.support.live_files import remove_tree
 
 DELETE, TRUNCATE, FLIP, ROLL_BACK, SWAP = ACCIDENTS = ("delete", "truncate", "flip a bit", "roll back", "swap")
 _BLOCK = 4096
@@ -24,7 +24,7 @@ def copy(source: Path, target: Path) -> None:
 def remove(path: Path) -> None:
     """Remove a file or folder if it exists."""
     if path.is_dir():
-        shutil.rmtree(path)
+        remove_tree(path)
     else:
         path.unlink(missing_ok=True)
 

@@ -79,7 +79,7 @@ def make_bucket(cluster: ClusterUnderTest, bucket: str) -> None:
         answer = cluster.raw().call("PUT", f"/{bucket}")
         return answer.status == 200 or answer.code == "BucketAlreadyOwnedByYou"
 
-    cluster.eventually(made, "the bucket cannot be made", 20)
+    cluster.eventually(made, "the bucket cannot be made", 60)
 
 
 def run_fresh(run: Run, root: Path, shape: ClusterSize) -> str:

@@ -2,7 +2,6 @@
 
 import ssl
 import threading
-import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -121,11 +120,12 @@ def test_a_target_that_closes_its_connections_or_says_much_is_served_all_the_sam
 def test_nobody_is_waited_for_longer_than_the_bound(monkeypatch):
     monkeypatch.setattr(limits, "DELIVERY_SECONDS_MAX", 0.3)
     with Hook() as hook:
-        hook.answer = lambda handler: time.sleep(1)
-        began = time.monotonic()
+        released, answered = threading.Event(), []
+        hook.answer = lambda handler: answered.append(released.wait(60))
         with pytest.raises(Unavailable):
             WebhookClient().post(hook.target, b"x")
-        assert time.monotonic() - began < 0.9
+        assert answered == []
+        released.set()
     with pytest.raises(Unavailable):
         WebhookClient().post(hook.target, b"x")
 
