@@ -7,18 +7,20 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Header(_message.Message):
-    __slots__ = ("protocol", "cluster_id", "node_id", "release", "formats")
+    __slots__ = ("protocol", "cluster_id", "node_id", "release", "formats", "restored")
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     FORMATS_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     cluster_id: str
     node_id: str
     release: str
     formats: int
-    def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., release: _Optional[str] = ..., formats: _Optional[int] = ...) -> None: ...
+    restored: str
+    def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., release: _Optional[str] = ..., formats: _Optional[int] = ..., restored: _Optional[str] = ...) -> None: ...
 
 class DeviceReport(_message.Message):
     __slots__ = ("number", "status", "bytes_total", "bytes_free", "fragments", "errors")

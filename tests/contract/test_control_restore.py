@@ -157,6 +157,21 @@ def test_everything_of_the_lost_managers_is_there_and_their_followers_are_recogn
         one.close()
 
 
+@pytest.mark.parametrize("lead", [-1, 0, 25])
+def test_a_follower_drops_the_state_of_an_earlier_restore_of_the_same_backup(
+    manager: Manager, admin: RemoteCluster, lead: int
+) -> None:
+    backups(admin).restore(backup_of(lost_state()))
+    earlier, _ = apply(admin.state(), CreateAccount("lost", account(4)))
+    assert not admin.submit(CreateAccount("later", account(3))).error
+    gateway = follower(manager, cluster_id=LOST, node_id="gateway")
+    gateway.start(kept=replace(earlier, restored="0" * 32, version=admin.state().version + lead))
+    try:
+        assert eventually(lambda: gateway.state() == manager.book.state(), 30)
+    finally:
+        gateway.close()
+
+
 def test_a_follower_that_was_away_while_its_empty_cluster_became_another_follows_it(
     manager: Manager, admin: RemoteCluster
 ) -> None:

@@ -374,6 +374,9 @@ class StateFollower:
     def _take_event(self, event: pb.WatchEvent) -> bool:
         """Handle an event. False when it shows that the manager has no leader or is behind."""
         kind = event.WhichOneof("event")
+        if kind != "piece" and event.header.restored not in ("", self._state.restored):
+            self._needs_whole_state = True  # two restores of one backup number their versions alike
+            raise Corrupt("the managers' state was restored from a backup; requesting the full state")
         if kind == "piece":
             self._take_piece(event.piece)
         elif kind == "delta":

@@ -143,8 +143,10 @@ class ControlService:
     # --- shared by the calls
 
     def _header(self) -> pb.Header:
-        cluster_id = self._deps.book.state().cluster_id
-        return control.header_message(cluster_id, self._deps.node_id)
+        state = self._deps.book.state()
+        header = control.header_message(state.cluster_id, self._deps.node_id)
+        header.restored = state.restored
+        return header
 
     def _pulse(self) -> pb.Pulse:
         status = self._deps.authority.status()

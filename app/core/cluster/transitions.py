@@ -97,7 +97,7 @@ MANAGER_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterSt
 # Restores: the contents of a backup are collected in `staged`, then replace the state.
 
 RESTORED_VERSION_STEP: Final = 1 << 32
-"""A restored state gets the next multiple as its version: higher than any version that followers have seen."""
+"""A restored state gets the next multiple as its version: higher than any that followers saw before a restore."""
 
 
 def why_in_use(state: ClusterState) -> str:
