@@ -18,8 +18,8 @@ FOLDER = ROOT / "deploy" / "docker"
 
 
 def with_defaults(text: object) -> str:
-    """As Compose reads it when no variable is set."""
-    return re.sub(r"\$\{\w+:-(.*?)}", r"\1", str(text))
+    """As podman-compose 1.0 reads it when no variable is set. It does not substitute an empty default."""
+    return re.sub(r"\$\{\w+:-([^}]+)}", r"\1", str(text))
 
 
 OVERLAYS = {"apply.yaml": "compose.yaml", "cluster-apply.yaml": "cluster.yaml"}
