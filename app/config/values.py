@@ -430,11 +430,12 @@ def ldap_url(value: object) -> str:
 
 def origin_url(value: object) -> str:
     """URL of a server without a path; "" for none."""
-    if not re.fullmatch(r"(https?://([A-Za-z0-9.-]{1,253}|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?/?)?", text(value)):
+    url = text(value).strip()
+    if not re.fullmatch(r"(https?://([A-Za-z0-9.-]{1,253}|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?/?)?", url):
         raise ValueError(
             "must be http://HOST:PORT or https://HOST:PORT, without a path: S3 cannot be served under a path prefix"
         )
-    return text(value).rstrip("/")
+    return url.rstrip("/")
 
 
 def console_url(value: object) -> str:

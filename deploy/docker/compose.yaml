@@ -12,8 +12,9 @@ services:
     environment:
       ZAPFS_SHUTDOWN_TIMEOUT_S: 30
       ZAPFS_ADMIN_BIND: 0.0.0.0:8060
-      # The S3 address in the console's links. Compose passes it through if it is set in your environment.
-      ZAPFS_PUBLIC_S3_URL:
+      # The S3 address in the console's links. The default is a space, which means unset, because podman-compose 1.0
+      # does not substitute an empty default.
+      ZAPFS_PUBLIC_S3_URL: "${ZAPFS_PUBLIC_S3_URL:- }"
     ports:
       - "${S3_PORT:-8082}:8082"
       - "${CONSOLE_ADDRESS:-127.0.0.1}:${CONSOLE_PORT:-8060}:8060"

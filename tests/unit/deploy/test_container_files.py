@@ -82,9 +82,8 @@ def test_services_start_with_commands_and_settings_that_exist(
         shutil.copy(secrets.parent / SECRET_FILES[secret], own / secret)
     variables = service.get("environment", {})
     assert {name for name in variables if name.startswith("ZAPFS_")} <= {variable_of(name) for name in ACCEPTED_NAMES}
-    environment = image_environment() | {
-        name: with_defaults(value) for name, value in variables.items() if value is not None
-    }
+    # `podman-compose exec` passes a variable without a value as the text "None".
+    environment = image_environment() | {name: with_defaults(value) for name, value in variables.items()}
     flags = {name: value for name, value in given.items() if name in ACCEPTED_NAMES and value is not None}
     settings = resolve_settings(flags, environment | {"CREDENTIALS_DIRECTORY": str(own)})
     if given["command"] in ROLES and given["command"] != "server":
