@@ -20,7 +20,7 @@ def _read(session: Session, name: str) -> list[Table]:
 
 def _with_defaults(declared: Any) -> list[Table]:
     """A rule with `prefix` is of S3's older schema, which has neither filter nor priority."""
-    rules, highest = [], 0
+    rules, highest = list[Table](), 0
     for rule in rule_list(declared):
         given = {fold(key): value for key, value in rule.items()}
         defaults: dict[str, Any] = {"status": "Enabled"}
