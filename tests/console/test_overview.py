@@ -11,6 +11,7 @@ from playwright.sync_api import Page, expect
 from app.api.admin.console.health import Banner
 from app.api.admin.console.machines import Verdict
 from app.api.admin.console.operations.backups import with_attempts
+from app.api.admin.console.operations.replication import routes_of
 from app.config.values import console_url
 from app.core.errors import Unavailable
 from tests.console.browsing import sign_in
@@ -67,6 +68,11 @@ def test_manual_and_failed_backups_are_reported():
     assert shown("", job("running", 4), job("done", 3, kind="prune"), job("failed", 2, "full")) == (0, "full")
     assert shown("", job("done", 2), job("failed", 1, "full")) == (2, "")
     assert shown("/scheduled", job("done", 2)) == (0, "")
+
+
+def test_all_failures_count_if_a_gateway_does_not_report_which_were_retried():
+    routes = routes_of({"routes": [{"failed": 2}, {"failed": 2, "failed_since_resync": 0}]})
+    assert [route["failed_since_resync"] for route in routes] == [2, 0]
 
 
 def test_a_proxy_may_remove_the_path(signed_in):

@@ -11,6 +11,7 @@ import gevent
 from app.api.admin.console import live, machines
 from app.api.admin.console.charts import usage_charts
 from app.api.admin.console.operations.backups import with_attempts
+from app.api.admin.console.operations.replication import routes_of
 from app.api.admin.console.texts import say
 from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import StoreError
@@ -84,7 +85,7 @@ def _backup(visit: Visit) -> Mapping[str, Any]:
 
 def _replication(visit: Visit) -> Mapping[str, Any] | None:
     """None without rules. `problems`: the destinations that rejected versions, or at which sending fails."""
-    routes = [route for route in visit.admin("GET", "/v1/replication")["routes"] if route["active"]]
+    routes = [route for route in routes_of(visit.admin("GET", "/v1/replication")) if route["active"]]
     if not routes:
         return None
     return {

@@ -35,11 +35,16 @@ class Rule(NamedTuple):
     destination: str
 
 
+def routes_of(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """The routes in a response of GET /v1/replication. A gateway of 0.2.0 reports only the total of failures."""
+    return [{"failed_since_resync": route["failed"], **route} for route in status["routes"]]
+
+
 def show_status(visit: Visit) -> Any:
     """The backlog of every destination. ?bucket= leads to the rules of a bucket."""
     if bucket := request.args.get("bucket", "").strip():
         return visit.go(f"/console/buckets{step(bucket)}/settings/replication")
-    return visit.page("operations/replication.html", routes=visit.admin("GET", "/v1/replication")["routes"])
+    return visit.page("operations/replication.html", routes=routes_of(visit.admin("GET", "/v1/replication")))
 
 
 @refusals_shown_on(show_status)
@@ -60,7 +65,7 @@ def show_rules(visit: Visit, bucket: str) -> Any:
         "operations/replication_rules.html",
         bucket=bucket,
         rules=[_summary(rule) for rule in _parsed(visit, stored).findall("Rule")],
-        routes=status["routes"] if status else [],
+        routes=routes_of(status) if status else [],
         remotes=remote_choices(visit),
     )
 
