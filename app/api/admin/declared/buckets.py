@@ -18,7 +18,6 @@ from app.api.admin.declared.values import (
     string_table,
     strings,
     table,
-    table_of,
     typed,
 )
 from app.core.cluster.state import SCOPE_BUCKET, Scope
@@ -64,11 +63,6 @@ def _complete(entry: Table) -> Table:
     return {"versioning": True, **entry} if entry.get("object_lock") else entry
 
 
-def _stored(session: Session, operation: str, name: str, grammar: Grammar) -> dict[str, Any]:
-    document, _ = session.read_s3(operation, name)
-    return table_of(grammar, document) if document else {}
-
-
 # --- versioning, object lock, encryption
 
 
@@ -88,7 +82,7 @@ def _write_versioning(session: Session, name: str, present: bool | str, declared
 
 
 def _read_lock(session: Session, name: str) -> Any:
-    stored = _stored(session, "GetObjectLockConfiguration", name, OBJECT_LOCK_GRAMMAR)
+    stored = session.read_table("GetObjectLockConfiguration", name, OBJECT_LOCK_GRAMMAR)
     return stored["rule"]["default_retention"] if "rule" in stored else bool(stored)
 
 
@@ -103,7 +97,7 @@ def _write_lock(session: Session, name: str, _: Any, declared: Any) -> None:
 
 
 def _read_encryption(session: Session, name: str) -> Any:
-    rule = _stored(session, "GetBucketEncryption", name, ENCRYPTION_GRAMMAR).get("rule")
+    rule = session.read_table("GetBucketEncryption", name, ENCRYPTION_GRAMMAR).get("rule")
     if rule is None:
         return False
     default = rule.get("apply_server_side_encryption_by_default", {})
@@ -266,7 +260,7 @@ def _write_tags(session: Session, name: str, _: Any, declared: Any) -> None:
 
 
 def _read_lifecycle(session: Session, name: str) -> Any:
-    return _stored(session, "GetBucketLifecycleConfiguration", name, LIFECYCLE_GRAMMAR).get("rules", [])
+    return session.read_table("GetBucketLifecycleConfiguration", name, LIFECYCLE_GRAMMAR).get("rules", [])
 
 
 def _lifecycle_rule(rule: Table) -> Table:
@@ -392,7 +386,7 @@ def _write_schedules(session: Session, name: str, present: list[Table], declared
 
 
 def _reader(operation: str, grammar: Grammar, key: str, absent: Any) -> Callable[[Session, str], Any]:
-    return lambda session, name: _stored(session, operation, name, grammar).get(key, absent)
+    return lambda session, name: session.read_table(operation, name, grammar).get(key, absent)
 
 
 BUCKETS: Final = Section(
@@ -412,7 +406,11 @@ BUCKETS: Final = Section(
         single("lifecycle", _read_lifecycle, _write_lifecycle),
         single("snapshots", _read_schedules, _write_schedules),
         single("cors", _reader("GetBucketCors", CORS_GRAMMAR, "cors_rules", []), _write_cors),
-        single("website", lambda *at: _stored(at[0], "GetBucketWebsite", at[1], WEBSITE_GRAMMAR), _write_website),
+        single(
+            "website",
+            lambda session, name: session.read_table("GetBucketWebsite", name, WEBSITE_GRAMMAR),
+            _write_website,
+        ),
         single("notifications", _read_notifications, _write_notifications),
         single(
             "logging", _reader("GetBucketLogging", LOGGING_GRAMMAR, "logging_enabled", {}), _write_logging, late=True

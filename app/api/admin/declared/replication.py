@@ -9,8 +9,7 @@ from app.core.s3.buckets import REPLICATION_GRAMMAR
 
 
 def _configuration(session: Session, name: str) -> Table:
-    document, _ = session.read_s3("GetBucketReplication", name)
-    return table_of(REPLICATION_GRAMMAR, document) if document else {}
+    return session.read_table("GetBucketReplication", name, REPLICATION_GRAMMAR)
 
 
 def _read(session: Session, name: str) -> list[Table]:

@@ -13,10 +13,11 @@ from typing import Any, Final, NamedTuple
 from pydantic import ValidationError
 
 from app.api.admin.app import require_permissions
-from app.api.admin.declared.values import InvalidDeclaration
+from app.api.admin.declared.values import InvalidDeclaration, table_of
 from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint
 from app.core.cluster import Account, ClusterState
 from app.core.errors import CommandRefused, S3Error
+from app.core.s3.xml import Grammar
 from app.services.context import RequestContext, RequestTrace
 
 _KEPT_HEADERS: Final = ("user-agent", "referer")  # others would satisfy policy conditions on S3 headers
@@ -132,6 +133,11 @@ class Session:
             if error.status == 404 and error.code != "NoSuchBucket":
                 return b"", {}
             raise
+
+    def read_table(self, operation: str, bucket: str, grammar: Grammar) -> dict[str, Any]:
+        """A configuration as a table, empty if the bucket does not have it. Raises S3Error."""
+        document, _ = self.read_s3(operation, bucket)
+        return table_of(grammar, document) if document else {}
 
     def write_s3(
         self, operation: str, bucket: str, body: bytes = b"", headers: Mapping[str, str] | None = None
