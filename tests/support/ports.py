@@ -5,6 +5,7 @@ choose from the same range at the same time collide now and then.
 """
 
 import socket
+import threading
 from contextlib import suppress
 from functools import cache
 
@@ -13,6 +14,7 @@ _BLOCK = 100
 _RECENT = 40
 _claims: list[socket.socket] = []
 _single_ports: list[int] = []  # the least recently returned first
+_choosing = threading.Lock()  # tests start several servers at once, each from its own thread
 
 
 @cache
@@ -23,13 +25,12 @@ def own_ports() -> range:
 
 def free_port() -> int:
     """A port that is unused now. It is not returned again soon, because its server may not have started yet."""
-    for port in _single_ports[:-_RECENT]:
-        if _is_unused(port):
-            _single_ports.remove(port)
-            _single_ports.append(port)
-            return port
-    _single_ports[:0] = _claim_block()
-    return free_port()
+    with _choosing:
+        while (port := next(filter(_is_unused, _single_ports[:-_RECENT]), None)) is None:
+            _single_ports[:0] = _claim_block()
+        _single_ports.remove(port)
+        _single_ports.append(port)
+        return port
 
 
 def _is_unused(port: int) -> bool:
