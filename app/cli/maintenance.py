@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.adapters.storage.remote_device import DeviceDirectory
+from app.adapters.storage.repair_queue import RemoteRepairQueue
 from app.cli.database_commands import migrate_server, print_checks
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
@@ -22,7 +23,6 @@ from app.ports.storage import ChunkStore
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from app.services.fsck import CheckReport, ConsistencyCheck
-from app.services.placement.store import ClusterChunkStore
 from app.services.tiering.check import TierCheck
 from migrations.run import MigrationError
 from roles.control import credentials
@@ -33,7 +33,7 @@ from roles.node import server_places
 from roles.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
 from roles.node.process import CLOCK_AND_IDS
 from roles.node.server_places import Survey
-from roles.storage import cluster_stores, local_devices, server_disks, stores
+from roles.storage import cluster_stores, server_disks, stores
 from roles.storage.disk_preparation import recover_storage
 from roles.storage.node_credentials import node_identity
 from roles.storage.server_disks import ServerDisks, uses_disks
@@ -103,7 +103,7 @@ def _tier_check(settings: Settings, store: MetadataStore, cluster: StateFileFoll
 def _open_chunks(settings: Settings, offload: ThreadPool) -> Iterator[ChunkStore]:
     """The chunks of a cluster, of a server's disks, or of its data directory."""
     if settings.cluster_secret:
-        with closing(_open_cluster_chunks(settings, offload)) as placed:
+        with _open_cluster_chunks(settings, offload) as placed:
             yield placed
     elif not uses_disks(settings):
         with closing(stores.open_chunks(settings, offload)) as own:
@@ -116,14 +116,19 @@ def _open_chunks(settings: Settings, offload: ThreadPool) -> Iterator[ChunkStore
                 yield chunks
 
 
-def _open_cluster_chunks(settings: Settings, offload: ThreadPool) -> ClusterChunkStore:
-    """The chunk store over the file hosts, with the layout that the gateway knew last."""
+@contextmanager
+def _open_cluster_chunks(settings: Settings, offload: ThreadPool) -> Iterator[ChunkStore]:
+    """The chunk store over the file hosts, with the layout that the gateway knew last. At the end, the hosts are told
+    which chunks need repair."""
     state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
     identity = node_identity(settings, lambda host: print_error(f"warning: {host} does not offer TLS; using plaintext"))
     hosts = DeviceDirectory(lambda: state.placement, identity, offload)
-    return cluster_stores.open_chunk_store(
-        hosts, lambda: state.placement, local_devices.repair_queue(settings), offload
-    )
+    repair_queue = RemoteRepairQueue(lambda: state.placement, hosts)
+    with closing(cluster_stores.open_chunk_store(hosts, lambda: state.placement, repair_queue, offload)) as chunks:
+        try:
+            yield chunks
+        finally:
+            repair_queue.send_waiting()
 
 
 def _print_report(report: CheckReport) -> int:
@@ -138,8 +143,9 @@ def _print_report(report: CheckReport) -> int:
     )
     if report.bad_fragments:
         print_line(
-            f"damaged, missing or unreachable fragments of readable chunks: {report.bad_fragments}. Bring the "
-            "unavailable disks back online, then run `zapfs admin cluster scrub --now`"
+            f"damaged, missing or unreachable fragments of readable chunks: {report.bad_fragments}. Their repair "
+            "was requested. Bring unavailable disks back online and run fsck again; if damage remains, run "
+            "`zapfs admin cluster scrub --now`"
         )
     return 1 if report.unreadable or report.bad_fragments else 0
 

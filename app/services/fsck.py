@@ -1,5 +1,5 @@
-"""The consistency check: reads all data, and reports what is missing, corrupt, orphaned or inconsistent. Changes
-nothing.
+"""The consistency check: reads all data, and reports what is missing, corrupt, orphaned or inconsistent. It changes
+no data; chunks with damaged or missing fragments are queued for repair.
 
 Every chunk must be readable, its id must be the hash of its bytes, and each of its fragments must be intact.
 Every version, also one that only snapshots hold, must have its size; inline bytes must match their checksum or ETag.
@@ -140,6 +140,7 @@ class ConsistencyCheck:
         if not problems or not self._is_referenced_now(row.chunk_id, row.blob_id):
             return
         self._report.bad_fragments += len(problems)
+        self._fragments.request_repair(row, problems)
         for kind, why in problems:
             if kind:
                 self._add_finding(kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why)

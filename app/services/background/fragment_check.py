@@ -1,5 +1,5 @@
 """The part of the consistency check that reads every fragment. A read of the chunk uses only as many as it needs, so it
-does not notice that the others are damaged or missing. Changes nothing."""
+does not notice that the others are damaged or missing."""
 
 from collections.abc import Callable
 
@@ -35,6 +35,11 @@ class FragmentCheck:
         devices = member_devices(placement)
         found = (self._problem(row.blob_id, index, home_of(homes, index), devices) for index in range(profile.width))
         return [problem for problem in found if problem is not None]
+
+    def request_repair(self, row: ReferencedBlob, problems: list[FragmentProblem]) -> None:
+        """Queue a chunk for repair. Otherwise healing would count it as fully redundant until the next scrub."""
+        if self._deps is not None and (kind := next((kind for kind, _ in problems if kind), "")):
+            self._deps.repair_queue.report([row.blob_id], kind)
 
     def report_devices(self, add_finding: Callable[[str, str, str], None]) -> None:
         """One finding for each device that could not be asked, instead of one for each of its fragments."""
