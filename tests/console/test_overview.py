@@ -71,8 +71,9 @@ def test_manual_and_failed_backups_are_reported():
 
 
 def test_all_failures_count_if_a_gateway_does_not_report_which_were_retried():
-    routes = routes_of({"routes": [{"failed": 2}, {"failed": 2, "failed_since_resync": 0}]})
-    assert [route["failed_since_resync"] for route in routes] == [2, 0]
+    older = {"failed": 2, "error": "denied", "waiting": 0, "resyncing": False, "active": True}
+    routes = routes_of({"routes": [older, older | {"failed_since_resync": 0}]})
+    assert [route["state"] for route in routes] == ["failed", "current"]
 
 
 def test_a_proxy_may_remove_the_path(signed_in):

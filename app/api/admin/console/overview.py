@@ -91,7 +91,7 @@ def _replication(visit: Visit) -> Mapping[str, Any] | None:
     return {
         "waiting": sum(route["waiting"] for route in routes),
         "lag_s": max(route["lag_s"] for route in routes),
-        "problems": [one for one in routes if one["failed_since_resync"] or (one["error"] and one["waiting"])],
+        "problems": [one for one in routes if one["state"] in ("failed", "stalled")],
     }
 
 

@@ -36,8 +36,18 @@ class Rule(NamedTuple):
 
 
 def routes_of(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    """The routes in a response of GET /v1/replication. A gateway of 0.2.0 reports only the total of failures."""
-    return [{"failed_since_resync": route["failed"], **route} for route in status["routes"]]
+    """The routes in a response of GET /v1/replication. Each gets its `state`."""
+    return [{**route, "state": _state_of(route)} for route in status["routes"]]
+
+
+def _state_of(route: Mapping[str, Any]) -> str:
+    if route.get("failed_since_resync", route["failed"]):  # a gateway of 0.2.0 reports only the total
+        return "failed"
+    if route["error"] and route["waiting"]:
+        return "stalled"
+    if route["waiting"] or route["resyncing"]:
+        return "sending"
+    return "current" if route["active"] else "off"
 
 
 def show_status(visit: Visit) -> Any:
