@@ -4,6 +4,7 @@ Every path provokes one behaviour of the wire; the answers hold nothing that dif
 """
 
 import hashlib
+import itertools
 import json
 import os
 import tempfile
@@ -13,6 +14,7 @@ from app.core.model import FileSpan
 from app.runtime.http1.connection import WireLimits
 from app.runtime.http1.worker import LeanWorker
 
+_TURNS = itertools.count()
 ECHOED = ("REQUEST_METHOD", "PATH_INFO", "QUERY_STRING", "SERVER_PROTOCOL", "CONTENT_TYPE", "CONTENT_LENGTH")
 SPAN_FILE = os.environ.get("ECHO_SPAN_FILE", "")
 MARKS = os.environ.get("ECHO_MARKS", tempfile.gettempdir())
@@ -218,6 +220,7 @@ ROUTES = {
     "/no-start": no_start,
     "/ignore": lambda environ, start_response: whole(start_response, b"ignored"),
     "/pid": lambda environ, start_response: whole(start_response, str(os.getpid()).encode()),
+    "/turn": lambda environ, start_response: whole(start_response, str(next(_TURNS)).encode()),
     "/address": lambda environ, start_response: whole(
         start_response, f"{environ['REMOTE_ADDR']} {environ['wsgi.url_scheme']}".encode()
     ),

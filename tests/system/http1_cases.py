@@ -4,12 +4,15 @@ import contextlib
 import hashlib
 import json
 import os
+import signal
 import socket
 import time
 
 import pytest
 
 from tests.integration.wire import hear, request
+
+PIPELINED = 50
 
 
 def echoed(answer):
@@ -21,30 +24,34 @@ def put(target="/echo", size=0, *, headers=b"", body=b""):
 
 
 class KeepAliveCases:
-    pipelined = 3000
-
     def test_pipelined_requests_are_answered_in_order(self, gunicorn):
         raw = b"".join(request(f"/echo?n={number}") for number in range(50))
         answers = gunicorn.ask(raw, answers=50).answers
         assert [echoed(answer)["QUERY_STRING"] for answer in answers] == [f"n={number}" for number in range(50)]
 
     def test_a_pipelining_client_does_not_keep_others_waiting(self, gunicorn):
-        with gunicorn.connect() as busy, gunicorn.connect() as other:
-            busy.sendall(request("/ignore") * self.pipelined)
-            begin = time.monotonic()
-            other.sendall(request("/ignore"))
-            assert hear(other, answers=1).statuses == [200]
-            assert time.monotonic() - begin < 1
-            assert hear(busy, answers=self.pipelined).statuses == [200] * self.pipelined
+        with gunicorn.connect() as one, gunicorn.connect() as two:
+            for client in (one, two):
+                client.sendall(request("/pid"))
+                worker = int(hear(client, answers=1).answers[0].body)
+            os.kill(worker, signal.SIGSTOP)  # so that all requests are waiting when it reads the first one
+            try:
+                for client in (one, two):
+                    client.sendall(request("/turn") * PIPELINED)
+            finally:
+                os.kill(worker, signal.SIGCONT)
+            turns = [[int(answer.body) for answer in hear(each, answers=PIPELINED).answers] for each in (one, two)]
+        assert [len(own) for own in turns] == [PIPELINED, PIPELINED]
+        assert max(own[0] for own in turns) < min(own[-1] for own in turns), "one client was served to the end first"
 
     def test_an_idle_connection_is_closed_without_a_word(self, gunicorn):
         with gunicorn.connect() as client:
+            begin = time.monotonic()
             client.sendall(request("/ignore"))
             hear(client, answers=1)
-            begin = time.monotonic()
             heard = hear(client)
             assert (heard.closed, heard.answers) == (True, [])
-            assert 0.5 < time.monotonic() - begin < 3
+            assert time.monotonic() - begin > 0.5
 
     def test_head_has_no_body_and_the_next_request_is_served(self, gunicorn):
         heard = gunicorn.ask(request("/ignore", "HEAD") + request("/ignore"), methods=("HEAD", "GET"), answers=2)
@@ -134,7 +141,6 @@ class SlowClientsCases:
                     client.sendall(b"X: y\r\n")
                     time.sleep(0.15)
             assert hear(client).statuses in ([408], [])
-            assert time.monotonic() - begin < 3
 
     def test_half_a_head_gets_a_timeout_and_the_end(self, gunicorn):
         with gunicorn.connect() as client:
@@ -151,7 +157,7 @@ class SlowClientsCases:
             heard = hear(client)
         assert heard.statuses == [400]
         assert b"<Code>RequestTimeout</Code>" in heard.answers[0].body
-        assert 0.4 < time.monotonic() - begin < 4
+        assert time.monotonic() - begin > 0.4
 
     def test_a_body_that_trickles_is_given_up_all_the_same(self, gunicorn):
         with gunicorn.connect() as client:

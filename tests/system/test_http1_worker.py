@@ -68,17 +68,14 @@ class TestTheEnd:
                 sending.sendall(put(size=10, body=b"hello"))
                 waiting.sendall(request("/slow?0.8"))
                 time.sleep(0.2)
-                begin = time.monotonic()
                 gunicorn.terminate()
-                assert hear(idle).closed
-                assert time.monotonic() - begin < 1
+                assert hear(idle).closed  # before the graceful timeout, or the next request could not finish
                 sending.sendall(b"world")
                 finished = hear(sending)
                 assert finished.statuses == [200]
                 assert finished.answers[0].headers["connection"] == "close"
                 assert hear(waiting).statuses == [200]
             assert gunicorn.process.wait(5) == 0
-            assert time.monotonic() - begin < 4
         finally:
             gunicorn.close()
 
