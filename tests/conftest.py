@@ -10,12 +10,19 @@ from typing import Any
 
 import gevent
 import pytest
+from hypothesis import HealthCheck, settings
 from packaging.utils import canonicalize_name
 from xdist.scheduler import LoadScopeScheduling
 
 from tests.support import environment
 
 pytest.register_assert_rewrite("tests.system.http1_cases")
+
+# Every run tries the same examples, and a busy machine fails none of them. `--hypothesis-profile=default` tries others.
+settings.register_profile(
+    "seeded", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.load_profile("seeded")
 
 _SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console", "system")]
 """Every test in these belongs to `make test-system`, as do the tests that are marked `system`."""
