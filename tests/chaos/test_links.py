@@ -1,6 +1,7 @@
 """Links between members pass bytes, and stop passing them when told, one way or both."""
 
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -53,9 +54,12 @@ def links(echo: int) -> Iterator[Links]:
 
 def opened(links: Links) -> socket.socket:
     (port,) = links.ports
-    one = socket.create_connection((OUTER, port), 5)
-    one.settimeout(QUIET_SECONDS)
-    return one
+    return socket.create_connection((OUTER, port), 30)
+
+
+def is_quiet(one: socket.socket) -> bool:
+    """Whether nothing arrives for QUIET_SECONDS."""
+    return not select.select([one], [], [], QUIET_SECONDS)[0]
 
 
 def echoed(one: socket.socket, data: bytes) -> bytes:
@@ -74,7 +78,6 @@ def refused(links: Links) -> bool:
     """Whether a new connection is reset, at whichever step."""
     try:
         with opened(links) as one:
-            one.settimeout(5)
             return not echoed(one, b"x")
     except ConnectionError:
         return True
@@ -82,7 +85,6 @@ def refused(links: Links) -> bool:
 
 def test_what_is_sent_arrives(links: Links) -> None:
     with opened(links) as one:
-        one.settimeout(5)
         data = bytes(range(256)) * 8_000
         sender = threading.Thread(target=one.sendall, args=(data,))
         sender.start()
@@ -96,10 +98,8 @@ def test_what_one_side_sends_is_held_until_the_rule_is_gone(links: Links, way: t
         assert echoed(one, b"before") == b"before"
         links.set([way[0]], [way[1]], HOLD)
         one.sendall(b"held")
-        with pytest.raises(TimeoutError):
-            one.recv(10)
+        assert is_quiet(one)
         links.mend()
-        one.settimeout(5)
         assert received(one, 4) == b"held"
 
 
@@ -111,32 +111,29 @@ def test_others_pass_while_one_is_held(links: Links) -> None:
         [sys.executable, "-c", told, OUTER, str(port)], start_new_session=True, timeout=40, check=False
     )
     assert stranger.returncode == 0
-    with opened(links) as one, pytest.raises(TimeoutError):
-        echoed(one, b"x")
+    with opened(links) as one:
+        one.sendall(b"x")
+        assert is_quiet(one)
 
 
 def test_a_broken_link_resets_connections_and_refuses_new_ones(links: Links) -> None:
     with opened(links) as one:
         assert echoed(one, b"x") == b"x"
         links.part(["client"], ["server"], BREAK)
-        one.settimeout(5)
         with pytest.raises(ConnectionResetError):
             one.recv(1)
     assert refused(links)
     links.clear(["server"], ["client"])
     with opened(links) as again:
-        again.settimeout(5)
         assert echoed(again, b"x") == b"x"
 
 
 def test_a_slow_link_delays(links: Links) -> None:
     with opened(links) as one:
         assert echoed(one, b"x") == b"x"
-        links.set(["client"], ["server"], DELAY, 2 * QUIET_SECONDS)
+        links.set(["client"], ["server"], DELAY, 5 * QUIET_SECONDS)
         one.sendall(b"y")
-        with pytest.raises(TimeoutError):
-            one.recv(1)
-        one.settimeout(5)
+        assert is_quiet(one)
         assert one.recv(1) == b"y"
 
 
@@ -146,9 +143,7 @@ def test_a_port_nobody_listens_on_is_refused(links: Links) -> None:
     other = Links({port: "nobody"})
     other.start()
     try:
-        with socket.create_connection((OUTER, port), 5) as one:
-            one.settimeout(5)
-            with pytest.raises(ConnectionResetError):
-                one.recv(1)
+        with socket.create_connection((OUTER, port), 5) as one, pytest.raises(ConnectionResetError):
+            one.recv(1)
     finally:
         other.close()

@@ -97,6 +97,7 @@ def accessible() -> Callable[[Page], None]:
     """Fails when axe finds a violation on a page."""
 
     def check(page: Page) -> None:
+        page.wait_for_load_state()
         found: Any = Axe().run(page)
         assert found.violations_count == 0, found.generate_report()
 

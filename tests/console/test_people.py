@@ -15,6 +15,7 @@ from tests.support.wire.signer import Credentials
 
 def facts(page: Page) -> dict[str, str]:
     """The list of facts on a page, by name."""
+    page.wait_for_load_state()
     names, values = page.locator("dl.facts dt").all_inner_texts(), page.locator("dl.facts dd code").all_inner_texts()
     return dict(zip(names, values, strict=True))
 
@@ -119,6 +120,7 @@ def test_everybody_changes_their_own_keys_and_sees_no_more_than_they_may(page: P
     expect(page.get_by_role("columnheader", name="Last used")).to_have_count(0)  # needs a permission of its own
     accessible(page)
     page.get_by_role("button", name="Create access key").click()
+    expect(page.get_by_role("link", name="I have saved the key")).to_be_visible()
     made = facts(page)
     assert made["Secret key"]
     page.get_by_role("link", name="I have saved the key").click()

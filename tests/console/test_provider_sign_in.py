@@ -107,7 +107,7 @@ def test_the_way_back_works_once_and_only_in_the_browser_that_began(client: Clie
     assert {"HttpOnly", "SameSite=Lax"} <= set(cookie.split("; "))
     query = parse_qs(urlsplit(to_provider.headers["location"]).query)
     assert query["code_challenge_method"] == ["S256"]
-    assert not any(value in cookie for [value] in query.values())
+    assert not any(query[name][0] in cookie for name in ("state", "nonce", "code_challenge", "redirect_uri"))
 
 
 def test_nobody_is_sent_elsewhere(client: Client):

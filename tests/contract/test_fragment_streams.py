@@ -16,7 +16,8 @@ from app.runtime import reused_memory
 from app.runtime.tasks import ThreadPool
 from tests.support.chunk_stores import flip, name_of, payload_of
 from tests.support.file_host import InProcessFileHost, hosting
-from tests.support.memory_cluster import placed, until
+from tests.support.memory_cluster import placed
+from tests.support.waiting import until
 
 LENGTH = 3 * MIB + 77
 DATA = payload_of(1, LENGTH)

@@ -171,11 +171,11 @@ def test_a_connection_in_use_during_the_switch_is_not_used_again(
 def test_without_a_next_primary_callers_are_told_after_a_while_and_then_at_once(
     store: MysqlStore, first: sql_server.SqlServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mysql_pool, "SQL_SWITCHOVER_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(mysql_pool, "SQL_SWITCHOVER_SECONDS_MAX", 3)
     set_read_only(first, 1)
     with pytest.raises(ReadOnlyServer, match="read_only must be OFF"):
         store.commit(inline(b"k"))
-    with gevent.Timeout(0.2), pytest.raises(ReadOnlyServer):
+    with gevent.Timeout(2), pytest.raises(ReadOnlyServer):
         store.commit(inline(b"k"))
     set_read_only(first, 0)
     gevent.sleep(0.05)

@@ -4,13 +4,12 @@ Knows the ports DeviceStore and Suspects. Nothing survives the process.
 """
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic
 from typing import Any
 
-import gevent
 from gevent.event import Event
 
 from app.adapters.storage import codecs
@@ -252,13 +251,6 @@ def placed(profile: Profile, devices: int, **ground: Any) -> Iterator[MemoryClus
                 device.gate.set()
         env.store.close()
         offload.close()
-
-
-def until(condition: Callable[[], bool], seconds: float = 5.0) -> None:
-    """Let others run until a condition holds."""
-    with gevent.Timeout(seconds):
-        while not condition():
-            gevent.sleep(0)
 
 
 FULL = Full("full")

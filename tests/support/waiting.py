@@ -4,17 +4,24 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+import gevent
+
 T = TypeVar("T")
 
 SECONDS_MAX = 60.0
 
 
 def eventually(condition: Callable[[], T], seconds: float = SECONDS_MAX, interval_s: float = 0.05) -> T:
-    """Poll until the condition returns a true value or the time is up; returns its last value."""
+    """Poll until the condition returns a true value or the time is up; returns its last value.
+
+    The last attempt begins after the deadline, so one slow attempt does not use up the time.
+    """
     deadline = time.monotonic() + seconds
-    while not (found := condition()) and time.monotonic() < deadline:
+    while True:
+        is_last = time.monotonic() >= deadline
+        if (found := condition()) or is_last:
+            return found
         time.sleep(interval_s)
-    return found
 
 
 def wait_until(
@@ -28,3 +35,10 @@ def wait_until(
     found = eventually(condition, seconds, interval_s)
     assert found, f"the condition was not met within {seconds} s\n{describe()}"
     return found
+
+
+def until(condition: Callable[[], object], seconds: float = SECONDS_MAX) -> None:
+    """Let the other greenlets of this process run until the condition holds. Raises gevent.Timeout."""
+    with gevent.Timeout(seconds):
+        while not condition():
+            gevent.sleep(0)

@@ -46,14 +46,14 @@ class TestSiblings:
                         probe.sendall(request("/pid"))
                         up.add(hear(probe, answers=1).answers[0].body)
                 guests = []
-                for _ in range(24):
+                for _ in range(96):
                     guests.append(stack.enter_context(gunicorn.connect()))
                     time.sleep(0.005)
                 for guest in guests:
                     guest.sendall(request("/pid"))
                 shares = collections.Counter(hear(guest, answers=1).answers[0].body for guest in guests)
             assert len(shares) == 3
-            assert min(shares.values()) >= 3
+            assert min(shares.values()) >= 12
         finally:
             gunicorn.close()
 

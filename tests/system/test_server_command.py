@@ -295,7 +295,8 @@ def test_the_front_door_leads_a_process_group_of_its_own_with_every_process_in_i
         assert process.stdout is not None
         assert "is ready" in process.stdout.readline().decode()
         assert os.getpgid(process.pid) == process.pid
-        assert len(pids_of_group(process.pid)) == 6  # front door, two masters, two data workers, one manager
+        # The supervisor, two masters, two data workers and one manager.
+        assert eventually(lambda: len(pids_of_group(process.pid)) == 6)
     finally:
         process.send_signal(signal.SIGTERM)
         assert process.wait(SECONDS_MAX) == 0
@@ -368,6 +369,7 @@ def test_a_master_that_dies_stops_the_whole_server_with_an_error(own_server, whi
 
 def test_a_worker_that_dies_is_replaced_and_the_server_serves_on(own_server):
     server = own_server()
+    assert eventually(lambda: len(server.worker_pids()) == 3)  # the server is ready with one of its two data workers
     before = set(server.worker_pids())
     for pid in before:
         os.kill(pid, signal.SIGKILL)

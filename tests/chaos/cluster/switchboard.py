@@ -17,6 +17,7 @@ import socket
 import struct
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -180,13 +181,11 @@ def _looked_up(members: dict[int, str]) -> dict[tuple[int, int], int]:
     found = {}
     for pid, session in _sessions(members):
         directory = f"/proc/{pid}/fd"
-        try:
+        with suppress(OSError):  # the process has just exited
             for fd in os.listdir(directory):
-                ports = inodes.get(os.readlink(f"{directory}/{fd}"))
-                if ports is not None:
-                    found[ports] = session
-        except OSError:
-            continue  # it has just ended, or closed that
+                with suppress(OSError):  # or closed this descriptor
+                    if (ports := inodes.get(os.readlink(f"{directory}/{fd}"))) is not None:
+                        found[ports] = session
     return found
 
 

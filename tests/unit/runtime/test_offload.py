@@ -1,13 +1,14 @@
 """The offload: results, failures and interruptions of functions run in native threads."""
 
-import _thread
 import threading
 import time
+from pathlib import Path
 
 import gevent
 import pytest
 
 from app.runtime.tasks import ThreadPool
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -31,11 +32,9 @@ def test_a_call_runs_outside_the_hub_s_thread(offload):
 
 
 def test_other_greenlets_run_while_one_waits(offload):
-    ticks = []
-    ticker = gevent.spawn(lambda: [ticks.append(gevent.sleep(0.005)) for _ in range(8)])
-    offload.call(time.sleep, 0.1)
-    assert len(ticks) == 8
-    ticker.join()
+    ran = threading.Event()
+    gevent.spawn_later(0.01, ran.set)
+    assert offload.call(ran.wait, 30)
 
 
 def test_jobs_of_one_greenlet_run_side_by_side(offload):
@@ -104,17 +103,17 @@ def test_close_lets_submitted_jobs_finish_and_refuses_new_ones():
 
 
 def test_the_threads_end_with_the_offload():
-    before = _thread._count()
     offload = ThreadPool(4)
-    together = threading.Barrier(4, timeout=5)
-    for job in [offload.submit(together.wait) for _ in range(4)]:
-        job.wait()
-    assert _thread._count() == before + 4
+    together = threading.Barrier(4, timeout=30)
+
+    def own_thread() -> Path:
+        together.wait()
+        return Path(f"/proc/self/task/{threading.get_native_id()}")
+
+    threads = {job.wait() for job in [offload.submit(own_thread) for _ in range(4)]}
+    assert sum(thread.exists() for thread in threads) == 4
     offload.close()
-    deadline = time.monotonic() + 5
-    while _thread._count() > before and time.monotonic() < deadline:
-        gevent.sleep(0.01)
-    assert _thread._count() == before
+    assert eventually(lambda: not any(thread.exists() for thread in threads))
 
 
 def test_keyword_arguments_are_refused_rather_than_lost(offload):

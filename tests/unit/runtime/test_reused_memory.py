@@ -10,7 +10,7 @@ import pytest
 from app.core.limits import BLOCK_BYTES
 from app.runtime import reused_memory
 from app.runtime.reused_memory import ReusedMemory
-from tests.support.memory_cluster import until
+from tests.support.waiting import until
 
 LENGTH = BLOCK_BYTES  # the smallest buffer that is kept
 

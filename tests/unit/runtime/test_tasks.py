@@ -7,6 +7,7 @@ import pytest
 
 from app.runtime import tasks
 from app.runtime.tasks import PeriodicTask
+from tests.support.waiting import until
 
 
 def ignore(name, error):
@@ -18,10 +19,9 @@ def test_a_task_is_called_again_and_again_until_it_is_stopped():
     task = PeriodicTask("sweep", 0.01, lambda: calls.append(1), ignore)
     task.start()
     task.start()
-    gevent.sleep(0.1)
+    until(lambda: len(calls) >= 3)
     task.stop()
     seen = len(calls)
-    assert seen >= 3
     gevent.sleep(0.05)
     assert len(calls) == seen
 
@@ -34,10 +34,9 @@ def test_a_failure_is_reported_and_the_next_turn_comes_all_the_same():
 
     task = PeriodicTask("sweep", 0.01, fail, lambda name, error: failures.append((name, str(error))))
     task.start()
-    gevent.sleep(0.1)
+    until(lambda: len(failures) >= 2)
     task.stop()
-    assert len(failures) >= 2
-    assert failures[0] == ("sweep", "disk")
+    assert set(failures) == {("sweep", "disk")}
 
 
 def test_a_report_that_fails_too_does_not_end_the_task():
@@ -52,7 +51,7 @@ def test_a_report_that_fails_too_does_not_end_the_task():
 
     task = PeriodicTask("sweep", 0.01, fails, reports)
     task.start()
-    gevent.sleep(0.1)
+    until(lambda: len(calls) > 1)
     task.stop()
     assert len(calls) > 1
 

@@ -29,11 +29,13 @@ class Database:
             self.writer.execute("REPLACE INTO note (name, document) VALUES (?, randomblob(3000))", (f"{row}",))
         self.writer.execute("COMMIT")
 
-    def goes_on_beside_commits(self, checkpointer: Checkpointer) -> bool:
-        """Whether a step ends while the test holds the lock that commits take turns by."""
+    def goes_on_beside_commits(self, checkpointer: Checkpointer, seconds: float = 30) -> bool:
+        """Whether a step ends within `seconds` while the test holds the lock that commits take turns by."""
         fcntl.flock(self.turn, fcntl.LOCK_EX)
         job = checkpointer._native.submit(checkpointer._step)
-        gevent.sleep(0.1)
+        with gevent.Timeout(seconds, False):
+            while not job.done:
+                gevent.sleep(0.005)
         ended = job.done
         fcntl.flock(self.turn, fcntl.LOCK_UN)
         job.wait()
@@ -52,9 +54,8 @@ def test_a_log_copied_whole_is_not_copied_again_while_commits_go_on(database: Da
     one, another = (Checkpointer(database.path, f"{database.path}.commit") for _ in range(2))
     database.commit(20)
     one._step()
-    assert not database.goes_on_beside_commits(
-        another
-    )  # nothing was committed since: the next commit starts the log over
+    # Nothing was committed since, so the next commit restarts the log.
+    assert not database.goes_on_beside_commits(another, seconds=0.1)
     database.commit()
     assert database.goes_on_beside_commits(another)
     database.commit(5)
@@ -70,7 +71,7 @@ def test_a_log_that_a_reader_keeps_from_starting_over_is_copied_beside_commits(d
     reader.execute("BEGIN")
     reader.execute("SELECT count(*) FROM note").fetchall()
     checkpointer._step()
-    assert not database.goes_on_beside_commits(checkpointer)
+    assert not database.goes_on_beside_commits(checkpointer, seconds=0.1)
     database.commit()  # behind what was copied
     assert database.goes_on_beside_commits(checkpointer)
     reader.execute("COMMIT")

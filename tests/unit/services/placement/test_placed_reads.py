@@ -9,7 +9,7 @@ from app.core import limits
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.placement.cluster_map import OUT, Profile, fragment_id
 from tests.support.chunk_stores import payload_of
-from tests.support.memory_cluster import MemoryCluster, placed, placement_of, until
+from tests.support.memory_cluster import MemoryCluster, placed, placement_of
 from tests.support.placement_fixtures import (
     COPIES,
     EC,
@@ -23,6 +23,7 @@ from tests.support.placement_fixtures import (
     short_waits,
     tolerated,
 )
+from tests.support.waiting import until
 
 __all__ = ["coded", "copied", "env", "short_waits"]
 

@@ -22,8 +22,9 @@ from app.core.placement.cluster_map import (
 from app.core.placement.group_assignment import host_losses_survived, next_epoch
 from app.services.cluster.admin import _warnings
 from tests.support.chunk_stores import payload_of
-from tests.support.memory_cluster import MemoryCluster, placed, until
+from tests.support.memory_cluster import MemoryCluster, placed
 from tests.support.server import ROOT
+from tests.support.waiting import until
 
 SECTION = (ROOT / "docs/cluster.md").read_text().partition("### Three to five hosts")[2].partition("\n#")[0]
 ROWS = re.findall(r"^\| (\d) \| `([\d+]+)` \| ([\d.]+) \| (\d) \| (\d) \| (\d) \|$", SECTION, re.MULTILINE)

@@ -24,6 +24,7 @@ from app.services.s3.objects import ReadSelection
 from app.services.storage.reader import ByteStream
 from tests.support.in_process_server import MIB, QUARANTINE_S, BytesBody, InProcessServer, noise
 from tests.support.memory_chunk_store import MemoryStore
+from tests.support.waiting import until
 
 KEY = ObjectRef("bucket", b"key")
 
@@ -79,13 +80,13 @@ def commits_held(directory: Path) -> Iterator[None]:
 
 
 def test_a_request_killed_while_its_commit_is_under_way_leaves_a_whole_object(
-    zapfs: InProcessServer, tmp_path: Path
+    zapfs: InProcessServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    data = noise(MIB)
+    data, commit, committing = noise(MIB), zapfs.store.commit, Event()
+    monkeypatch.setattr(zapfs.store, "commit", lambda *arguments: committing.set() or commit(*arguments))
     with commits_held(tmp_path):
         putting = gevent.spawn(zapfs.put, b"key", data)
-        while not zapfs.blob_count():
-            gevent.sleep(0.001)
+        assert committing.wait(30)
         gevent.sleep(0.01)
         putting.kill()
     zapfs.store.lease_take("after", "the commit", 0, 1)
@@ -102,6 +103,7 @@ def test_a_request_killed_while_it_cleans_up_keeps_its_buffer_until_nobody_reads
     disk.reached.wait()
     gevent.sleep(0.1)
     putting.kill(block=False)
+    until(lambda: zapfs.pool.lent_bytes <= limits.CHUNK_BYTES_MAX)
     gevent.sleep(0.01)
     assert zapfs.pool.lent_bytes == limits.CHUNK_BYTES_MAX  # of the chunk that is being written
     disk.ready.set()
