@@ -7,6 +7,7 @@ import struct
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -113,3 +114,18 @@ def test_a_malformed_frame_harms_nobody(desk, tmp_path, worker, frame):
         while line.recv(4096):
             pass
     assert not worker.submit(CreateAccount("c1", account(1))).error
+
+
+def test_checks_before_requests_pause_only_while_they_are_slow_repeatedly(tmp_path: Path, monkeypatch) -> None:
+    now, durations = [0.0], [0.0, 0.1, 0.0, 0.1, 0.1, 0.0]
+
+    def refresh() -> bool:
+        now[0] += durations.pop(0)
+        return False
+
+    monkeypatch.setattr(local, "monotonic", lambda: now[0])
+    client = local.CommandSocketClient(tmp_path, Mock(refresh=refresh))
+    for left in (5, 4, 3, 2, 1, 1):
+        now[0] += 0.01
+        client.follow()
+        assert len(durations) == left

@@ -314,7 +314,7 @@ class CommandSocketClient:
         """`directory`: of the state and the socket."""
         self._directory = directory
         self._follower = follower
-        self._follow_at = 0.0
+        self._follow_at = self._last_check_s = 0.0
         self.state = follower.state  # the newest state known here
         self._pause = threading.Event()  # never set; waiting for it pauses only the calling thread or greenlet
 
@@ -324,12 +324,14 @@ class CommandSocketClient:
 
     def follow(self) -> None:
         """Before a request: read a state that has changed, so that a revoked key is rejected by the next request.
-        Checks at most every STATE_CHECK_SECONDS, and less often while checks are slow or fail."""
+        Checks at most every STATE_CHECK_SECONDS, and less often while checks are slow or fail. One slow check
+        does not count: the process may just have been preempted."""
         began = monotonic()
         if began < self._follow_at:
             return
         try:
-            pause = 0.0 if self._follower.refresh() else 20 * (monotonic() - began)
+            took = 0.0 if self._follower.refresh() else monotonic() - began
+            pause, self._last_check_s = 20 * min(took, self._last_check_s), took
         except StoreError:  # the periodic refresh reports it
             pause = CLUSTER_POLL_SECONDS
         self._follow_at = began + min(max(pause, STATE_CHECK_SECONDS), CLUSTER_POLL_SECONDS)
@@ -391,7 +393,7 @@ class CommandSocketServer:
                     os.unlink(path)
                 self._listener.bind(path)
                 os.chmod(path, 0o600)
-            self._listener.listen(COMMAND_SOCKET_CONNECTIONS_MAX)
+            self._listener.listen(socket.SOMAXCONN)  # with a full backlog, connect() fails instead of waiting
         except OSError as error:
             self._listener.close()
             raise Unavailable(f"{directory / SOCKET}: {error.strerror}") from error
