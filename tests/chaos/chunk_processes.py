@@ -9,4 +9,5 @@ from app.adapters.storage.segments import DeviceFiles
 
 def started(program: str, device: DeviceFiles, first: int, second: int) -> "subprocess.Popen[bytes]":
     arguments = [sys.executable, "-m", "tests.chaos.chunk_worker", program, str(device.root), str(first), str(second)]
-    return subprocess.Popen(arguments, stdout=subprocess.PIPE, cwd=Path(__file__).parents[2])
+    # Unbuffered, because communicate() does not return what readline() has read ahead.
+    return subprocess.Popen(arguments, bufsize=0, stdout=subprocess.PIPE, cwd=Path(__file__).parents[2])

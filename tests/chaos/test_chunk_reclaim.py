@@ -250,8 +250,7 @@ def test_a_reserve_refuses_new_blobs_and_harms_no_old_ones(tmp_path: Path) -> No
     device = device_at(tmp_path)
     with opened(device) as store:
         filled(store, range(5))
-    room = os.statvfs(tmp_path)
-    low = device_at(tmp_path, reserve_bytes=room.f_bavail * room.f_frsize + 64 * MIB)
+    low = device_at(tmp_path, reserve_bytes=1 << 60)
     with opened(low) as store:
         with pytest.raises(Full):
             store.put(name_of(9), memoryview(b"no room"))

@@ -167,6 +167,8 @@ def test_a_closed_reader_reads_no_more(any_store: Any) -> None:
 def test_deleted_means_missing_and_deleting_twice_is_fine(any_store: Any) -> None:
     put(any_store, 1)
     kept = put(any_store, 2)
+    if isinstance(any_store, ClusterChunkStore):
+        any_store.close()  # waits for the copies that are written after the quorum
     assert any_store.delete(named(any_store, 1).blob_id)
     assert any_store.delete(named(any_store, 1).blob_id)
     with pytest.raises(Missing):

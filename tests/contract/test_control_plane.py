@@ -68,7 +68,7 @@ def test_a_follower_gets_every_version_in_order_also_across_a_lost_manager(manag
         manager.authority.submit(create(number))
     manager.start()
     assert eventually(lambda: watcher.state().version == 10)
-    assert seen[-10:] == list(range(1, 11))
+    assert eventually(lambda: seen[-10:] == list(range(1, 11))), seen
     watcher.close()
 
 
@@ -112,7 +112,7 @@ def test_a_follower_begins_with_what_it_kept_and_asks_only_for_the_rest(manager,
     again.start(lambda state, _: seen.append(state.version), kept=kept)
     assert again.state().version == 3
     assert eventually(lambda: again.state().version == 4)
-    assert seen == [4]
+    assert eventually(lambda: seen == [4]), seen
     again.close()
 
 

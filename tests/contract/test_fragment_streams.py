@@ -147,8 +147,9 @@ def test_without_requests_no_memory_is_kept(far: Far) -> None:
     "profile", [replicated_profile(9, "S", 2), erasure_coded_profile(9, "S", 2, 1)], ids=["two copies", "2+1"]
 )
 def test_what_is_damaged_on_a_device_is_replaced_while_it_is_read_and_reported(
-    profile: Profile, tmp_path: Path
+    profile: Profile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(limits, "READ_HEDGE_S", 60.0)  # after a slow read, the damaged copy would be avoided
     roots = [tmp_path / f"{number}" for number in range(profile.width)]
     offload = ThreadPool(2)
     with hosting(*roots) as host, placed(profile, profile.width) as env:

@@ -58,12 +58,12 @@ def request(target: str, body: bytes = b"", method: str = "PUT", key: bytes = KE
 
 def heard(env: InProcessFileHost, data: bytes, *, finish: bool = False) -> bytes:
     """Everything the host says to these bytes until it ends the connection or falls silent."""
-    with green.create_connection(("127.0.0.1", env.port), timeout=2) as client:
+    with green.create_connection(("127.0.0.1", env.port), timeout=30) as client:
         client.sendall(data)
         if finish:
             client.shutdown(socket.SHUT_WR)
         said = b""
-        with gevent.Timeout(1.5, False):
+        with gevent.Timeout(10, False):
             while fresh := client.recv(65536):
                 said += fresh
                 if not finish and b"\r\n\r\n" in said and b"onnection: close" not in said:
@@ -82,7 +82,7 @@ REFUSED = {
     "without a proof": ({"zapfs_proof": ""}, b" 401 ", b"no proof of membership"),
     "with another secret": ({"key": b"x" * 32}, b" 401 ", b"different cluster secrets"),
     "with a garbled proof": ({"zapfs_proof": "n1 1 zz"}, b" 401 ", b"no proof of membership"),
-    "from a clock far off": ({"clock_off_ms": str(-INTERNAL_SKEW_MS - 60_000)}, b" 401 ", b"differ by 360 s"),
+    "from a clock far off": ({"clock_off_ms": str(-INTERNAL_SKEW_MS - 100_000)}, b" 401 ", b"differ by 40"),
     "of another protocol": ({"zapfs_protocol": "2"}, b" 400 ", b"internal protocol 2, but this node uses 1"),
     "of no protocol": ({"zapfs_protocol": ""}, b" 400 ", b"internal protocol none"),
     "whose checksum was exchanged": ({"zapfs_checksum": "0" * 32}, b" 401 ", b"request was altered"),

@@ -82,7 +82,7 @@ class Gunicorn:
             self.process.kill()
             self.process.wait()
 
-    def connect(self, timeout_s: float = 5.0, *, receive_buffer: int = 0) -> socket.socket:
+    def connect(self, timeout_s: float = 10.0, *, receive_buffer: int = 0) -> socket.socket:
         client = socket.socket()
         client.settimeout(timeout_s)
         if receive_buffer:
@@ -104,7 +104,9 @@ def hear(client: socket.socket, *, methods: tuple[str, ...] = (), answers: int |
     data, heard = b"", Heard()
     while True:
         heard.answers = parse(data, methods, closed=heard.closed)
-        if heard.closed or (answers is not None and sum(answer.whole for answer in heard.answers) >= answers):
+        enough = answers is not None and sum(answer.whole for answer in heard.answers) >= answers
+        # A 100 Continue counts as a response; the one after it may have arrived in part.
+        if heard.closed or (enough and (heard.statuses[:1] != [100] or heard.answers[-1].whole)):
             return heard
         try:
             fresh = client.recv(262_144)

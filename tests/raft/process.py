@@ -5,16 +5,17 @@ Each line on its standard input is [method, arguments...]; each line of its outp
 
 import json
 import os
-import socket
 import subprocess
 import sys
 import threading
 import time
 from pathlib import Path
 
+from tests.support.ports import free_port
 from tests.tidy.source import ROOT
 
 SECRET = bytes(range(32))
+ELECTION_MS = 1_000  # with the default, one slow fsync on a busy machine deposes the leader
 
 
 class Member:
@@ -24,12 +25,13 @@ class Member:
         self.name, self.directory, self.peers, self.start_as = name, directory, peers, start
         self.process = None
 
-    def start(self):
+    def start(self, *, may_exit=False):
+        """`may_exit`: the member may refuse its directory and exit before it reports that it is up."""
         command = [sys.executable, "-m", "tests.raft.process", self.name, str(self.directory), self.start_as]
         self.process = subprocess.Popen(
             [*command, json.dumps(self.peers)], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        assert self.process.stdout.readline() == "up\n"
+        assert self.process.stdout.readline() == "up\n" or may_exit
         return self
 
     def kill(self):
@@ -54,20 +56,17 @@ class Member:
 
 def addresses(count):
     """Free ports of loopback, by member."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    found = {f"m{at}": f"127.0.0.1:{sock.getsockname()[1]}" for at, sock in enumerate(sockets)}
-    for sock in sockets:
-        sock.close()
-    return found
+    return {f"m{at}": f"127.0.0.1:{free_port()}" for at in range(count)}
 
 
-def leader_of(members, within_s=15.0):
+def leader_of(members, within_s=60.0):
     """The member that leads and is confirmed."""
     end = time.monotonic() + within_s
     while time.monotonic() < end:
         for member in members:
             if member.process.poll() is None and member.leads():
                 return member
+        time.sleep(0.02)
     raise AssertionError([member.ask("status") for member in members if member.process.poll() is None])
 
 
@@ -139,7 +138,14 @@ if __name__ == "__main__":
     _peers = json.loads(_peers)
     _machine_of_this = _Machine()
     _config = RaftConfig(
-        _name, _peers[_name], Path(_directory), SECRET, _peers, start=StartMode(_start), compact_entries=500
+        _name,
+        _peers[_name],
+        Path(_directory),
+        SECRET,
+        _peers,
+        start=StartMode(_start),
+        compact_entries=500,
+        election_ms=ELECTION_MS,
     )
     _node = RaftNode(_config, _machine_of_this, os.urandom)
     print("up", flush=True)

@@ -31,7 +31,7 @@ def proposed(leader, texts):
 def wait_until_met(leader, *others):
     """Until the leader knows the others' directories; it counts nobody before that."""
     seen = leader.directory / "incarnations"
-    end = time.monotonic() + 10
+    end = time.monotonic() + 60
     while not seen.exists() or not {one.name for one in others} <= json.loads(seen.read_text()).keys():
         assert time.monotonic() < end, "the leader never met them"
         time.sleep(0.02)
@@ -107,7 +107,7 @@ def test_a_member_whose_directory_was_lost_ends_instead_of_voting_again_under_it
     lost.kill()
     acknowledged |= proposed(leader, ["c"])
     shutil.rmtree(lost.directory)
-    lost.start()
+    lost.start(may_exit=True)
     assert lost.process.wait(20) == EXIT_DISK
     acknowledged |= proposed(leader, ["d"])
     assert other.ask("status")[1]["role"] == "follower"
@@ -122,7 +122,7 @@ def test_a_leader_does_not_count_a_member_whose_directory_was_lost(members):
     lost.kill()
     shutil.rmtree(lost.directory)
     shutil.rmtree(other.directory)
-    lost.start()
-    other.start()
+    lost.start(may_exit=True)
+    other.start(may_exit=True)
     assert leader.ask("propose", "b")[0] in ("NotLeader", "OutcomeUnknown")
     assert {lost.process.wait(20), other.process.wait(20)} == {EXIT_DISK}

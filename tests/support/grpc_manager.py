@@ -13,6 +13,7 @@ from app.api.internal.control import ControlService, ControlServiceDeps, start_s
 from app.core.errors import OutcomeUnknown
 from app.ports.cluster import LogStatus, NotLeader
 from app.services.cluster.control_plane import CommandCodec, ControlPlane, HeartbeatRegistry
+from tests.support.ports import free_port
 
 SECRET = bytes(range(32))
 ENTRIES = CommandCodec(state_file.encode_command, state_file.decode_command, state_machine.decode_result)
@@ -76,7 +77,7 @@ class Manager:
         self.heartbeats = HeartbeatRegistry(lambda: time.time_ns() // 1_000_000, time.monotonic)
         self.desk = ControlServiceDeps(node_id, self.authority, self.heartbeats, self.book)
         self._identity = node_tls.create_identity(secret, node_id, secondary)
-        self._port = 0
+        self._port = free_port()
         self.start()
 
     @property

@@ -2,10 +2,24 @@
 
 import gc
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 
+@contextmanager
+def no_garbage_collection() -> Iterator[None]:
+    """For a measurement: a collection takes time for the objects of earlier tests, and runs their finalizers."""
+    collecting = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if collecting:
+            gc.enable()
+
+
+@no_garbage_collection()
 def lines_executed(action: Callable[[], object]) -> int:
     """The number of Python lines that the action executes. Work inside C functions is not counted."""
     count = 0
@@ -15,13 +29,10 @@ def lines_executed(action: Callable[[], object]) -> int:
         count += event == "line"
         return trace
 
-    previous, collecting = sys.gettrace(), gc.isenabled()
-    gc.disable()  # a collection runs callbacks and finalizers, whose lines would be counted
+    previous = sys.gettrace()
     sys.settrace(trace)
     try:
         action()
     finally:
         sys.settrace(previous)
-        if collecting:
-            gc.enable()
     return count

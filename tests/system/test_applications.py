@@ -6,6 +6,7 @@ pgBackRest and barman are shown what they read of a stopped PostgreSQL, and none
 import contextlib
 import hashlib
 import os
+import select
 import socket
 import socketserver
 import sqlite3
@@ -99,12 +100,15 @@ def tls_port(server: Server, tmp_path: Path) -> Iterator[int]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "proxy.pem")
 
-    def pump(source: socket.socket, sink: socket.socket) -> None:
+    def pump(client: ssl.SSLSocket, inner: socket.socket) -> None:
+        """Both directions in one thread, because an SSLSocket is not thread-safe."""
+        other = {client: inner, inner: client}
         with contextlib.suppress(OSError):
-            while data := source.recv(65_536):
-                sink.sendall(data)
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_WR)
+            while True:
+                for source in [client] if client.pending() else select.select(list(other), [], [])[0]:
+                    if not (data := source.recv(65_536)):
+                        return
+                    other[source].sendall(data)
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
@@ -112,10 +116,7 @@ def tls_port(server: Server, tmp_path: Path) -> Iterator[int]:
                 context.wrap_socket(self.request, server_side=True) as client,
                 socket.create_connection(("127.0.0.1", server.s3_port)) as inner,
             ):
-                there = threading.Thread(target=pump, args=(client, inner))
-                there.start()
-                pump(inner, client)
-                there.join()
+                pump(client, inner)
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as proxy:
         proxy.daemon_threads = True

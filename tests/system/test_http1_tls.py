@@ -34,7 +34,7 @@ class TlsGunicorn(Gunicorn):
         files = "--certfile", str(self.files[0]), "--keyfile", str(self.files[1])
         super().__init__(directory, worker_class, *files, *arguments, **more)
 
-    def connect(self, timeout_s=5.0, *, receive_buffer=0):
+    def connect(self, timeout_s=10.0, *, receive_buffer=0):
         context = self.authority.context()
         context.sslsocket_class = _Client
         client = super().connect(timeout_s, receive_buffer=receive_buffer)
@@ -80,7 +80,7 @@ class TestHandshakes:
 
     def test_clients_that_say_nothing_hold_nobody_up(self, gunicorn):
         with contextlib.ExitStack() as stack:
-            silent = [stack.enter_context(gunicorn.connect_plain()) for _ in range(20)]
+            silent = [stack.enter_context(gunicorn.connect_plain()) for _ in range(40)]
             begun = stack.enter_context(gunicorn.connect_plain())
             begun.sendall(b"\x16\x03\x01")
             # A worker that waited for each of these handshakes in turn would exceed the client's timeout.

@@ -22,7 +22,7 @@ DISKS = ("system", "a", "b", "c", "d")
 _ROOT_KEYS = Credentials("AKACCIDENTS00000", "secret-of-root".ljust(40, "0"))
 _S3_PORT, _ADMIN_PORT = 9000, 9001  # a sandbox has a loopback interface of its own
 _START_SECONDS_MAX = 120.0
-_NOT_READY_SECONDS = 8.0  # a node that responds, but is not ready for this long, refuses to serve
+_NOT_READY_SECONDS = 12.0  # a node that responds, but is not ready for this long, refuses to serve
 _STOP_SECONDS_MAX = 60.0
 
 

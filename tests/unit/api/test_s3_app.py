@@ -240,12 +240,18 @@ def copy(ask, handler):
     return ask(handler, "PUT", sign=False, extra={"x-amz-copy-source": "bucket/source"})
 
 
+def take_long():
+    """Several turns of the event loop: after a stall, one long sleep could end before a shorter timeout."""
+    for _ in range(5):
+        gevent.sleep(0.01)
+
+
 def test_a_copy_that_takes_long_begins_its_answer_before_the_client_gives_up(ask, monkeypatch):
     monkeypatch.setattr(limits, "RESPONSE_SILENCE_SECONDS_MAX", 0.01)
     document = f"{DECLARATION}<CopyObjectResult/>".encode()
 
     def handler(request):
-        gevent.sleep(0.05)
+        take_long()
         return Response(200, [("ETag", "x")], (document,), len(document))
 
     seen = copy(ask, handler)
@@ -260,7 +266,7 @@ def test_a_copy_that_fails_late_says_so_in_its_document(ask, monkeypatch):
     monkeypatch.setattr(limits, "RESPONSE_SILENCE_SECONDS_MAX", 0.01)
 
     def handler(request):
-        gevent.sleep(0.05)
+        take_long()
         raise Overloaded("busy")
 
     seen = copy(ask, handler)

@@ -1,11 +1,13 @@
 """Coroutines of a native thread, and the greenlets that wait for them."""
 
 import asyncio
+import threading
 
 import gevent
 import pytest
 
 from app.runtime.asyncio_thread import AsyncioThread
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -32,16 +34,18 @@ def test_greenlets_get_results_and_errors_of_their_own_coroutines(thread):
 
 
 def test_a_coroutine_nobody_waits_for_is_cancelled(thread):
-    ended = []
+    begun, ended = threading.Event(), []
 
     async def hang():
+        begun.set()
         try:
             await asyncio.sleep(60)
         except asyncio.CancelledError:
             ended.append("cancelled")
             raise
 
-    with pytest.raises(gevent.Timeout), gevent.Timeout(0.05):
-        thread.call(hang())
+    waiting = gevent.spawn(thread.call, hang())
+    until(begun.is_set)
+    waiting.kill()
     thread.call(double(1))
     assert ended == ["cancelled"]

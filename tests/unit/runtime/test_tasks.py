@@ -101,7 +101,7 @@ def test_a_stopped_task_may_start_again():
     task.stop()
     calls.clear()
     task.start()
-    gevent.sleep(0.05)
+    until(lambda: calls)
     task.stop()
     assert calls
 

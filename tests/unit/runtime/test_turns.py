@@ -9,6 +9,7 @@ from gevent import monkey
 from app.core.limits import LONG_PAGE_ENTRIES
 from app.runtime.http1.connection import READ, ClientConnection, WireLimits
 from app.runtime.tasks import TurnQueue, take_turn
+from tests.support.work import no_garbage_collection
 
 
 def busy(seconds: float) -> None:
@@ -38,6 +39,7 @@ class Neighbour:
         self._theirs.close()
 
 
+@no_garbage_collection()
 def ran_beside(short_seconds: float, long_seconds: float, count: int) -> list[str]:
     ran: list[str] = []
     turns = TurnQueue()

@@ -15,16 +15,16 @@ from app.core.errors import S3Error
 from app.runtime.http1.connection import ClientConnection, WireLimits
 from app.runtime.http1.request import BadFraming, ChunkedBody, InputFile, LengthBody, chunk_size, trailer_field
 
-LIMITS = WireLimits(stall_seconds_max=0.2, stall_bytes_min=8, chunk_head_bytes_max=64, trailer_bytes_max=128)
+LIMITS = WireLimits(stall_seconds_max=30, stall_bytes_min=8, chunk_head_bytes_max=64, trailer_bytes_max=128)
 CLOSE = object()
 
 
 class Pair:
     """A connection whose other end sends `pieces`, one per turn of the loop."""
 
-    def __init__(self, *pieces, end=True):
+    def __init__(self, *pieces, end=True, limits=LIMITS):
         ours, self.theirs = monkey.get_original("socket", "socketpair")()
-        self.connection = ClientConnection(ours, LIMITS)
+        self.connection = ClientConnection(ours, limits)
         self.theirs.setblocking(False)
         self.sender = gevent.spawn(self._send, pieces, end)
 
@@ -91,7 +91,7 @@ class TestLengthBodies:
             assert body.failure is caught.value
 
     def test_a_client_that_stalls_is_a_timeout(self):
-        with Pair(b"ab", end=False) as pair:
+        with Pair(b"ab", end=False, limits=WireLimits(stall_seconds_max=0.2, stall_bytes_min=8)) as pair:
             body = LengthBody(pair.connection, 7, expects=False)
             with pytest.raises(S3Error) as caught:
                 body.receive(memoryview(bytearray(7)))
