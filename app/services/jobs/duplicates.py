@@ -65,7 +65,8 @@ class Duplicator:
 
     def duplicate(self, call: RequestContext, source: Version, wanted: Duplicate) -> None:
         """Durable and visible on return; the caller has authorized it. Raises Missing or Conflict when the source's
-        bytes were released meanwhile, QuotaExceeded, KMS.*, and what the check raises."""
+        bytes were released meanwhile, QuotaExceeded, Full, KMS.*, and what the check raises."""
+        self._writer.require_space()
         if source.part_count or not source.attributes.is_here:  # before work that the check would waste
             wanted.check(self._current(wanted))
         if source.part_count:
@@ -114,6 +115,7 @@ class Duplicator:
     ) -> Iterator[PendingContent]:
         if source.attributes.is_here:
             entries = self._reader.stored_entries(source, content)
+            self._reader.verify_replacement(source, entries, wanted.bucket, wanted.key, wanted.check)
             with self._writer.reuse_chunks(call, content.stored_size, entries) as pending:
                 yield pending
             return

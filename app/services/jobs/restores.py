@@ -4,6 +4,7 @@ A restore compares two states that cannot change: the wanted one, and the snapsh
 submitted. It writes a key only if that is still as in the latter, so it replaces nothing that cannot be brought back.
 """
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from itertools import groupby
@@ -11,8 +12,8 @@ from typing import NamedTuple
 
 import gevent
 
-from app.core.errors import Conflict, Corrupt, Missing, S3Error
-from app.core.model import NO_LOCK, Attributes, Bucket, Version
+from app.core.errors import Conflict, Corrupt, DataUnavailable, Missing, S3Error
+from app.core.model import NO_LOCK, Attributes, Bucket, ChunkEntry, Version
 from app.core.s3 import acl
 from app.core.s3.headers import STANDARD
 from app.core.s3.inheritance import SNAPSHOT_RESTORE, inherit
@@ -142,7 +143,8 @@ class Restoration:
             return self._delete(call, item)
         self._authorize_source(call, item.version)
         wanted = self._authorize_write(call, item, item.version)
-        if item.expected is not None and _is_restored(item.expected, item.version, wanted.attributes):
+        found, source = item.expected, item.version
+        if found is not None and _is_restored(found, source, wanted.attributes) and self._is_as_intact(found, source):
             return UNCHANGED
         if not self._request.dry_run:
             with suppress(AlreadyDone):
@@ -151,6 +153,28 @@ class Restoration:
                 except (Missing, Conflict, Corrupt):  # its data was moved to a tier, or released
                     self._services.duplicator.duplicate(call, self._read_again(item.version), wanted)
         return "cloned" if self._is_clone else "restored"
+
+    def _is_as_intact(self, found: Version, source: Version) -> bool:
+        """Whether the data that an equal object does not share with the source can be read. Equal objects have
+        different chunks if they are encrypted, for example."""
+        if found.ref_id == source.ref_id or not found.attributes.is_here:
+            return True
+        reader = self._services.reader
+
+        def stored(version: Version) -> Iterator[ChunkEntry | bytes]:
+            for content in reader.stored_contents(version) if version.attributes.is_here else ():
+                yield from reader.stored_entries(version, content)
+
+        shared: set[ChunkEntry | bytes] = set()
+        with suppress(Corrupt, Missing):
+            shared.update(stored(source))
+        try:
+            reader.verify(each for each in stored(found) if each not in shared)
+        except Missing:  # its data was moved to a tier meanwhile, or a dry run's key was replaced
+            return True
+        except (Corrupt, DataUnavailable):
+            return False
+        return True
 
     def _read_again(self, version: Version) -> Version:
         """Raises SnapshotDeleted, KeySkipped."""

@@ -1,8 +1,8 @@
 """Objects made from stored bytes: copies, renames and appends.
 
 A chunk may belong to several objects. A copy or rename therefore commits the same chunks under a new content; bytes
-are read only to compute a missing digest, to decrypt or encrypt them, or to store them under another redundancy
-profile.
+are read only to compute a missing digest, to decrypt or encrypt them, to store them under another redundancy
+profile, or to verify them before they replace another object.
 """
 
 from collections.abc import Callable, Iterator
@@ -231,6 +231,8 @@ class ObjectCopier:
         contents = list(self._reader.contents(source))
         if not copy.storage_options.is_satisfied_by(contents):
             return self.copy_by_reading(call, bucket, source, copy)
+        self._writer.require_space()
+        self._reader.verify_replacement(source, contents, bucket, copy.version.key, copy.check)
         version = self._with_etag_and_checksum(source, copy)
         with self._writer.reuse_chunks(call, source.size, contents, copy.storage_options) as pending:
             version = version._replace(ref_id=pending.ref_id)
@@ -404,8 +406,7 @@ class ObjectRenamer:
         if authorization.judge is not None or request.check is not None:
             self._objects.precheck(authorization, request.target.key, request.check)
         sealed = self._sealing.for_renamed_object(source, request.target.key)
-        storage_options = self._objects.storage_options(authorization.bucket, source.attributes.storage_class)
-        with self._content(call, source, sealed, storage_options) as pending:
+        with self._content(call, source, sealed, authorization.bucket, request.target.key) as pending:
             new = Attributes(
                 lock=lock_of_new_version(authorization.bucket, NO_LOCK, call.now_ms),
                 encryption=None if sealed is None else sealed.encryption,
@@ -428,15 +429,16 @@ class ObjectRenamer:
 
     @contextmanager
     def _content(
-        self, call: RequestContext, source: Version, sealed: OpenedEncryption | None, storage_options: StorageOptions
+        self, call: RequestContext, source: Version, sealed: OpenedEncryption | None, bucket: Bucket, key: bytes
     ) -> Iterator[PendingContent]:
         """The source's chunks under their present profiles; or its bytes, if a tier has them; or its bytes encrypted
         again, as a data key is bound to one object key, and encrypted frames to one content."""
         data_key = self._sealing.open_data_key(call, source)
+        storage_options = self._objects.storage_options(bucket, source.attributes.storage_class)
         if data_key is None and source.attributes.is_here:
-            with self._writer.reuse_chunks(
-                call, source.size, list(self._reader.contents(source)), storage_options
-            ) as pending:
+            contents = list(self._reader.contents(source))
+            self._reader.verify_replacement(source, contents, bucket, key, None)
+            with self._writer.reuse_chunks(call, source.size, contents, storage_options) as pending:
                 yield pending
             return
         if data_key is None:

@@ -6,7 +6,7 @@ one piece is sent, the next chunk is opened. See docs/internals/storage.md.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import chain, islice
 from types import TracebackType
 from typing import NamedTuple
@@ -22,6 +22,7 @@ from app.core.model import (
     Attributes,
     BlobId,
     BodyPiece,
+    Bucket,
     Checksum,
     ChunkEntry,
     ContentPage,
@@ -29,9 +30,10 @@ from app.core.model import (
     Part,
     RefId,
     Version,
+    Versioning,
 )
 from app.core.s3.versions import version_ref_of
-from app.ports.metadata import MetadataStore
+from app.ports.metadata import MetadataStore, VersionCheck
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkReader, ChunkStore
 from app.runtime.greenlets import run_beside
@@ -257,6 +259,34 @@ class ObjectReader:
             if isinstance(stored, RemoteRange):
                 raise TypeError("the version's data is not stored locally")
             yield stored.data if isinstance(stored, InlineRange) else stored.entry
+
+    def verify(self, contents: Iterable[ChunkEntry | bytes]) -> None:
+        """Read every chunk and check it against its checksums. Raises as `read`."""
+        ranges = (ChunkRange(each, 0, each.length) for each in contents if isinstance(each, ChunkEntry))
+        with closing(self._pieces(ranges, spans=True)) as pieces:
+            deque(pieces, 0)
+
+    def verify_replacement(
+        self,
+        source: Version,
+        contents: Sequence[ChunkEntry | bytes],
+        bucket: Bucket,
+        key: bytes,
+        check: VersionCheck | None,
+    ) -> None:
+        """Verify chunks of `source` that are about to be shared under `key`, if that replaces another object: a
+        damaged source must not destroy a readable one. Raises as `read`, and what the precondition `check` raises."""
+        if not any(isinstance(each, ChunkEntry) for each in contents):
+            return
+        try:
+            current = self._store.current(bucket.bucket_id, key)
+        except Missing:
+            current = None
+        if current is not None and check is not None:
+            check(current)
+        # While versioning is suspended, a write also replaces a null version that is not the current one.
+        if bucket.versioning is Versioning.SUSPENDED or (current is not None and current.ref_id != source.ref_id):
+            self.verify(contents)
 
     # --- bytes as they are stored: what tiers move
 

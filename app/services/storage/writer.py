@@ -634,7 +634,7 @@ class ObjectWriter:
         size, ref_id = body.length, self.sources.new_id()
         pending = PendingContent(self, call, ref_id, size, storage_options.profile)
         if data_key is None and size <= storage_options.inline_bytes:
-            self._require_space(size)
+            self.require_space(size)
             pending.receive_small(body, algorithms)
             return pending
         frames = None if data_key is None else data_key.frame_cipher(ref_id, size)
@@ -656,7 +656,7 @@ class ObjectWriter:
     ) -> PendingContent:
         inline = receiver.stored_size <= inline_bytes
         if inline:
-            self._require_space(receiver.stored_size)
+            self.require_space(receiver.stored_size)
         hashing = ParallelHasher(self.offload, algorithms)
         try:
             pending.receive(hashing, receiver, inline=inline)
@@ -667,7 +667,7 @@ class ObjectWriter:
             raise
         return pending
 
-    def _require_space(self, inline_size: int) -> None:
+    def require_space(self, inline_size: int = 0) -> None:
         """Raises Full. Chunks are refused by their store; deletions need free space in the database too."""
         if self.chunks.bytes_free() <= inline_size:
             raise Full("not enough free space (disk_reserve_bytes)")

@@ -8,7 +8,7 @@ from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
 from app.core.cluster import Limits
 from app.core.cluster.state import SSE_S3_KEY
-from app.core.errors import CommandRefused, S3Error, Unavailable
+from app.core.errors import CommandRefused, Full, S3Error, Unavailable
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.services.context import ObjectRef, UploadBody
@@ -341,3 +341,20 @@ def test_a_versioned_bucket_is_restored_to_a_point_in_time(zapfs):
     assert zapfs.run("restore", at_ms=at_ms, dry_run=True).counts == {"restored": 2, "kept": 2}
     status = zapfs.run("restore", at_ms=at_ms, delete_newer=True)
     assert (status.total, status.counts, zapfs.contents()) == (4, {"restored": 2, "deleted": 2}, then)
+
+
+def test_restores_and_copies_leave_the_disk_reserve_to_deletions(zapfs, monkeypatch):
+    zapfs.put("key")
+    zapfs.snapshot()
+    zapfs.put("key", b"overwritten")
+    with monkeypatch.context() as patch:
+        patch.setattr(zapfs.zapfs.chunks, "bytes_free", lambda: 0)
+        request = CopyRequest(ObjectRef("bucket", b"key"), ReadSelection(), ObjectRef("bucket", b"copy"))
+        with pytest.raises(Full):
+            zapfs.zapfs.copying.copy(zapfs.call(), request)
+        job_id = zapfs.submit("restore", snapshot="before")
+        zapfs.runner.run(job_id)
+        assert not zapfs.queue.status(job_id).is_finished
+        assert zapfs.contents() == {"key": b"overwritten"}
+    zapfs.zapfs.later(600)
+    assert zapfs.finish(job_id).counts == {"restored": 1}
