@@ -41,9 +41,10 @@ class NodeDevices:
     def start_healing(self, cluster: ClusterDeps, device: Callable[[int], DeviceStore]) -> None:
         """Start healing and maintenance. `device`: any device of the layout by its number."""
         running, settings = self._running, self._running.config.settings
+        documents = _Cursor(settings.data_dir / "scrub"), _Cursor(settings.data_dir / "damaged")
         healing = self._healing = HealingScheduler(
             cluster,
-            DataDeps(device, codecs.codec_for, running.offload, _Cursor(settings.data_dir / "scrub")),
+            DataDeps(device, codecs.codec_for, running.offload, *documents),
             TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep),
             HealingDefaults(settings.heal_bytes_per_s, settings.scrub_days),
         )
@@ -162,7 +163,7 @@ def is_up(device: IsolatedDevice) -> bool:
 
 
 class _Cursor:
-    """The position of the scrub, in a small file."""
+    """A document of healing, in a small file."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

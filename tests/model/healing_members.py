@@ -62,7 +62,7 @@ class Member:
         self.off_ms = 0  # how wrong its date is set
         self.placement = world.truth
         self.health = {}
-        self.cursor = Memo()
+        self.cursor, self.damage = Memo(), Memo()
         self.suspects = Reports()
         self.start()
 
@@ -77,7 +77,7 @@ class Member:
                 lambda command: world.submit(self, command),
                 self.suspects,
             ),
-            DataDeps(lambda number: world.reach(self, number), codec_for, Inline(), self.cursor),
+            DataDeps(lambda number: world.reach(self, number), codec_for, Inline(), self.cursor, self.damage),
             TimeDeps(
                 ClockAndIds(lambda: world.now_ms() + self.off_ms, world.fresh_id), lambda: world.now_s, world.pause
             ),

@@ -344,12 +344,13 @@ class DataDeps:
     """What healing needs to read and write fragments.
 
     `device` returns any device by its number, and may raise Unavailable. `codec` returns the codec of (k, m). `cursor`:
-    the document with the progress of scrubbing."""
+    the document with the progress of scrubbing. `damage`: the one with the blobs that could not be repaired."""
 
     device: Callable[[int], DeviceStore]
     codec: Callable[[int, int], ErasureCodec]
     offload: ThreadPool
     cursor: Cursor
+    damage: Cursor
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ verified on the home device. Several nodes may repair a blob at once: all write 
 docs/internals/cluster.md.
 """
 
+import json
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,7 +20,6 @@ from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing.batches import FragmentBatches, RestorePlan, in_batches
 from app.services.healing.redundancy import (
     CRITICAL,
-    FULL,
     LOST,
     ClusterDeps,
     ClusterView,
@@ -29,7 +29,7 @@ from app.services.healing.redundancy import (
     FragmentPlace,
     HealingCounters,
     TimeDeps,
-    redundancy_level,
+    is_full,
 )
 from app.services.placement.fragments import FragmentHolder, collect_fragments, reconstruct
 
@@ -49,14 +49,21 @@ class FragmentRepairer:
         self.errors = errors
         self._counters = counters
         self._replacing: set[tuple[int, BlobId]] = set()
-        self._damaged: dict[BlobId, str] = {}
+        self._damaged = _load_damage(data.damage.load())
+        self._saved = dict(self._damaged)
 
     @property
     def damaged(self) -> Mapping[BlobId, str]:
-        """Redundancy levels of blobs that are complete but have a damaged fragment, which could not be replaced yet;
-        the oldest first. At most HEAL_DAMAGED_KEPT_MAX, until the process ends: scrubbing finds them and others
-        again."""
+        """Redundancy levels of blobs with a damaged fragment that sweeps count as present, and that could not be
+        replaced yet; the oldest first. At most HEAL_DAMAGED_KEPT_MAX: scrubbing finds the others again."""
         return self._damaged
+
+    def save_damage(self) -> None:
+        """Store `damaged` if it has changed, so that a restart does not make the status look healthy."""
+        if self._damaged != self._saved:
+            saving = dict(self._damaged)
+            self._data.damage.store(json.dumps({blob_id.hex(): level for blob_id, level in saving.items()}).encode())
+            self._saved = saving
 
     def forget_damage(self, blob_id: BlobId) -> None:
         """Remove a blob from `damaged`: all of its fragments were verified, or it was deleted."""
@@ -98,7 +105,9 @@ class FragmentRepairer:
         """Replace a fragment that failed its checksum by one rebuilt from others. While too few others are readable,
         the damaged one is kept, since parts of it may be recoverable. False when it was not replaced."""
         index, number = place
-        listed = redundancy_level(profile, view.placement.homes(blob.blob_id), blob, everybody_answered=False)
+        homes = view.placement.homes(blob.blob_id)
+        # Sweeps read the fragments of a blob only to restore a missing one to a device that is up.
+        is_unnoticed = is_full(profile, homes, blob) or not view.up.issuperset(homes)
         blob.remove_location(index, number)
         name = blob.fragment(index)
         fresh: memoryview | None = None
@@ -114,8 +123,10 @@ class FragmentRepairer:
                 return False  # in use by a reader; the next check finds it again
             return self._put(view, blob, place, fresh)
         except StoreError as error:
-            if fresh is None and listed == FULL:
-                self._note_damaged(blob.blob_id, LOST if isinstance(error, Corrupt) else CRITICAL)
+            if fresh is None and is_unnoticed:
+                reachable = sum(bool(numbers & view.up) for numbers in blob.where.values())
+                is_unreadable = isinstance(error, Corrupt) or reachable < profile.needed
+                self._note_damaged(blob.blob_id, LOST if is_unreadable else CRITICAL)
             self._failed(number, error)
             return False
         finally:
@@ -260,6 +271,19 @@ class FragmentRepairer:
     def _failed(self, number: int, error: StoreError) -> None:
         self._counters.errors += 1
         self.errors.note(number, error)
+
+
+def _load_damage(document: bytes) -> dict[BlobId, str]:
+    """Nothing if the document is damaged: the scrub finds the blobs again."""
+    try:
+        found = json.loads(document or b"{}").items()
+        return {
+            bytes.fromhex(blob_id): level
+            for blob_id, level in found
+            if len(blob_id) == 32 and level in (CRITICAL, LOST)
+        }
+    except (ValueError, AttributeError):
+        return {}
 
 
 @dataclass(slots=True)

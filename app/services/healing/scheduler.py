@@ -4,6 +4,7 @@ A run is bounded in pages, and its rate in bytes a second. It may be killed at a
 nodes at once. See docs/internals/cluster.md.
 """
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -42,6 +43,7 @@ class HealingScheduler:
         self._rebalance_throttle = self._make_throttle(clocks, REBALANCE)
         self._retry_ms = 0
         repairer = self._repairer = FragmentRepairer(data, self._repair_throttle, self._errors, self._repair, clocks)
+        self._inherited = deque(repairer.damaged)  # from before this start; each is checked again at once
         self._incomplete = IncompleteBlobs()
         self._sweeper = GroupSweeper(data, repairer, self._incomplete)
         self._sweeps = SweepQueue(cluster, clocks, self._sweeper)
@@ -68,16 +70,20 @@ class HealingScheduler:
     def repair_queue_turn(self) -> int:
         """Repair blobs that were reported as incomplete or damaged; returns their number. To be called every second."""
         if self._is_paused(REPAIR):
+            self._repairer.save_damage()  # the scrub may have found some
             return 0
         reported = self._cluster.repair_queue.take(limits.REPAIR_QUEUE_TAKEN_MAX)
         again = self._incomplete.take_due(self._cluster.view().up, limits.REPAIR_QUEUE_TAKEN_MAX)
         blobs = list(dict.fromkeys([*reported, *again, *self._damaged()]))
         run_concurrently(partial(self._check, blob_id) for blob_id in blobs)
+        self._repairer.save_damage()
         return len(blobs)
 
     def _damaged(self) -> list[BlobId]:
         """Every HEAL_RETRY_SECONDS, a few of the blobs that could not be repaired: their other fragments may be
         readable again. Only a few, since each attempt reads all fragments of a blob."""
+        if self._inherited:
+            return [self._inherited.popleft() for _ in range(min(len(self._inherited), limits.HEAL_AT_ONCE))]
         at_ms = self._clocks.monotonic_ms()
         if at_ms < self._retry_ms:
             return []

@@ -308,6 +308,51 @@ def test_damage_that_nothing_can_replace_is_told_until_it_is_replaced_though_lis
     assert ledger(world) == (1, 0, 0, 0)
 
 
+def report_damage(world, blob, places):
+    """Damage fragments, and let a node check the blob as if a reader had reported it; returns that node."""
+    for index, number in places:
+        world.devices[number].rot(fragment_id(blob.name.blob_id, index))
+    member = world.node_of(places[0][1])
+    member.suspects.blobs.append(blob.name.blob_id)
+    world.heal([member], ("repair_queue",))
+    return member
+
+
+def test_known_damage_is_reported_after_a_restart_until_the_blob_is_deleted():
+    world = calm_world()
+    blob = written(world)
+    world.live.clear()
+    heal(world)
+    member = report_damage(world, blob, homes(world, blob)[:3])
+    member.start()
+    assert ledger(world)[3] == 1
+    heal(world)
+    assert ledger(world)[3] == 1
+    lose(world, blob, *homes(world, blob))
+    member.start()
+    heal(world, ("repair_queue",))
+    member.start()
+    assert ledger(world)[3] == 0
+
+
+def test_damage_is_reported_while_another_device_of_the_blob_is_down():
+    world = calm_world()
+    blob = written(world)
+    world.live.clear()
+    away = world.node_of(homes(world, blob)[5][1])
+    away.up = False
+    world.hear()
+    heal(world)
+    report_damage(world, blob, homes(world, blob)[:2])
+    assert ledger(world)[3] == 1
+    away.up = True
+    world.tick(limits.HEAL_RETRY_SECONDS + 1)
+    world.hear()
+    heal(world, ("repair_queue", "repair"))
+    assert all(holds(world, blob, place) for place in homes(world, blob))
+    assert ledger(world)[3] == 0
+
+
 def test_a_scrub_pass_goes_on_where_it_stood_when_its_process_died(monkeypatch):
     world = calm_world(replicated_profile(0, "ONE", 1), devices=1)
     for _ in range(9):

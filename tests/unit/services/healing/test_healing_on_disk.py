@@ -45,7 +45,7 @@ class DiskNode:
                 lambda command: pytest.fail("nothing moves"),
                 Reports(),
             ),
-            DataDeps(self.devices.__getitem__, codecs.codec_for, self.offload, self.cursor),
+            DataDeps(self.devices.__getitem__, codecs.codec_for, self.offload, self.cursor, Memo()),
             TimeDeps(ClockAndIds(lambda: NOW_MS, lambda: bytes(16)), lambda: self.now_s, self.pause),
             HealingDefaults(bytes_per_s=0, scrub_days=30),
         )

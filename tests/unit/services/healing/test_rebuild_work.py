@@ -58,7 +58,7 @@ class Node:
                 self.reported.append,
                 Reports(),
             ),
-            DataDeps(self.devices.__getitem__, codecs.codec_for, Inline(), Memo()),
+            DataDeps(self.devices.__getitem__, codecs.codec_for, Inline(), Memo(), Memo()),
             TimeDeps(ClockAndIds(lambda: NOW_MS, lambda: bytes(16)), lambda: self.now_s, self.pause),
             HealingDefaults(bytes_per_s=rate, scrub_days=30),
         )
