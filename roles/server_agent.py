@@ -1,6 +1,6 @@
 """Builds the manager process of `zapfs server`: admin API, control state, garbage collection, background work."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from flask import Flask
@@ -26,6 +26,7 @@ from app.services.background.garbage_collection import GarbageCollector
 from app.services.background.savings import SavingsMeter
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
+from app.services.cluster.admin import paused_repair_warning
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
@@ -48,7 +49,7 @@ from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
 from roles.node.server_places import copied_files
-from roles.storage import declared_buckets, manager_disks, savings, server_disks, stores
+from roles.storage import declared_buckets, last_check, manager_disks, savings, server_disks, stores
 from roles.storage.server_notices import ServerNotices
 
 _THREADS = 2  # one collects garbage while the other writes the control state
@@ -76,7 +77,7 @@ def build(config: InheritedConfig) -> Application:
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
     backups = _start_backups(running, submitter, sealer, store)
     readiness, meter = _readiness(running, store, cluster, binding), savings.start(running, store, chunks)
-    notices = _notices(readiness, cluster, meter, gc.warning, copies.warning, work.snapshot_warning)
+    notices = _notices(running, readiness, cluster, meter, (gc.warning, copies.warning, work.snapshot_warning))
     disks = manager_disks.start(running, submitter, store, storage, notices)
     parts = partial(background.garbage_collection_gauges, gc), work.gauges, backups.gauges, copies.gauges, disks.gauges
     warning = lambda: "; ".join(filter(None, (disks.warning(), *notices.warnings())))  # noqa: E731
@@ -151,12 +152,21 @@ def _readiness(
 
 
 def _notices(
-    readiness: Readiness, cluster: StateFileWriter, meter: SavingsMeter, *warnings: Callable[[], str]
+    running: WorkerProcess,
+    readiness: Readiness,
+    cluster: StateFileWriter,
+    meter: SavingsMeter,
+    warnings: Sequence[Callable[[], str]],
 ) -> ServerNotices:
     def deletions() -> str:
         return key_deletion_warning(cluster.state(), CLOCK_AND_IDS.now_ms())
 
-    return ServerNotices(readiness.reason, (readiness.space_warning, *warnings, deletions), meter.current)
+    def paused() -> str:
+        return paused_repair_warning(cluster.state().placement)
+
+    unreadable = partial(last_check.warning, running.config.settings.data_dir)
+    every = readiness.space_warning, unreadable, *warnings, deletions, paused
+    return ServerNotices(readiness.reason, every, meter.current)
 
 
 def _identity_endpoints(

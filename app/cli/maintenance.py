@@ -33,7 +33,7 @@ from roles.node import server_places
 from roles.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
 from roles.node.process import CLOCK_AND_IDS
 from roles.node.server_places import Survey
-from roles.storage import cluster_stores, server_disks, stores
+from roles.storage import cluster_stores, last_check, server_disks, stores
 from roles.storage.disk_preparation import recover_storage
 from roles.storage.node_credentials import node_identity
 from roles.storage.server_disks import ServerDisks, uses_disks
@@ -58,7 +58,16 @@ def fsck(settings: Settings) -> int:
     except (OSError, sqlite3.Error) as error:
         print_error(f"{settings.data_dir}: {error}")
         return 1
+    if not settings.cluster_secret:
+        _record(settings, report)
     return _print_report(report) or int(has_problem)
+
+
+def _record(settings: Settings, report: CheckReport) -> None:
+    try:
+        last_check.record(settings.data_dir, report.unreadable, CLOCK_AND_IDS.now_ms())
+    except OSError as error:
+        print_error(f"warning: the server's status will not show this result: {error}")
 
 
 def _check_database(settings: Settings, survey: Survey, *, is_running: bool) -> bool:
@@ -143,9 +152,9 @@ def _print_report(report: CheckReport) -> int:
     )
     if report.bad_fragments:
         print_line(
-            f"damaged, missing or unreachable fragments of readable chunks: {report.bad_fragments}. Their repair "
-            "was requested. Bring unavailable disks back online and run fsck again; if damage remains, run "
-            "`zapfs admin cluster scrub --now`"
+            f"damaged, missing or unreachable fragments of readable chunks: {report.bad_fragments}. Bring "
+            "unavailable disks back online. The running server repairs the other fragments unless repair is paused. "
+            "Then run fsck again; if damage remains, run `zapfs admin cluster scrub --now`"
         )
     return 1 if report.unreadable or report.bad_fragments else 0
 

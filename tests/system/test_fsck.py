@@ -49,13 +49,17 @@ def test_a_damaged_object_is_named_with_exit_code_1_and_healed_by_its_bytes_sent
     assert "object 'chunk' in bucket checked, version null" in done.stdout
     assert "unreadable objects: 1" in done.stdout
     server.start()
+    assert "`zapfs fsck` found 1 unreadable objects" in server.admin("status")
+    assert server.raw().call("PUT", "/checked/good", b"readable").status == 200
+    assert server.raw().call("PUT", "/checked/good", headers={"x-amz-copy-source": "checked/chunk"}).status == 503
+    assert server.raw().call("GET", "/checked/good").body == b"readable"
     assert server.raw().call("GET", "/checked/inline").body == b"small"
     assert server.raw().call("GET", "/checked/chunk").status == 503
     assert server.raw().call("PUT", "/checked/again", BODY).status == 200
     for key in ("chunk", "again"):
         assert server.raw().call("GET", f"/checked/{key}").body == BODY, "bytes sent again heal what shares them"
-    server.stop()
     assert server.fsck().returncode == 0
+    assert "fsck" not in server.admin("status")
 
 
 def test_a_directory_that_is_no_store_is_refused_with_exit_code_1(tmp_path):
@@ -85,6 +89,8 @@ def test_a_server_repairs_the_fragments_that_fsck_found_damaged(tmp_path):
             assert "fragments of readable chunks: 1." in done.stdout, done.stdout
             assert eventually(lambda: server.fsck().returncode == 0), disk
         assert server.client().get_object(Bucket="checked", Key="chunk")["Body"].read() == BODY
+        server.admin("cluster", "repair", "--pause")
+        assert "repair is paused" in server.admin("status")
 
 
 def test_a_cluster_repairs_the_fragments_that_fsck_found_damaged(tmp_path):

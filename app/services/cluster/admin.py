@@ -104,6 +104,7 @@ class ClusterStatus:
         releases = node_releases(placement, health, self._managers())
         mixed, metadata = describe_mixed(releases), self.metadata()
         deletions = "" if self._copies else key_deletion_warning(state, self._now_ms())  # a server adds it itself
+        paused = "" if self._copies else paused_repair_warning(placement)  # likewise
         node_tls = node_tls_status(placement, health)
         return {
             "cluster_id": state.cluster_id,
@@ -115,7 +116,7 @@ class ClusterStatus:
                 *metadata.problems,
                 *metadata.warnings,
                 *self.warnings(),
-                *filter(None, (mixed, deletions, node_tls_warning(node_tls), _snapshot_warning(health))),
+                *filter(None, (mixed, deletions, paused, node_tls_warning(node_tls), _snapshot_warning(health))),
             ],
             "metadata": metadata.as_json(),
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
@@ -393,6 +394,13 @@ def _redundancy_by_class(placement: Placement) -> dict[str, tuple[str, int]]:
 
 def _hosts(count: int) -> str:
     return f"{count or 'no'} host{'' if count <= 1 else 's'}"
+
+
+def paused_repair_warning(placement: Placement) -> str:
+    """While repair is paused, reports of damage wait in the repair queue and are not counted; "" otherwise."""
+    if not placement.heal_settings(REPAIR).paused:
+        return ""
+    return "repair is paused, so damage that reads or fsck find is not shown: run `zapfs admin cluster repair --resume`"
 
 
 def _warnings(placement: Placement) -> Iterator[str]:

@@ -1,0 +1,32 @@
+"""Records that `zapfs fsck` found unreadable objects; the server reports them until a later check finds none."""
+
+import json
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from app.adapters.storage import segments
+
+_FILE: Final = "unreadable.json"
+
+
+def record(data_dir: Path, unreadable: int, now_ms: int) -> None:
+    """Store the result of a complete check. Raises OSError."""
+    path = data_dir / _FILE
+    if unreadable:
+        segments.write_file(path, json.dumps({"objects": unreadable, "checked_ms": now_ms}).encode())
+    elif path.exists():
+        path.unlink()
+
+
+def warning(data_dir: Path) -> str:
+    """A line for the status; "" unless the last check found unreadable objects."""
+    path, found = data_dir / _FILE, "unreadable objects"
+    if not path.exists():
+        return ""
+    with suppress(OSError, ValueError, TypeError, KeyError, OverflowError):  # the file's presence is the finding
+        result = json.loads(path.read_bytes())
+        checked = datetime.fromtimestamp(result["checked_ms"] / 1000, UTC)
+        found = f"{int(result['objects'])} {found} at {checked:%Y-%m-%d %H:%M} UTC"
+    return f"the last `zapfs fsck` found {found}: restore or delete them, then run it again"
