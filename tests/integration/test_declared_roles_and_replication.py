@@ -8,6 +8,7 @@ import pytest
 from tests.support.refusals import refusal
 from tests.support.server import Server, sdk_client
 from tests.support.waiting import wait_until
+from tests.support.wire.signer import Credentials
 
 ENABLED = {"Status": "Enabled"}
 
@@ -122,3 +123,62 @@ def test_unchanged_rules_apply_while_their_remote_is_unreachable(declared, apply
         declared.admin("remote", "add", "other", other.endpoint, *keys)
         apply(text)
     assert apply(text) == "No changes.\n"
+
+
+def test_an_export_has_the_same_effect_on_a_server_with_another_account_id(tmp_path):
+    def account_id(server):
+        return json.loads(server.admin("account", "list", "--json"))["accounts"][0]["account_id"]
+
+    def policies(own):
+        user = f"arn:aws:iam::{own}:user/app"
+        condition = {"ArnEquals": {"aws:PrincipalArn": user}, "StringEquals": {"aws:PrincipalAccount": [own]}}
+        reading = {
+            "Principal": "*",
+            "Action": "s3:GetObject",
+            "Resource": "arn:aws:s3:::kept/*",
+            "Condition": condition,
+        }
+        statements = reading, {"Action": "iam:*", "Resource": user}
+        return [json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Deny", **each}]}) for each in statements]
+
+    def run(server, text):
+        (tmp_path / "state.toml").write_text(text)
+        return server.admin("apply", str(tmp_path / "state.toml"))
+
+    def server(name):
+        return Server(tmp_path / name, workers=1, credentials=Credentials(f"operator-{name}", "secret-of-the-operator"))
+
+    with server("first") as first, server("second") as second:
+        old, new = account_id(first), account_id(second)
+        assert old != new
+        of_bucket, of_user = policies(old)
+        text = f"""
+            policy = [{{ name = "denying", document = '{of_user}' }}]
+            user = [{{ name = "app", inline = {{ own = '{of_user}' }} }}]
+            role = [{{ name = "anyone", trust = '{trusting(old)}' }}]
+            bucket = [
+                {{ name = "kept", versioning = true, policy = '{of_bucket}' }},
+                {{ name = "copy", versioning = true }},
+            ]
+        """
+        run(first, text)
+        rule = {"Status": "Enabled", "Destination": {"Bucket": "arn:aws:s3:::copy"}}
+        configuration = {"Role": f"arn:aws:iam::{old}:role/any", "Rules": [rule]}
+        first.client().put_bucket_replication(Bucket="kept", ReplicationConfiguration=configuration)
+        exported = first.admin("export")
+        assert old not in exported
+        assert run(first, text) == run(first, exported) == "No changes.\n"
+        run(second, exported)
+        assert second.admin("export") == exported
+        s3, (of_bucket, of_user) = second.client(), map(json.loads, policies(new))
+        assert json.loads(s3.get_bucket_policy(Bucket="kept")["Policy"]) == of_bucket
+        keys = {
+            "aws_access_key_id": second.credentials.access_key,
+            "aws_secret_access_key": second.credentials.secret_key,
+        }
+        iam = sdk_client("iam", endpoint_url=second.endpoint, region_name="us-east-1", **keys)
+        assert iam.get_user_policy(UserName="app", PolicyName="own")["PolicyDocument"] == of_user
+        version = iam.get_policy_version(PolicyArn=f"arn:aws:iam::{new}:policy/denying", VersionId="v1")
+        assert version["PolicyVersion"]["Document"] == of_user
+        (stored,) = s3.get_bucket_replication(Bucket="kept")["ReplicationConfiguration"]["Rules"]
+        assert not {"Filter", "DeleteMarkerReplication"} & stored.keys()

@@ -57,7 +57,7 @@ def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
     if word == "Policy":
         if "document" not in entry:
             raise InvalidDeclaration("a new policy needs document or file")
-        body |= {"document": policy_document(entry["document"]), "description": entry.get("description", "")}
+        body |= {"document": _stored(session, entry["document"]), "description": entry.get("description", "")}
     if word == "Role":
         if "trust" not in entry:
             raise InvalidDeclaration("a new role needs trust or trust_file, the policy that says who may assume it")
@@ -101,14 +101,22 @@ def _tags(word: str) -> Setting:
 # --- managed policies
 
 
+def _portable(session: Session, document: Any) -> Any:
+    return without_account(document, session.account.account_id)
+
+
+def _stored(session: Session, declared: Any) -> Any:
+    return with_account(policy_document(declared), session.account.account_id)
+
+
 def _read_document(session: Session, name: str) -> Any:
     versions = session.admin("ListPolicyVersions", name=name)["versions"]
-    return next(version["document"] for version in versions if version["default"])
+    return _portable(session, next(version["document"] for version in versions if version["default"]))
 
 
 def _write_document(session: Session, name: str, present: Any, declared: Any) -> None:
-    document = policy_document(declared)
-    if document == present:
+    document = _stored(session, declared)
+    if _portable(session, document) == present:
         return
     versions = session.admin("ListPolicyVersions", name=name)["versions"]
     if len(versions) >= POLICY_VERSIONS_MAX:
@@ -152,14 +160,14 @@ def _attached(word: str) -> Setting:
 def _inline(word: str) -> Setting:
     def read(session: Session, name: str) -> Table:
         policies = session.admin(f"List{word}Policies", name=name)["inline_policies"]
-        return {policy["name"]: policy["document"] for policy in policies}
+        return {policy["name"]: _portable(session, policy["document"]) for policy in policies}
 
     def write(session: Session, name: str, present: Table, declared: Any) -> None:
-        documents = {policy: policy_document(value) for policy, value in typed(declared, dict).items()}
+        documents = {policy: _stored(session, value) for policy, value in typed(declared, dict).items()}
         for policy in sorted(present.keys() - documents.keys()):
             session.admin(f"Delete{word}Policy", name=name, policy=policy)
         for policy, document in documents.items():
-            if document != present.get(policy):
+            if _portable(session, document) != present.get(policy):
                 session.admin(f"Put{word}Policy", {"document": document}, name=name, policy=policy)
 
     return single("inline", read, write)
@@ -189,7 +197,7 @@ def _write_description(session: Session, name: str, _: str, declared: Any) -> No
 
 def _read_trust(session: Session, name: str) -> Table:
     role = session.admin("GetRole", name=name)
-    trust = False if role["trust"] == _NO_TRUST else without_account(role["trust"], session.account.account_id)
+    trust = False if role["trust"] == _NO_TRUST else _portable(session, role["trust"])
     return {"trust": trust, "session_seconds_max": role["session_seconds_max"]}
 
 

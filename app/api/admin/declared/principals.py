@@ -1,39 +1,29 @@
-"""Principals of the caller's own account are written without its ID, so that a file applies to any server."""
+"""Policies name the caller's own account without its ID, so that a file has the same effect on any server."""
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
-_OWN: Final = "arn:aws:iam:::"
+_OWN_ID: Final = "${zapfs:AccountId}"
+_ARN_START: Final = r"^(arn:aws:(?:iam|sts|kms):[^:]*:)"
 
 
 def without_account(policy: Any, account_id: str) -> Any:
-    """A policy as a declaration has it: `arn:aws:iam:::user/app`."""
-    return _replace_prefix(policy, f"arn:aws:iam::{account_id}:", _OWN)
+    """A policy as a declaration has it: `arn:aws:iam:::user/app`, and a placeholder for the ID alone."""
+    own = re.compile(f"{_ARN_START}{re.escape(account_id)}:")
+    return _change_texts(policy, lambda text: _OWN_ID if text == account_id else own.sub(r"\1:", text))
 
 
 def with_account(policy: Any, account_id: str) -> Any:
     """A policy as the server stores it."""
-    return _replace_prefix(policy, _OWN, f"arn:aws:iam::{account_id}:")
+    own = re.compile(f"{_ARN_START}:")
+    return _change_texts(policy, lambda text: account_id if text == _OWN_ID else own.sub(rf"\g<1>{account_id}:", text))
 
 
-def _replace_prefix(policy: Any, old: str, new: str) -> Any:
-    """Parts with an invalid structure are kept, for the server to reject."""
-
-    def of_arn(arn: Any) -> Any:
-        return new + arn.removeprefix(old) if isinstance(arn, str) and arn.startswith(old) else arn
-
-    def of_principal(principal: Any) -> Any:
-        return _change(principal, "AWS", of_arn)
-
-    def of_statement(statement: Any) -> Any:
-        return _change(_change(statement, "Principal", of_principal), "NotPrincipal", of_principal)
-
-    return _change(policy, "Statement", of_statement)
-
-
-def _change(element: Any, key: str, change: Callable[[Any], Any]) -> Any:
-    """A copy of a JSON object in which `change` was applied to the value of `key`, or to each item of that list."""
-    if not isinstance(element, dict) or key not in element:
-        return element
-    value = element[key]
-    return {**element, key: list(map(change, value)) if isinstance(value, list) else change(value)}
+def _change_texts(element: Any, change: Callable[[str], str]) -> Any:
+    """A copy of a JSON value in which `change` was applied to every string that is not a key."""
+    if isinstance(element, dict):
+        return {key: _change_texts(value, change) for key, value in element.items()}
+    if isinstance(element, list):
+        return [_change_texts(value, change) for value in element]
+    return change(element) if isinstance(element, str) else element

@@ -13,8 +13,9 @@ def _configuration(session: Session, name: str) -> Table:
 
 
 def _read(session: Session, name: str) -> list[Table]:
+    """A rule with neither filter nor prefix gets the empty prefix, so that it stays a rule of the older schema."""
     rules: list[Table] = _configuration(session, name).get("rules", [])
-    return rules
+    return [rule if "filter" in rule else {"prefix": "", **rule} for rule in rules]
 
 
 def _with_defaults(declared: Any) -> list[Table]:
