@@ -37,6 +37,7 @@ def buckets(server):
         ([*CONFIGURING, {"Action": "s3:GetObjectVersionForReplication", "Resource": f"{SOURCE}/*"}], "", True),
         ([*CONFIGURING, {"Action": "s3:GetObject", "Resource": f"{SOURCE}/own/*"}], "own/", True),
         ([*CONFIGURING, {"Action": "s3:GetObject", "Resource": f"{SOURCE}/own/*"}], "own", False),
+        ([*CONFIGURING, {"Action": "s3:GetObject", "Resource": f"{SOURCE}/?"}], "", False),
         ([*CONFIGURING, {"Action": "s3:GetObject", "NotResource": f"{SOURCE}/secret/*"}], "", False),
         ([EVERYTHING, deny("s3:GetObject", f"{SOURCE}/*")], "a/", False),
         ([EVERYTHING, deny("s3:Get*", f"{SOURCE}/secret/*")], "", False),

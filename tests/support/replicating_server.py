@@ -85,11 +85,11 @@ class Sites:
             zapfs.buckets.set_versioning(zapfs.call(), name, "", Versioning.ENABLED)
             self.configure(name, target)
 
-    def configure(self, name: str, target: str) -> None:
+    def configure(self, name: str, target: str, status: str = "Enabled") -> None:
         arn = Destination("there", target).arn
         document = (
-            "<ReplicationConfiguration><Role>arn:aws:iam::111111111111:role/r</Role><Rule><Prefix/><Status>Enabled"
-            f"</Status><Destination><Bucket>{arn}</Bucket></Destination></Rule></ReplicationConfiguration>"
+            "<ReplicationConfiguration><Role>arn:aws:iam::111111111111:role/r</Role><Rule><Prefix/><Status>"
+            f"{status}</Status><Destination><Bucket>{arn}</Bucket></Destination></Rule></ReplicationConfiguration>"
         )
         bucket, node = self.zapfs.store.bucket_get(name), REPLICATION.grammar.parse(document.encode())
         self.settings.activate(bucket, node, self.zapfs.now_ms)

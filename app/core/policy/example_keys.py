@@ -10,12 +10,12 @@ _FROM_WILDCARD: Final = re.compile(r"[*?].*", re.DOTALL)
 
 
 def example_keys(policies: Iterable[Policy], prefix: str) -> list[str]:
-    """One key below the prefix, and others that match the resources which the policies deny or exclude there.
+    """Two keys below the prefix, and others that match the resources which the policies deny or exclude there.
 
     A wildcard is kept as a literal character, since it matches itself. Statements that depend on an object's tags, and
     resources with variables, may be missed.
     """
-    keys = [prefix + "*"]
+    keys = [prefix + "*", prefix + "**"]  # of two lengths, because "?" matches the first
     for statement in (statement for policy in policies for statement in policy.statements):
         if statement.allows is statement.negation.resource:
             for resource in statement.resources or ():

@@ -111,7 +111,10 @@ class ReplicationStatus:
             raise CommandRefused("InvalidInput", f"The bucket {name} has no replication configuration.")
         if ACTIVE_CONFIG not in bucket.configs:
             self._put_again(name)
-        own = (route for route in routes(self._store) if route.bucket_id == bucket.bucket_id)
+        served = {rule.destination for rule in active_rules(bucket)}  # a disabled rule retries nothing
+        own = (
+            each for each in routes(self._store) if each.bucket_id == bucket.bucket_id and each.destination in served
+        )
         failed = {route: Standing.read(self._store, route).failed for route in own}  # the resync may miss later ones
         start_resync(self._store, bucket.bucket_id, Resync(only_failed, self._sources.now_ms()))
         for route, count in failed.items():

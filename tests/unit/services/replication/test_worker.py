@@ -83,6 +83,10 @@ def test_the_status_counts_failures_until_a_resync_retries_them(sites: Sites) ->
     sites.status.resync("bucket", only_failed=True)
     assert failures() == (2, 1)
     sites.remote.refuses.clear()
+    sites.configure("bucket", "there", "Disabled")
+    sites.status.resync("bucket", only_failed=True)
+    assert failures() == (2, 1), "a disabled rule retries nothing"
+    sites.configure("bucket", "there")
     sites.status.resync("bucket", only_failed=True)
     assert failures() == (2, 0)
 
