@@ -165,7 +165,7 @@ def _notices(
         return paused_repair_warning(cluster.state().placement)
 
     unreadable = partial(last_check.warning, running.config.settings.data_dir)
-    every = readiness.space_warning, unreadable, *warnings, deletions, paused
+    every: list[Callable[[], str]] = [readiness.space_warning, unreadable, *warnings, deletions, paused]
     return ServerNotices(readiness.reason, every, meter.current)
 
 
