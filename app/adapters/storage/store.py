@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from itertools import islice
+from math import inf
 from types import TracebackType
 from typing import Any
 
@@ -173,6 +174,7 @@ class SegmentStore:
 
         Raises Missing, Corrupt, Unavailable.
         """
+        self._readers.expire_head(blob_id)
         with self.open(blob_id) as reader:
             reader.drop_page_cache()
             for start in range(0, reader.length, SLICE_BYTES):
@@ -399,14 +401,16 @@ class _KnownBlocks:
     """A record's block table, and what is known about its blocks in the page cache.
 
     `good`: a bit for each block that was verified since `verified_s`, while the segment had the change time
-    `changed_ns`. `cached`: a bit for each block that was read and sent unverified, last at `sent_s`.
+    `changed_ns`. `cached`: a bit for each block that was read and sent unverified, last at `sent_s`. `head_s`: when the
+    record's header was last read and found intact.
     """
 
-    __slots__ = ("cached", "changed_ns", "good", "record", "sent_s", "table", "verified_s")
+    __slots__ = ("cached", "changed_ns", "good", "head_s", "record", "sent_s", "table", "verified_s")
 
     def __init__(self, table: bytes, blob_id: BlobId, length: int) -> None:
         self.table = table
         self.record = blob_id, length
+        self.head_s = 0.0
         self.good = 0
         self.changed_ns = 0
         self.verified_s = 0.0
@@ -576,13 +580,21 @@ class BlobReaders:
             raise
         return SegmentReader(self, file, place, blocks)
 
+    def expire_head(self, blob_id: BlobId) -> None:
+        """Make the next reader of a blob read its header again. Raises Unavailable."""
+        place = self._index.get(blob_id)
+        if place is not None and (blocks := self._blocks.get((place.segment_id, place.offset))) is not None:
+            blocks.head_s = -inf
+
     def _known_blocks(self, blob_id: BlobId, place: RecordLocation) -> _KnownBlocks | None:
+        """None if the header was not read lately. Reads with a kept table succeed after the header is destroyed, so
+        the record would pass for intact until the process ends."""
         key = (place.segment_id, place.offset)
         blocks = self._blocks.get(key)
         if blocks is None or blocks.record != (blob_id, place.length):  # a damaged entry may name another record
             return None
         self._blocks.move_to_end(key)
-        return blocks
+        return blocks if self.clock() - blocks.head_s <= _CACHED_S else None
 
     def _learn_blocks(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation, page: bytes) -> _KnownBlocks:
         """Keep the block table of a record's first `page`. Raises Missing, Corrupt."""
@@ -593,7 +605,10 @@ class BlobReaders:
         if head is None or table is None or head.name.blob_id != blob_id or head.length != place.length:
             self._index.is_suspect = True
             raise Corrupt(f"the header of the record at {place.offset} in {place.segment_id:016x} is damaged")
-        blocks = self._blocks[place.segment_id, place.offset] = _KnownBlocks(table, blob_id, place.length)
+        blocks = self._blocks.get((place.segment_id, place.offset))
+        if blocks is None or (blocks.record, blocks.table) != ((blob_id, place.length), table):
+            blocks = self._blocks[place.segment_id, place.offset] = _KnownBlocks(table, blob_id, place.length)
+        blocks.head_s = self.clock()
         if len(self._blocks) > BLOCK_TABLES_MAX:
             self._blocks.popitem(last=False)
         return blocks

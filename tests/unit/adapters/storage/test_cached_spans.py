@@ -1,13 +1,15 @@
 """What a file host sends without reading it ahead: the blocks that it sent a moment ago."""
 
 import os
+from dataclasses import replace
 
 import pytest
 
 from app.adapters.storage import store as module
 from app.core.errors import Corrupt
 from app.core.limits import BLOCK_BYTES
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, segment_files
+from app.ports.storage import BlobRange
+from tests.support.chunk_stores import device_at, flip, name_of, opened, payload_of, segment_files
 
 SIZE = 16 * BLOCK_BYTES
 
@@ -70,3 +72,18 @@ def test_a_small_record_is_read_from_the_disk_in_one_request_without_readahead(t
         store.open(name_of(1).blob_id).close()
         fd, length = reads[-1]
         assert (advice[fd], length) == (os.POSIX_FADV_RANDOM, module.PAGE + 25_000)
+
+
+@pytest.mark.parametrize("how", ["verify", "read later"])
+def test_a_header_that_is_destroyed_after_a_read_is_noticed(tmp_path, how):
+    now_s, blob_id = [1000.0], name_of(1).blob_id
+    device = replace(device_at(tmp_path), clock=lambda: now_s[0])
+    with opened(device) as store:
+        store.put(name_of(1), memoryview(payload_of(1, SIZE)))
+        assert store.verify(blob_id) == SIZE
+        flip(segment_files(device)[0], module.PAGE + 20)
+        if how == "read later":
+            now_s[0] += module._CACHED_S + 1
+            assert store.read_cached(BlobRange(blob_id, 0, 100, SIZE)) is None
+        with pytest.raises(Corrupt, match="the header of the record"):
+            (store.verify if how == "verify" else store.open)(blob_id)
