@@ -39,7 +39,10 @@ def test_commands_of_the_page_do_what_it_says(tmp_path: Path) -> None:
         run(*remaining.pop("restore"))
         for bucket in ("photos", "photos-test"):
             assert s3.get_object(Bucket=bucket, Key="2026/cat.jpg")["Body"].read() == b"cat"
-        assert run("zapfs admin snapshot diff photos before-cleanup") == "no differences\n"
+        assert (
+            run("zapfs admin snapshot diff photos before-cleanup")
+            == "no differences among the keys that you may list\n"
+        )
 
         assert re.search(r"1h +2d +no\n1d +30d +yes", run(*remaining.pop("schedules")))
         declared = re.search(r"```toml\n(.*?)```", (ROOT / "docs/snapshots.md").read_text(), re.DOTALL)

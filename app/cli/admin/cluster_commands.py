@@ -133,7 +133,7 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "now!",
     ),
     "redundancy": AdminCommand(
-        "count the copies and fragments of a bucket's objects; send this to a gateway (--endpoint)",
+        "count a bucket's copies and fragments without reading them; send this to a gateway (--endpoint)",
         "GET",
         f"{_CLUSTER}/redundancy",
         ("bucket",),

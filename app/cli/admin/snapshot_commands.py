@@ -34,7 +34,8 @@ def _listing(answer: Mapping[str, Any]) -> list[str]:
 
 def _differences(answer: Mapping[str, Any]) -> list[str]:
     """A key with control characters is quoted, so that it cannot pass for another line."""
-    return [f"{each['change']:9} {printable(each['key'])}" for each in answer["changes"]] or ["no differences"]
+    lines = [f"{each['change']:9} {printable(each['key'])}" for each in answer["changes"]]
+    return lines or ["no differences among the keys that you may list"]
 
 
 SNAPSHOT_COMMANDS: Final[Mapping[str, AdminCommand]] = {
