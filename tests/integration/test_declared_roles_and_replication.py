@@ -132,6 +132,7 @@ def test_an_export_has_the_same_effect_on_a_server_with_another_account_id(tmp_p
     def policies(own):
         user = f"arn:aws:iam::{own}:user/app"
         condition = {"ArnEquals": {"aws:PrincipalArn": user}, "StringEquals": {"aws:PrincipalAccount": [own]}}
+        condition["StringLike"] = {"aws:PrincipalArn": [f"arn:*:iam::{own}:user/app", f"*:{own}:*"]}
         reading = {
             "Principal": "*",
             "Action": "s3:GetObject",

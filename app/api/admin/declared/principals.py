@@ -9,15 +9,20 @@ _ARN_START: Final = r"^(arn:aws:(?:iam|sts|kms):[^:]*:)"
 
 
 def without_account(policy: Any, account_id: str) -> Any:
-    """A policy as a declaration has it: `arn:aws:iam:::user/app`, and a placeholder for the ID alone."""
-    own = re.compile(f"{_ARN_START}{re.escape(account_id)}:")
-    return _change_texts(policy, lambda text: _OWN_ID if text == account_id else own.sub(r"\1:", text))
+    """A policy as a declaration has it: `arn:aws:iam:::user/app`, and a placeholder for the ID elsewhere."""
+    in_arn, as_field = re.compile(f"{_ARN_START}{account_id}:"), re.compile(f"(?<![^:]){account_id}(?![^:*])")
+
+    def change(text: str) -> str:
+        """The names of buckets and keys are the same on every server, even if they contain the ID."""
+        return text if text.startswith("arn:aws:s3:") else as_field.sub(_OWN_ID, in_arn.sub(r"\1:", text))
+
+    return _change_texts(policy, change)
 
 
 def with_account(policy: Any, account_id: str) -> Any:
     """A policy as the server stores it."""
     own = re.compile(f"{_ARN_START}:")
-    return _change_texts(policy, lambda text: account_id if text == _OWN_ID else own.sub(rf"\g<1>{account_id}:", text))
+    return _change_texts(policy, lambda text: own.sub(rf"\g<1>{account_id}:", text).replace(_OWN_ID, account_id))
 
 
 def _change_texts(element: Any, change: Callable[[str], str]) -> Any:
