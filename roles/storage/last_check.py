@@ -29,4 +29,4 @@ def warning(data_dir: Path) -> str:
         result = json.loads(path.read_bytes())
         checked = datetime.fromtimestamp(result["checked_ms"] / 1000, UTC)
         found = f"{int(result['objects'])} {found} at {checked:%Y-%m-%d %H:%M} UTC"
-    return f"the last `zapfs fsck` found {found}: restore or delete them, then run it again"
+    return f"the last `zapfs fsck` found {found}: run it again with all disks online, and recover those that it lists"

@@ -14,7 +14,7 @@ from functools import partial
 from app.core import limits
 from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.model import BlobId
-from app.core.placement.cluster_map import Profile, group_range
+from app.core.placement.cluster_map import Profile, blob_id_of, group_range
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing.batches import FragmentBatches, RestorePlan, in_batches
@@ -29,7 +29,7 @@ from app.services.healing.redundancy import (
     FragmentPlace,
     HealingCounters,
     TimeDeps,
-    is_full,
+    is_abandoned_write,
 )
 from app.services.placement.fragments import FragmentHolder, collect_fragments, reconstruct
 
@@ -48,14 +48,15 @@ class FragmentRepairer:
         self._throttle = throttle
         self.errors = errors
         self._counters = counters
+        self._now_ms = clocks.sources.now_ms
         self._replacing: set[tuple[int, BlobId]] = set()
         self._damaged = _load_damage(data.damage.load())
         self._saved = dict(self._damaged)
 
     @property
     def damaged(self) -> Mapping[BlobId, str]:
-        """Redundancy levels of blobs with a damaged fragment that sweeps count as present, and that could not be
-        replaced yet; the oldest first. At most HEAL_DAMAGED_KEPT_MAX: scrubbing finds the others again."""
+        """Redundancy levels of blobs with a damaged fragment that could not be replaced yet, and that sweeps may
+        overlook; the oldest first. At most HEAL_DAMAGED_KEPT_MAX: scrubbing finds the others again."""
         return self._damaged
 
     def save_damage(self) -> None:
@@ -80,6 +81,9 @@ class FragmentRepairer:
             self._counters.errors += 1
             if isinstance(error, Corrupt):
                 self._drop_damaged_locations(view, blob)
+                is_lost = blob.distinct_fragments < profile.needed and not blob.moved
+                if is_lost and is_abandoned_write(blob.blob_id, self._now_ms()):  # sweeps do not count one so young
+                    self._note_damaged(blob.blob_id, LOST)
             return []
         return [place for place in places if place[0] in made and self._put(view, blob, place, made[place[0]])]
 
@@ -105,9 +109,6 @@ class FragmentRepairer:
         """Replace a fragment that failed its checksum by one rebuilt from others. While too few others are readable,
         the damaged one is kept, since parts of it may be recoverable. False when it was not replaced."""
         index, number = place
-        homes = view.placement.homes(blob.blob_id)
-        # Sweeps read the fragments of a blob only to restore a missing one to a device that is up.
-        is_unnoticed = is_full(profile, homes, blob) or not view.up.issuperset(homes)
         blob.remove_location(index, number)
         name = blob.fragment(index)
         fresh: memoryview | None = None
@@ -123,7 +124,7 @@ class FragmentRepairer:
                 return False  # in use by a reader; the next check finds it again
             return self._put(view, blob, place, fresh)
         except StoreError as error:
-            if fresh is None and is_unnoticed:
+            if fresh is None:
                 reachable = sum(bool(numbers & view.up) for numbers in blob.where.values())
                 is_unreadable = isinstance(error, Corrupt) or reachable < profile.needed
                 self._note_damaged(blob.blob_id, LOST if is_unreadable else CRITICAL)
@@ -278,7 +279,7 @@ def _load_damage(document: bytes) -> dict[BlobId, str]:
     try:
         found = json.loads(document or b"{}").items()
         return {
-            bytes.fromhex(blob_id): level
+            blob_id_of(bytes.fromhex(blob_id)): level
             for blob_id, level in found
             if len(blob_id) == 32 and level in (CRITICAL, LOST)
         }

@@ -305,19 +305,22 @@ class GroupSweeper:
         batch = find_blob(self._data.device, walk.devices_to_ask(), blob_id)
         if not batch.blobs:  # deleted, or all of its fragments are on other devices
             batch = find_blob(self._data.device, view.handoff_candidates(blob_id, walk.devices_to_ask()), blob_id)
+        is_home_away = any(number not in view.up and not view.is_out(number) for number in walk.homes)
         for blob in batch.blobs:
             profile = view.placement.profiles[profile_number_of(blob_id)]
             answered = self._ask_other_devices(walk, batch, [blob])
             held = _places_held(profile, walk.homes, blob)
             read = len(held) == profile.width or not is_write_in_progress(blob_id, now_ms)
-            if read and self._repairer.verify(view, profile, blob, held):
+            is_intact = read and self._repairer.verify(view, profile, blob, held)
+            if is_intact and (not is_home_away or blob.distinct_fragments >= profile.needed):
                 self._repairer.forget_damage(blob.blob_id)
             found = WalkResult()
             self._repair_and_count(walk, batch, (profile, blob), answered, found)
             self._incomplete.note(blob_id, found.is_complete)
             return not found.has_work
         if not batch.silent:
-            self._repairer.forget_damage(fragment_id(blob_id, 0))
+            if not is_home_away:  # otherwise the blob may still exist there
+                self._repairer.forget_damage(fragment_id(blob_id, 0))
             self._incomplete.note(blob_id, True)
         return not batch.silent
 

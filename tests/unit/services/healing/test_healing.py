@@ -353,6 +353,40 @@ def test_damage_is_reported_while_another_device_of_the_blob_is_down():
     assert ledger(world)[3] == 0
 
 
+def test_a_young_blob_that_damage_keeps_from_being_rebuilt_is_lost_and_not_an_abandoned_write():
+    world = calm_world()
+    world.write()
+    blob = world.live.popitem()[1]
+    world.tick(limits.HEAL_WRITE_IN_PROGRESS_SECONDS + 1)
+    world.hear()
+    places = homes(world, blob)
+    for index, number in places[:2]:
+        world.devices[number].rot(fragment_id(blob.name.blob_id, index))
+    lose(world, blob, places[2])
+    heal(world)
+    assert ledger(world)[3] == 1
+
+
+@pytest.mark.parametrize("away", [3, 6])
+def test_known_damage_is_not_forgotten_while_the_devices_that_have_it_are_down(away):
+    world = calm_world()
+    blob = written(world)
+    world.live.clear()
+    heal(world)
+    places = homes(world, blob)
+    member = next(each for each in world.members.values() if all(each is not world.node_of(n) for _, n in places))
+    for index, number in places[:3]:
+        world.devices[number].rot(fragment_id(blob.name.blob_id, index))
+    member.suspects.blobs.append(blob.name.blob_id)
+    for is_up in (True, False, True):
+        for _, number in places[:away]:
+            world.node_of(number).up = is_up
+        world.tick(limits.HEAL_RETRY_SECONDS + 1)
+        world.hear()
+        world.heal([member], ("repair_queue",))
+        assert sum(report.lost for report in member.healing.ledger().values()) == 1, is_up
+
+
 def test_a_scrub_pass_goes_on_where_it_stood_when_its_process_died(monkeypatch):
     world = calm_world(replicated_profile(0, "ONE", 1), devices=1)
     for _ in range(9):
