@@ -449,6 +449,7 @@ def test_devices_that_may_have_the_last_pieces_stay_until_they_are_given_up(rig)
     rig.heard.silence("file-3")
     rig.beat(1, RedundancyCounts(full=10, lost=2))
     assert "2 chunks cannot be read and may exist only on devices that are down" in rig.refused("remove", "file-3")
+    assert "note: some objects are unreadable" in rig("remove", "file-3", "--lost", "--dry-run")
     assert rig("remove", "file-3", "--lost").startswith("out: 5, 6\n")
 
 
