@@ -60,6 +60,8 @@ def test_a_damaged_object_is_named_with_exit_code_1_and_healed_by_its_bytes_sent
         assert server.raw().call("GET", f"/checked/{key}").body == BODY, "bytes sent again heal what shares them"
     assert server.fsck().returncode == 0
     assert "fsck" not in server.admin("status")
+    server.stop()
+    assert server.fsck().returncode == 0
 
 
 def test_a_directory_that_is_no_store_is_refused_with_exit_code_1(tmp_path):

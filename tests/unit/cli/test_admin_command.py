@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
 from threading import Thread
 
 import pytest
@@ -17,6 +18,7 @@ from app.cli.admin.commands import ADMIN_COMMANDS, SINGLE_COMMANDS
 from app.cli.admin.overview import TASKS
 from app.cli.command import build_parser
 from app.cli.output import ProgressDisplay, format_fields, format_table
+from tests.support.waiting import wait_until
 
 PROFILE = '[home]\nendpoint = "http://127.0.0.1:1"\naccess_key = "AK"\nsecret_key = "s"\n'
 
@@ -263,7 +265,10 @@ def started(listener, *words, **kept):
 
 
 def test_ctrl_c_ends_a_command_in_a_line_and_leaves_no_half_backup(tmp_path, listener):
-    with started(listener, "backup", str(tmp_path / "half")) as command, listener.accept()[0]:
+    with started(listener, "backup", str(tmp_path / "half")) as command, listener.accept()[0] as connection:
+        # Python misses a signal that arrives just before it blocks, so wait until the command awaits the response.
+        assert connection.recv(1)
+        wait_until(lambda: Path(f"/proc/{command.pid}/stat").read_text().rpartition(")")[2].split()[0] == "S")
         command.send_signal(signal.SIGINT)
         told = command.communicate(timeout=20)[1]
     assert (command.returncode, len(told.splitlines())) == (130, 1)
