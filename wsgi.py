@@ -6,8 +6,9 @@ It is imported after the fork and after gevent's patch, so it may open files, da
 from importlib import import_module
 
 from app.runtime.telemetry import log
-from roles.node import data_dir, inherited_config
+from roles.node import inherited_config
+from roles.node.inherited_config import change_working_directory
 
 log.lock_logging_natively()
-_config = data_dir.change_working_directory(inherited_config.read())
+_config = change_working_directory(inherited_config.read())
 application = import_module(inherited_config.BUILDERS[_config.role]).build(_config)

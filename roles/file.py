@@ -14,13 +14,15 @@ from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRec
 from app.core import limits
 from app.core.errors import Missing
 from app.core.placement.cluster_map import OUT, Placement
+from app.operations.clock import now_ms
 from app.runtime.buffers import BufferPool
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import Application, WorkerProcess, now_ms
+from roles.node.process import Application, WorkerProcess
 from roles.storage import local_devices
+from roles.storage.host_devices import open_devices
 from roles.storage.node_credentials import signing_key, tls_context
 
 
@@ -29,9 +31,7 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     settings = config.settings
     opened: dict[str, IsolatedDevice] = {}
-    state = _ClusterStateWaiter(
-        running, lambda cluster_id: opened.update(local_devices.open_devices(running, cluster_id))
-    )
+    state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(open_devices(running, cluster_id)))
     state.step()
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
     gevent.wait([device.checked for device in opened.values()], limits.BLOB_STALL_SECONDS_MAX)

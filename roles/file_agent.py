@@ -14,12 +14,14 @@ from app.core import limits
 from app.core.cluster.commands import RegisterNode
 from app.core.errors import StoreError, Unavailable
 from app.core.placement.cluster_map import NodeReport, Placement
+from app.operations.clock import new_id, now_ms
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_metrics
 from roles.control.cluster_client import follow_managers
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import Application, WorkerProcess, new_id, now_ms
+from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores, local_devices
+from roles.storage.host_devices import open_devices
 from roles.storage.node_devices import NodeDevices, is_up
 
 _THREADS: Final = 4
@@ -58,7 +60,7 @@ class FileHost:
         if not cluster_id:
             return
         if not self._healing:
-            self._opened.update(local_devices.open_devices(self._running, cluster_id))
+            self._opened.update(open_devices(self._running, cluster_id))
             self._start_healing()
         up = {device_id for device_id, one in self._opened.items() if is_up(one)}
         known = self._placement().nodes.get(self._settings.node_id)

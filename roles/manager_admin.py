@@ -19,6 +19,7 @@ from app.config.settings import Settings
 from app.config.values import Bind
 from app.core import limits
 from app.core.errors import Unavailable
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import QuorumStatus
 from app.services.auth.principals import PrincipalTranslator
 from app.services.cluster.admin import ClusterChanges, ClusterStatus
@@ -33,9 +34,10 @@ from roles.admin.nodes import nodes_of_cluster
 from roles.control import cluster_client, credentials
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
+from roles.control.sealing import build_sealer
 from roles.jobs.remotes import remote_clients
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
+from roles.node.process import Application, WorkerProcess
 from roles.storage import redundancy_file
 
 _HAS_LEADER: Final = "1 while this manager has a leader."
@@ -47,7 +49,7 @@ def build(config: InheritedConfig) -> Application:
     settings = config.settings
     running = WorkerProcess(config, _THREADS)
     cluster = follow_managers(running, own_grpc_address(settings))
-    sealer = credentials.build_sealer(running)
+    sealer = build_sealer(running)
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     running.run_every("health", limits.HEARTBEAT_SECONDS, lambda: _refresh_health(cluster))
     api = _admin_api(running, cluster, sealer)

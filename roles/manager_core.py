@@ -21,16 +21,16 @@ from app.adapters.raft import Corrupt, NotBootstrapped, RaftError, RaftNode
 from app.api.internal.control import ControlService, ControlServiceDeps, start_server
 from app.core.errors import StoreError
 from app.core.limits import LOG_FLUSH_SECONDS
+from app.operations.clock import new_id, now_ms
 from app.ports.cluster import ReplicatedLog
 from app.runtime import process
 from app.runtime.process import silence_grpc
 from app.runtime.telemetry.log import Log
 from app.services.cluster.control_plane import CommandCodec, ControlPlane, HeartbeatRegistry, SilentNodeMonitor
 from roles.control import manager_bootstrap
-from roles.node import data_dir, inherited_config
+from roles.node import inherited_config
 from roles.node.data_dir import CannotStart, InvalidSetting
-from roles.node.inherited_config import InheritedConfig
-from roles.node.process import new_id, now_ms
+from roles.node.inherited_config import InheritedConfig, change_working_directory
 
 COMMAND_CODEC: Final = CommandCodec(state_file.encode_command, state_file.decode_command, state_machine.decode_result)
 _STOP_SECONDS: Final = 1.0  # clients resume streams at another manager; only running calls are waited for
@@ -162,4 +162,4 @@ def _flush_log(log: Log) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(data_dir.change_working_directory(inherited_config.read())))
+    sys.exit(main(change_working_directory(inherited_config.read())))

@@ -20,6 +20,7 @@ from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.storage import ChunkStore
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.garbage_collection import (
@@ -32,9 +33,10 @@ from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.admin import admin_api, live, node_metrics
 from roles.admin.admin_api import Readiness
-from roles.control import cluster_client, control_plane, credentials, rate_limits
+from roles.control import cluster_client, control_plane, rate_limits
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
+from roles.control.sealing import build_sealer, viewer_seal
 from roles.database import gateway_database
 from roles.jobs import background, declared_endpoints, snapshots
 from roles.jobs.replication import remotes_and_own_store
@@ -42,8 +44,9 @@ from roles.jobs.transfers import BackgroundDeps
 from roles.node.data_dir import DataDir
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess, now_ms
+from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores, declared_buckets, savings
+from roles.storage.database_binding import start_binding
 
 if TYPE_CHECKING:
     from app.services.cluster.availability import Availability
@@ -62,7 +65,7 @@ def build(config: InheritedConfig) -> Application:
     running.at_end(store.close)
     opened = cluster_stores.open_cluster_stores(running, lambda: cluster.state().placement, cluster.health)
     gc = _garbage_collector(running, store, opened.chunks)
-    database = gateway_database.start_binding(running, verified, cluster)
+    database = start_binding(running, verified, cluster)
 
     def collect(hurry: bool = False) -> GcReport:
         database.require_bound()
@@ -71,7 +74,7 @@ def build(config: InheritedConfig) -> Application:
     running.run_every_until_idle("gc", settings.gc_interval_s, lambda: collect().more)
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     rate_limits.count_gateways(running, cluster)
-    sealer = credentials.build_sealer(running)
+    sealer = build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
     work = snapshots.start_beside(background.start(running, deps), running, deps, sealer)
     _start_database_backups(running, deps, sealer, heartbeat)
@@ -160,7 +163,7 @@ def _application(
             return cluster_devices(cluster.state().placement, health, settings.node_id)
 
         serve_availability(flask, sealer, api.probed.unready, devices)
-    return Application(flask.wsgi_app, running, credentials.viewer_seal(sealer))
+    return Application(flask.wsgi_app, running, viewer_seal(sealer))
 
 
 def _gauges(gc: GarbageCollector, cluster: RemoteCluster) -> tuple[Callable[[], Readings], ...]:

@@ -20,6 +20,7 @@ from app.config.settings import Settings
 from app.core import limits
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.operations import LISTEN
+from app.operations.clock import CLOCK_AND_IDS
 from app.ports.cluster import Cluster
 from app.ports.identity import OidcTokenVerifier, UserDirectory
 from app.ports.metadata import MetadataStore
@@ -61,12 +62,14 @@ from roles.admin import key_use
 from roles.admin.auditing import AuditLog
 from roles.control import credentials, rate_limits
 from roles.control.key_services import build_key_services
+from roles.control.sealing import build_sealer, viewer_seal
 from roles.jobs import background
 from roles.jobs.read_through import CopierDeps, reading_through
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
-from roles.storage import declared_buckets, server_disks, stores
+from roles.node.process import Application, WorkerProcess
+from roles.storage import declared_buckets, stores
+from roles.storage.server_storage import open_storage
 
 RemotesOf = Callable[[], Remotes]
 
@@ -93,7 +96,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     settings = running.config.settings
     cluster, store, _ = deps
     declared_buckets.start(running, store, cluster)
-    sealer = credentials.build_sealer(running, cluster.refresh)
+    sealer = build_sealer(running, cluster.refresh)
     tokens = SessionTokens(sealer)
     sessions = SessionTokenReader(tokens.open, CLOCK_AND_IDS.now_ms, cluster.wait_for_version)
     callers = CredentialStore(cluster, sealer.unseal, sessions)
@@ -131,7 +134,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
         ),
     )
     # Flask's routing would cost more than S3's own work.
-    return Application(door, running, credentials.viewer_seal(sealer))
+    return Application(door, running, viewer_seal(sealer))
 
 
 def _minio_apis(running: WorkerProcess, deps: S3Deps, sealer: Sealer, callers: CredentialStore) -> MinioApis | None:
@@ -321,5 +324,5 @@ def build(config: InheritedConfig) -> Application:
     else:
         store = stores.open_metadata(config.settings)
     running.at_end(store.close)
-    chunks = server_disks.open_storage(running, cluster).chunks
+    chunks = open_storage(running, cluster).chunks
     return build_application(running, S3Deps(cluster, store, chunks))

@@ -20,6 +20,7 @@ from app.api.admin.probes import Probes
 from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster.key_deletion import key_deletion_warning
+from app.operations.clock import CLOCK_AND_IDS
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import GarbageCollector
@@ -40,6 +41,7 @@ from roles.backup import schedules
 from roles.backup.source import MetadataSource
 from roles.control import control_plane, credentials
 from roles.control.key_services import background_encryption, build_key_services
+from roles.control.sealing import build_sealer
 from roles.database import gateway_database
 from roles.jobs import background, declared_endpoints, snapshots
 from roles.jobs.replication import remotes_and_own_store
@@ -47,10 +49,12 @@ from roles.jobs.transfers import BackgroundDeps
 from roles.node import state_files
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, Application, WorkerProcess
+from roles.node.process import Application, WorkerProcess
 from roles.node.server_places import copied_files
-from roles.storage import declared_buckets, last_check, manager_disks, savings, server_disks, stores
+from roles.storage import declared_buckets, last_check, manager_disks, savings, stores
+from roles.storage.database_binding import start_binding
 from roles.storage.server_notices import ServerNotices
+from roles.storage.server_storage import open_storage
 
 _THREADS = 2  # one collects garbage while the other writes the control state
 
@@ -59,10 +63,10 @@ def build(config: InheritedConfig) -> Application:
     """The admin application of this process. Raises StoreError when a store cannot be opened."""
     settings, directory = config.settings, DataDir(config.settings.data_dir)
     running = WorkerProcess(config, _THREADS)
-    sealer = credentials.build_sealer(running)
+    sealer = build_sealer(running)
     cluster = _open_control_state(running)
     store, binding = _open_database(running, cluster)
-    storage = server_disks.open_storage(running, cluster)
+    storage = open_storage(running, cluster)
     chunks, reads = storage.chunks, HeldReads(FileReadTracker(directory.reads))
     gc, key_services = _collect_garbage(running, store, chunks, reads), build_key_services(running, cluster.state)
     encryption = background_encryption(sealer, cluster.state, key_services)
@@ -210,7 +214,7 @@ def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[Sq
         return store, None
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)  # first, so that it runs after the binding's last use of the store
-    return store, gateway_database.start_binding(running, verified, cluster)
+    return store, start_binding(running, verified, cluster)
 
 
 def _owns_buckets(store: MetadataStore, owner: str) -> bool:

@@ -18,6 +18,7 @@ from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.core.cluster.state import DELETED
 from app.core.errors import StoreError
+from app.operations.clock import CLOCK_AND_IDS
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.process import act_as_owner
@@ -31,7 +32,6 @@ from roles.database.database_check import check_database, check_server
 from roles.jobs.remotes import remote_clients
 from roles.node import server_places
 from roles.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
-from roles.node.process import CLOCK_AND_IDS
 from roles.node.server_places import Survey
 from roles.storage import cluster_stores, last_check, server_disks, stores
 from roles.storage.disk_preparation import recover_storage

@@ -21,15 +21,17 @@ from app.api.admin.console.visit import ConsoleParts, MayCall
 from app.api.admin.endpoints import SYSTEM_SCOPE, Endpoint
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
 from app.config.values import Bind
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.nodes import ConsoleNodes
 from app.services.auth.authentication import CredentialStore, SessionTokenReader
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.iam.sts import SecurityTokenService, SessionIssuer
 from roles.control import credentials
+from roles.control.sealing import viewer_seal
 from roles.node import tls
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 _OF_GATEWAYS: Final = {
     "CancelJob": "/jobs/{job}",
@@ -58,7 +60,7 @@ def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
     """Add the console. Its pages call the other endpoints of `flask`."""
     settings, tokens = running.config.settings, SessionTokens(deps.sealer)
     store = CredentialStore(deps.cluster, deps.sealer.unseal, SessionTokenReader(tokens.open, now_ms))
-    http, viewers = KeptConnections(), credentials.viewer_seal(deps.sealer)
+    http, viewers = KeptConnections(), viewer_seal(deps.sealer)
     clients = S3Clients(
         http, settings.region, lambda: g.visit.viewer_headers() if has_request_context() and "visit" in g else {}
     )

@@ -22,6 +22,7 @@ from app.api.minio.app import AdminApi, MinioApplication
 from app.core import limits
 from app.core.errors import Corrupt, Unavailable
 from app.core.placement.cluster_map import NodeHealth, Placement
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_UP
 from app.runtime.local_http import connect_locally
@@ -30,7 +31,7 @@ from app.services.cluster.availability import Availability, Drive, device_availa
 from roles.control import credentials
 from roles.node import tls
 from roles.node.inherited_config import GATEWAY, InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
     from flask import Flask

@@ -32,6 +32,7 @@ from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.model import ChunkEntry
+from app.operations.clock import new_id, now_ms
 from app.ports.storage import ChunkStore
 from app.runtime.durable_files import sync_directory
 from app.runtime.tasks import ThreadPool
@@ -39,11 +40,10 @@ from app.services.backup.chunks import is_readable
 from roles.backup import master_keys, offline, stored_checkpoints
 from roles.backup.offline import ObjectList
 from roles.control import credentials
-from roles.control.root_keys import root_account
+from roles.control.credentials import root_account
 from roles.database.database_recovery import accept_database
 from roles.node import data_dir, server_places
 from roles.node.data_dir import CannotStart, DataDir, DataDirInUse
-from roles.node.process import new_id, now_ms
 from roles.storage import known_devices
 from roles.storage.disk_preparation import recover_storage
 from roles.storage.known_devices import REMOVED, KnownDevices

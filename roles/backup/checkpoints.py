@@ -15,6 +15,7 @@ from app.core.backup.manifests import CheckpointManifest, copy_name
 from app.core.backup.retention import Retention
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.placement.cluster_map import IN, STANDARD
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.storage import DEVICE_UP
 from app.runtime.side_thread import call_within
 from app.runtime.tasks import ThreadPool
@@ -22,8 +23,7 @@ from app.runtime.telemetry.metrics import Readings
 from app.services.backup.jobs import Job, Jobs
 from roles.backup import master_keys
 from roles.backup.source import MetadataCopy, MetadataSource
-from roles.control.root_keys import root_account
-from roles.node.process import CLOCK_AND_IDS, now_ms
+from roles.control.credentials import root_account
 from roles.storage.server_disks import ServerDisks
 
 T = TypeVar("T")

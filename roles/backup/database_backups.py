@@ -30,13 +30,13 @@ from app.core.backup.retention import Retention
 from app.core.cluster.database import DatabaseMark, wrong_database_reason
 from app.core.errors import Conflict, Missing, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import Pause
+from app.operations.clock import now_ms
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.runtime.telemetry.log import Log
 from app.services.background.pauses import read_pause
 from migrations import run as migrations
 from roles.backup.destinations import DestinationAccess
-from roles.node.process import now_ms
 from roles.storage import disk_paths
 
 OWNER_PREFIX: Final = "database "

@@ -43,6 +43,7 @@ from app.core.placement.cluster_map import (
     fragment_index,
 )
 from app.core.placement.local_disks import profile_for_disks
+from app.operations.clock import CLOCK_AND_IDS, new_id, now_ms
 from app.ports.storage import BlobName, ChunkStore
 from app.runtime.durable_files import sync_directory
 from app.runtime.tasks import ThreadPool
@@ -53,7 +54,6 @@ from roles.backup.server_backups import OWNER_NOTE
 from roles.control import credentials
 from roles.node import data_dir
 from roles.node.data_dir import RESTORING, CannotStart, DataDir
-from roles.node.process import CLOCK_AND_IDS, new_id, now_ms
 from roles.storage import local_devices
 from roles.storage.disk_preparation import prepare_storage
 

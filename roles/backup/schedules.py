@@ -12,7 +12,7 @@ from app.services.backup.chunks import HeldReads
 from roles.backup.checkpoints import Checkpoints
 from roles.backup.server_backups import ServerBackups
 from roles.backup.source import MetadataSource
-from roles.storage.server_disks import ServerStorage
+from roles.storage.server_storage import ServerStorage
 
 
 class BackupWork(NamedTuple):

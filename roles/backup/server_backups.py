@@ -24,6 +24,7 @@ from app.core.backup.destination import Destination, parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
@@ -38,7 +39,6 @@ from roles.backup.copying import BackupWriter
 from roles.backup.destinations import DestinationAccess
 from roles.backup.schedule_state import ScheduleState
 from roles.backup.source import MetadataSource
-from roles.node.process import CLOCK_AND_IDS, now_ms
 
 OWNER_NOTE: Final = "backup/owner"
 """Of a restored server, whose database has a new id: the id that owns the destination of the original."""

@@ -15,12 +15,13 @@ from app.core.backup.manifests import DatabaseSummary
 from app.core.cluster import ClusterState
 from app.core.errors import Conflict, Corrupt, Missing, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.operations.clock import now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.services.backup.jobs import Job
 from roles.node.data_dir import DataDir
-from roles.node.process import WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 
 class MetadataCopy(NamedTuple):

@@ -11,31 +11,28 @@ import re
 import secrets
 import string
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 
 from app.adapters.cluster.local import StateFileFollower
-from app.adapters.kms.local import Sealer, key_id_of
-from app.adapters.standby.files import SECRETS
+from app.adapters.kms.local import Sealer
 from app.config.secret_files import read_secret_file, remove_group_access
 from app.config.settings import Settings
-from app.core.cluster import ClusterState
-from app.core.errors import Corrupt, StoreError, Unavailable
-from app.core.limits import MASTER_KEYS_LOOK_SECONDS, MASTER_KEYS_MAX
+from app.core.cluster import Account, ClusterState
+from app.core.errors import Corrupt, StoreError
+from app.core.limits import MASTER_KEYS_MAX
 from app.ports.cluster import Cluster
-from app.services.auth.viewers import ViewerSeal
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.kms import unopenable_reason
-from roles.node import server_places
 from roles.node.data_dir import CannotStart, DataDir, InvalidSetting, write_durably
-from roles.node.process import WorkerProcess, now_ms
 
 ROOT_FILE = "root.sealed"
 """Generated credentials, until they are in the control state."""
 SHOWN_FILE = "root-credentials"
 """Generated credentials to read, until the operator deletes the file."""
+HISTORY_FILE = "root.history"
+"""File in the directory of secrets, with digests of the credentials that starts of this node installed."""
 _ROOT_SEAL = "root credentials"
 
 
@@ -162,12 +159,12 @@ def master_keys(settings: Settings, directory: DataDir, *, create: bool) -> tupl
     """The master keys, 32 bytes each: the first encrypts, all decrypt. `create`: generate one if there is none. Raises
     CannotStart."""
     if settings.iam_master_key:
-        return _unique((settings.iam_master_key, *settings.iam_master_keys_decrypt_only))
+        return unique_keys((settings.iam_master_key, *settings.iam_master_keys_decrypt_only))
     path = master_key_path(settings, directory)
     if path != settings.iam_master_key_file:
         remove_group_access(path)
     try:
-        return _unique((*_read_master_keys(path), *settings.iam_master_keys_decrypt_only))
+        return unique_keys((*read_master_keys(path), *settings.iam_master_keys_decrypt_only))
     except FileNotFoundError:
         if path == settings.iam_master_key_file:
             raise InvalidSetting(f"iam_master_key_file: {path} does not exist") from None
@@ -180,7 +177,7 @@ def master_keys(settings: Settings, directory: DataDir, *, create: bool) -> tupl
         raise InvalidSetting(str(error)) from None
     key = os.urandom(32)
     write_durably(path, base64.b64encode(key) + b"\n")
-    return _unique((key, *settings.iam_master_keys_decrypt_only))
+    return unique_keys((key, *settings.iam_master_keys_decrypt_only))
 
 
 def node_master_keys(settings: Settings) -> tuple[bytes, ...]:
@@ -195,85 +192,13 @@ def master_key_path(settings: Settings, directory: DataDir) -> Path:
     return settings.iam_master_key_file or directory.secrets / MASTER_KEY_FILE
 
 
-def build_sealer(running: WorkerProcess, catch_up: Callable[[], object] = bool) -> Sealer:
-    """Encrypts and decrypts secrets in this process. Changes of the key file are applied while it runs.
-
-    `catch_up` reads the newest control state. Secrets are encrypted anew before an old key leaves the file, so a
-    process has to know them before it forgets the key."""
-    config = running.config
-    keys = Sealer(config.master_keys[0], os.urandom, config.master_keys[1:])
-    path = master_key_path(config.settings, DataDir(config.settings.data_dir))
-    if not config.settings.iam_master_key and path.exists():
-        copy = partial(running.offload.call, server_places.copied_files(config.settings, SECRETS))
-        follow = MasterKeyWatcher(path, keys, running, copy, catch_up)
-        running.run_every("master keys", MASTER_KEYS_LOOK_SECONDS, follow.step)
-    return keys
-
-
-def viewer_seal(sealer: Sealer) -> ViewerSeal:
-    """Writes and reads the addresses of people behind the console."""
-    box = sealer.box("viewer")
-    return ViewerSeal(box.seal, box.open, now_ms)
-
-
-class MasterKeyWatcher:
-    """Applies changes of the master key file. The keys stay as they are while the file cannot be used."""
-
-    def __init__(
-        self,
-        path: Path,
-        sealer: Sealer,
-        running: WorkerProcess,
-        copy: Callable[[], object] = bool,
-        catch_up: Callable[[], object] = bool,
-    ) -> None:
-        """`copy` is called before a new key is used, `catch_up` before an old one is forgotten."""
-        self._copy = copy
-        self._catch_up = catch_up
-        self._path = path
-        self._sealer = sealer
-        self._running = running
-        self._seen: tuple[int, int, int] | None = None
-
-    def step(self) -> None:
-        """Read the file if it changed. Raises Unavailable with the reason."""
-        try:
-            found = self._path.stat()
-            seen = (found.st_ino, found.st_mtime_ns, found.st_size)
-            if seen == self._seen:
-                return
-            keys = _unique(
-                (*_read_master_keys(self._path), *self._running.config.settings.iam_master_keys_decrypt_only)
-            )
-            self._require_keys_in_use(keys)
-            self._copy()
-            self._catch_up()
-            changed = self._sealer.set_master_keys(keys)
-        except (OSError, ValueError) as error:
-            raise Unavailable(f"the master keys were not changed: {error}") from None
-        self._seen = seen
-        if changed:
-            self._running.log.write("info", "master keys changed", reason=", ".join(self._sealer.key_ids))
-
-    def _require_keys_in_use(self, keys: Sequence[bytes]) -> None:
-        """On one machine, raises ValueError if the file has lost a key that is still needed: a flipped bit gives
-        another valid key."""
-        settings = self._running.config.settings
-        if settings.cluster_secret or set(self._sealer.key_ids) <= set(map(key_id_of, keys)):
-            return
-        state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
-        reason = undecryptable(state, keys)
-        if reason and not unopenable_reason(state, self._sealer.unseal, self._sealer.open_material):
-            raise ValueError(f"with the keys in {self._path}, {reason}")
-
-
 def undecryptable(state: ClusterState, keys: Sequence[bytes]) -> str:
     """The first secret of a control state that these master keys cannot decrypt, as text; "" for none."""
     sealer = Sealer(keys[0], os.urandom, keys[1:])
     return unopenable_reason(state, sealer.unseal, sealer.open_material)
 
 
-def _read_master_keys(path: Path) -> tuple[bytes, ...]:
+def read_master_keys(path: Path) -> tuple[bytes, ...]:
     """The keys of a file. Raises FileNotFoundError and ValueError; the message never quotes a key."""
     return parse_master_keys(read_secret_file(path, private=True), path)
 
@@ -290,8 +215,14 @@ def parse_master_keys(text: str, path: Path) -> tuple[bytes, ...]:
     return keys
 
 
-def _unique(keys: Sequence[bytes]) -> tuple[bytes, ...]:
+def unique_keys(keys: Sequence[bytes]) -> tuple[bytes, ...]:
+    """Remove repeated keys. Raises InvalidSetting if more than MASTER_KEYS_MAX remain."""
     unique = tuple(dict.fromkeys(keys))
     if len(unique) > MASTER_KEYS_MAX:
         raise InvalidSetting(f"{len(unique)} master keys are configured; the maximum is {MASTER_KEYS_MAX}")
     return unique
+
+
+def root_account(state: ClusterState) -> Account | None:
+    """The root account."""
+    return next((account for account in state.accounts.values() if account.root), None)

@@ -22,6 +22,7 @@ from app.core.cluster.state import FORMATS
 from app.core.errors import Unavailable
 from app.core.limits import CONTROL_TRY_SECONDS_MAX
 from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT
+from app.operations.clock import CLOCK_AND_IDS, new_id
 from app.ports.cluster import Cluster
 from app.proto import control
 from app.proto import control_pb2 as pb
@@ -31,7 +32,6 @@ from roles.control import control_plane, credentials
 from roles.control.root_keys import RootKeys
 from roles.node.data_dir import CannotStart, DataDir, InvalidSetting, write_durably
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS, new_id
 
 _LOOK_SECONDS: Final = 0.02
 _JOINING: Final = "joining"

@@ -20,11 +20,9 @@ from app.core.limits import ROOT_CREDENTIALS_REMEMBERED
 from app.ports.cluster import Cluster
 from app.services.context import ClockAndIds
 from roles.control import credentials
-from roles.control.credentials import RootCredentials
+from roles.control.credentials import HISTORY_FILE, RootCredentials, root_account
 from roles.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
 
-HISTORY_FILE: Final = "root.history"
-"""File in the directory of secrets, with digests of the credentials that starts of this node installed."""
 _LEFT_ALONE: Final = (
     "root access key {} is not active: it was replaced, deactivated or deleted, and a restart does not reactivate it. "
     "To replace all root keys, start with a key pair that has never been used before"
@@ -198,11 +196,6 @@ class RootKeyHistory:
         # scrypt takes some 40 ms, so that a short secret cannot be guessed from its digest.
         text = f"{root.access_key}\n{root.secret_key}".encode()
         return hashlib.scrypt(text, salt=bytes.fromhex(self._pairs.salt), n=1 << 14, r=8, p=1).hex()
-
-
-def root_account(state: ClusterState) -> Account | None:
-    """The root account."""
-    return next((account for account in state.accounts.values() if account.root), None)
 
 
 def _made_on_request(account: Account, key: AccessKey) -> bool:

@@ -17,10 +17,10 @@ from app.adapters.standby.wal_index import read_index
 from app.config.settings import Settings
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Lineage
+from app.operations.clock import now_ms
 from app.runtime.side_thread import call_within, require_writable
 from roles.node import data_dir
 from roles.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
-from roles.node.process import now_ms
 from roles.node.server_places import FOLDER, Survey, survey_places
 
 RECOVERY_PAGE: Final = "docs/recovery.md"

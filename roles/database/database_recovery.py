@@ -20,12 +20,12 @@ from app.config.settings import Settings
 from app.core.errors import Corrupt
 from app.core.limits import PLACE_SECONDS_MAX
 from app.core.lineage import Lineage
+from app.operations.clock import now_ms
 from app.runtime.side_thread import call_within
 from migrations.run import migrate_sqlite
 from roles.database import database_run
 from roles.node import server_places
 from roles.node.data_dir import DataDir
-from roles.node.process import now_ms
 
 
 def accept_database(settings: Settings, reason: str, say: Callable[[str], object]) -> None:

@@ -28,6 +28,7 @@ from app.core.errors import StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX
 from app.core.lineage import Lineage, Witness
+from app.operations.clock import now_ms
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import call_all, call_within
 from app.services.backup.isolation import ISOLATION_NOTE
@@ -36,7 +37,6 @@ from roles.database import state_files
 from roles.database.database_choice import RECOVERY_PAGE, Start
 from roles.node import server_places
 from roles.node.data_dir import DataDir, tolerating_full_disk
-from roles.node.process import now_ms
 from roles.storage.known_devices import KnownDevices
 
 Say = Callable[[str], object]

@@ -24,12 +24,12 @@ from app.adapters.standby.witness import WITNESS_FILE
 from app.config.settings import Settings
 from app.core.errors import Corrupt, StoreError
 from app.core.limits import SCRUB_PAGES_PER_SECOND
+from app.operations.clock import now_ms
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import SideCall, SideThread
 from roles.database import database_run, state_files
 from roles.database.state_files import MASTER_KEY
 from roles.node.data_dir import DataDir
-from roles.node.process import now_ms
 from roles.storage.database_status import ScrubReport, write_report
 
 _STEP_SECONDS: Final = 1.0

@@ -12,16 +12,12 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqlStore
 from app.adapters.storage import segments
 from app.config.settings import Settings
-from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.cluster.database import ACCEPT_COMMAND, DatabaseMark, wrong_database_reason
 from app.core.errors import Missing, WrongDatabase
-from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
-from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from migrations.run import is_initialized_mysql
 from roles.node.data_dir import DataDir
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess
 from roles.storage import stores
 
 _MARK_FILE: Final = "database.json"
@@ -72,21 +68,6 @@ def refusal_reason(settings: Settings) -> str:
     store, database = open_verified(settings, lambda: state)
     with closing(store):
         return wrong_database_reason(database.find(), expected)
-
-
-def start_binding(running: WorkerProcess, database: ClusterDatabase, cluster: Cluster) -> DatabaseBinding:
-    """For the agent process: bind the database, and keep recording its position."""
-    remembered = RememberedMark(running.config.settings)
-    hooks = BindingHooks(
-        lambda mark: running.offload.call(remembered.write, mark),
-        lambda level, event, reason: running.log.write(level, event, reason=reason),
-        time.monotonic,
-    )
-    binding = DatabaseBinding(database, cluster, CLOCK_AND_IDS, hooks)
-    running.run_every("database", limits.POSITION_REMEMBER_SECONDS, binding.check).run_now()
-    running.run_every("database position", limits.POSITION_REMEMBER_SECONDS, binding.record)
-    running.at_end(binding.remember_last)
-    return binding
 
 
 def refuse_empty_database(settings: Settings, override: str) -> None:

@@ -31,12 +31,12 @@ from app.core.errors import Corrupt, Unavailable
 from app.core.limits import COPY_SECONDS_MAX, PLACE_SECONDS_MAX, STANDBYS_MAX
 from app.core.lineage import Lineage
 from app.core.placement.cluster_map import DRAINING, OUT
+from app.operations.clock import now_ms
 from app.runtime.side_thread import call_within, require_writable
 from roles.database import state_files
 from roles.database.database_run import new_id
 from roles.node import server_places
 from roles.node.data_dir import DataDir
-from roles.node.process import now_ms
 from roles.storage import known_devices
 from roles.storage.known_devices import KnownDevices
 

@@ -18,10 +18,10 @@ from app.config.settings import Settings
 from app.core.cluster import ClusterState
 from app.core.errors import StoreError
 from app.core.lineage import Witness
+from app.operations.clock import now_ms
 from roles.control import credentials
-from roles.control.root_keys import HISTORY_FILE
+from roles.control.credentials import HISTORY_FILE
 from roles.node.data_dir import MARKER, DataDir, InvalidSetting, is_marker, write_durably
-from roles.node.process import now_ms
 from roles.storage import known_devices
 
 MASTER_KEY: Final = f"{SECRETS}/{credentials.MASTER_KEY_FILE}"

@@ -18,6 +18,7 @@ from app.core.model import Bucket
 from app.core.s3.access_log import AccessLogEntry
 from app.core.s3.headers import STANDARD
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ReadTracker
@@ -46,7 +47,7 @@ from app.services.storage.storage_classes import ProfileSelector, TransitionClas
 from roles.jobs.extensions import minio_extensions
 from roles.jobs.notification_targets import event_targets
 from roles.jobs.transfers import BackgroundDeps, build_transfers
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
     from app.api.admin.endpoints import Endpoint

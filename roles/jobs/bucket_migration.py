@@ -9,6 +9,7 @@ import gevent
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.migrations import migration_endpoints
 from app.core.s3.migration import Obstacle
+from app.operations.clock import CLOCK_AND_IDS
 from app.runtime.telemetry.metrics import Labels, Readings
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.principals import PrincipalTranslator
@@ -20,7 +21,7 @@ from app.services.s3.buckets import BucketDefaults
 from roles.jobs.extensions import minio_extensions
 from roles.jobs.read_through import CopierDeps, build_copier
 from roles.jobs.transfers import BackgroundDeps
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+from roles.node.process import WorkerProcess
 
 _TURN_SECONDS: Final = 2.0
 

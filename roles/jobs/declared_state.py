@@ -26,6 +26,7 @@ from app.api.s3.request import Handler
 from app.config.settings import Settings
 from app.core.errors import Missing
 from app.core.limits import BUCKETS_PAGE
+from app.operations.clock import CLOCK_AND_IDS
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
@@ -44,7 +45,6 @@ from app.services.snapshots.schedules import Schedules
 from app.services.storage.storage_classes import ProfileSelector
 from roles.control import credentials
 from roles.jobs import background
-from roles.node.process import CLOCK_AND_IDS
 from roles.storage.declared_buckets import bucket_defaults
 
 

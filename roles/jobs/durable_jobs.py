@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.jobs import job_endpoints
+from app.operations.clock import now_ms
 from app.runtime.telemetry.metrics import Readings
 from app.services.jobs.queue import JobQueue, expire_jobs
 from app.services.jobs.records import JobCounts
 from roles.jobs.transfers import BackgroundDeps, Transfers
-from roles.node.process import WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
     from app.services.snapshots.admin import Snapshots

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import gevent
 
+from app.operations.clock import CLOCK_AND_IDS
 from app.runtime.telemetry import metrics
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
@@ -23,7 +24,7 @@ from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
 from app.services.snapshots.admin import Snapshots
 from roles.jobs.read_through import CopierDeps, reading_through
 from roles.jobs.transfers import BackgroundDeps, Transfers
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+from roles.node.process import WorkerProcess
 from roles.storage.declared_buckets import bucket_defaults
 
 

@@ -6,6 +6,7 @@ from typing import NamedTuple, cast
 
 from app.core import limits
 from app.core.s3.headers import STANDARD
+from app.operations.clock import CLOCK_AND_IDS
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
@@ -22,7 +23,7 @@ from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ObjectReader
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+from roles.node.process import WorkerProcess
 
 
 class CopierDeps(NamedTuple):

@@ -14,6 +14,7 @@ from app.core import limits
 from app.core.cluster.remotes import Remote
 from app.core.cluster.sessions import CONSOLE, ROOT, Party
 from app.core.errors import Unavailable
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.remotes import Remotes, RemoteStore
 from app.services.iam.sts import SessionGrant, SessionIssuer
@@ -24,7 +25,7 @@ from roles.admin.nodes import nodes_of_server
 from roles.control import credentials
 from roles.jobs.remotes import CLOCKS, remote_clients
 from roles.jobs.transfers import BackgroundDeps, Transfers
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 _OWN: Final = "this server"
 

@@ -17,6 +17,7 @@ from app.api.admin.snapshots import (
 )
 from app.core.errors import Corrupt
 from app.core.snapshot_model import Snapshot
+from app.operations.clock import now_ms
 from app.runtime.telemetry.metrics import Readings
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
@@ -30,7 +31,7 @@ from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
 from roles.jobs import background
 from roles.jobs.background import BackgroundWork
 from roles.jobs.transfers import BackgroundDeps
-from roles.node.process import WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 _SECONDS: Final = 20.0  # well below the shortest interval of a schedule
 

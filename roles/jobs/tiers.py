@@ -9,6 +9,7 @@ import gevent
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.tiers import tier_endpoints
 from app.core.s3.lifecycle import LifecycleClock
+from app.operations.clock import CLOCK_AND_IDS
 from app.services import events
 from app.services.background.lifecycle import StorageClassTransitions
 from app.services.tiering.admin import TierSettings
@@ -17,7 +18,7 @@ from app.services.tiering.worker import TierSettings as WorkerSettings
 from app.services.tiering.worker import TierStores, TierWorker
 from roles.control import credentials
 from roles.jobs.transfers import BackgroundDeps, Transfers
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess
+from roles.node.process import WorkerProcess
 
 _SECONDS: Final = 1.0
 _COUNT_SECONDS: Final = 15.0

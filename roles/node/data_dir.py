@@ -11,12 +11,10 @@ import shutil
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
-from app.core.errors import Unavailable
 from app.runtime.durable_files import sync_directory
-from roles.node.inherited_config import InheritedConfig
 
 MARKER = "zapfs.json"
 LOCK = "lock"
@@ -184,19 +182,6 @@ def _why_replaced(what: str, path: Path, own: tuple[int, int]) -> str:
         return ""
     same = (found.st_dev, found.st_ino) == own
     return "" if same else f"{what} was replaced while the server was running: {LOST_ADVICE}"
-
-
-def change_working_directory(config: InheritedConfig) -> InheritedConfig:
-    """Make the data directory this process's working directory, and `data_dir` relative to it: files stay in the
-    directory that was locked even if another one takes its path. Raises Unavailable when it is gone already."""
-    try:
-        os.chdir(config.settings.data_dir)
-    except OSError as error:
-        raise Unavailable(f"data directory {config.settings.data_dir}: {error.strerror}") from error
-    reason = why_lost(Path(), config.lock) if config.lock >= 0 else ""
-    if reason:
-        raise Unavailable(reason)
-    return replace(config, settings=replace(config.settings, data_dir=Path()))
 
 
 @contextmanager

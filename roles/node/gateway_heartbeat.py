@@ -11,8 +11,9 @@ from app.core.backup.database_backups import BackupRecord
 from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.savings import Savings
+from app.operations.clock import now_ms
 from roles.node.gateway_urls import OwnUrls
-from roles.node.process import WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 
 class GatewayHeartbeat:

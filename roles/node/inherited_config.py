@@ -8,13 +8,15 @@ import base64
 import json
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Final
 
 from app.config.settings import Settings
 from app.core.errors import Unavailable
 from app.runtime.durable_files import write_whole
 from app.runtime.memory_file import create_memory_file
+from roles.node.data_dir import why_lost
 
 DESCRIPTOR_VARIABLE = "_ZAPFS_HANDOVER"
 SERVER_S3 = "data"
@@ -124,3 +126,16 @@ def read() -> InheritedConfig:
         admin_port=plain["admin_port"],
         lock=plain["lock"],
     )
+
+
+def change_working_directory(config: InheritedConfig) -> InheritedConfig:
+    """Make the data directory this process's working directory, and `data_dir` relative to it: files stay in the
+    directory that was locked even if another one takes its path. Raises Unavailable when it is gone already."""
+    try:
+        os.chdir(config.settings.data_dir)
+    except OSError as error:
+        raise Unavailable(f"data directory {config.settings.data_dir}: {error.strerror}") from error
+    reason = why_lost(Path(), config.lock) if config.lock >= 0 else ""
+    if reason:
+        raise Unavailable(reason)
+    return replace(config, settings=replace(config.settings, data_dir=Path()))

@@ -14,30 +14,15 @@ import gevent
 from app.api.wsgi import TrustedProxies
 from app.core import limits
 from app.core.errors import Full, S3Error, StoreError, Unavailable
-from app.core.model import make_id
+from app.operations.clock import now_ms
 from app.runtime.tasks import PeriodicTask, ThreadPool
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.log import FailureFields, Log
 from app.runtime.telemetry.work import TaskRecord
 from app.services.auth.viewers import ViewerSeal
-from app.services.context import ClockAndIds
 from roles.node import server_address, tls
 from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
-
-
-def now_ms() -> int:
-    """Milliseconds since the epoch, UTC."""
-    return time.time_ns() // 1_000_000
-
-
-def new_id() -> bytes:
-    """16 bytes, time-ordered, unique."""
-    return make_id(time.time_ns() // 1_000_000, os.urandom(10))
-
-
-CLOCK_AND_IDS: Final = ClockAndIds(now_ms, new_id)
-
 
 _HAS_MORE: Final = object()  # returned by the step of a task that has more to do
 

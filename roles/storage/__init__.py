@@ -1,1 +1,1 @@
-"""Opens the stores, and prepares and monitors the disks of a node."""
+"""Connects the stores and devices of a node to its processes."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from app.config.settings import Settings
 from app.core.errors import Missing, S3Error, StoreError
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.services.auth.acls import AclResolver
@@ -13,7 +14,7 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.s3.buckets import BucketDefaults, Buckets, NewBucket
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 _RETRY_SECONDS: Final = 1.0
 

@@ -4,21 +4,17 @@ The devices of a file host are prepared once before its processes start, then op
 metadata store, which a file host does not need.
 """
 
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from app.adapters.storage import recovery
-from app.adapters.storage.device import IsolatedDevice
 from app.adapters.storage.repair_queue import FileRepairQueue
 from app.adapters.storage.segments import DeviceFiles
 from app.config.settings import Settings
-from app.core import limits
 from app.core.errors import Conflict, StoreError, Unavailable
 from roles.node.data_dir import DataDir
-from roles.node.process import WorkerProcess
-from roles.storage.known_devices import KnownDevices, follow_moved, relocated
+from roles.storage.known_devices import KnownDevices, relocated
 
 
 def disk_files(settings: Settings, path: str) -> DeviceFiles:
@@ -77,25 +73,6 @@ def _device_id(device: DeviceFiles) -> str:
     except (OSError, StoreError):
         return ""
     return "" if marker is None else marker.device_id
-
-
-def open_devices(running: WorkerProcess, cluster_id: str) -> dict[str, IsolatedDevice]:
-    """The prepared devices by id. Each is opened in the background as soon as possible, and checked regularly."""
-    settings = running.config.settings
-    known = KnownDevices(DataDir(settings.data_dir).root).read()
-    opened: dict[str, IsolatedDevice] = {}
-    for device in host_devices(settings):
-        found = None if str(device.root) in known else recovery.read_marker(device)
-        device_id = known.get(str(device.root), "" if found is None else found.device_id)
-        if not device_id:
-            running.log.write("error", f"device {device.root} was never prepared")
-            continue
-        guarded = IsolatedDevice(device_id, device, (cluster_id, settings.node_id), time.monotonic)
-        running.run_every(f"device {device_id}", limits.DEVICE_LOOK_SECONDS, guarded.check_health).run_now()
-        running.at_end(guarded.close)
-        opened[device_id] = guarded
-    running.run_every("moved devices", limits.DEVICE_LOOK_SECONDS, lambda: follow_moved(opened.values()))
-    return opened
 
 
 def repair_queue(settings: Settings) -> FileRepairQueue:

@@ -31,6 +31,7 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.local_disks import NODE_ID
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
 from app.runtime import disk_space
@@ -49,12 +50,13 @@ from app.services.placement.former_disk import FormerChunks, GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.node import server_places
 from roles.node.data_dir import DataDir
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 from roles.storage import local_devices, redundancy_file
 from roles.storage.database_status import metadata_copies
 from roles.storage.node_devices import NodeDevices
-from roles.storage.server_disks import ServerDisks, ServerStorage
+from roles.storage.server_disks import ServerDisks
 from roles.storage.server_notices import ServerNotices
+from roles.storage.server_storage import ServerStorage
 
 _WATCH_SECONDS = 1.0
 _REMOVAL_SECONDS = 5.0

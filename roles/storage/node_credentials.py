@@ -9,7 +9,7 @@ import gevent.ssl
 from app.adapters.storage.file_host_client import ClientTls, NodeIdentity
 from app.config.settings import Settings
 from app.core import blob_protocol
-from roles.node.process import now_ms
+from app.operations.clock import now_ms
 
 
 def node_identity(settings: Settings, on_plaintext: Callable[[str], object]) -> NodeIdentity:

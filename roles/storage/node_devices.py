@@ -12,11 +12,12 @@ from app.adapters.storage.device import IsolatedDevice
 from app.core import limits
 from app.core.errors import StoreError
 from app.core.placement.cluster_map import DeviceReport, NodeReport, Placement
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
 from app.runtime.telemetry import metrics
 from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
-from roles.node.process import CLOCK_AND_IDS, WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 _TURN_SECONDS: Final = {"suspects": 0.5, "compare": 1.0, "repair": 1.0, "strays": 1.0, "scrub": 5.0}
 _UPKEEP_SECONDS: Final = 10.0

@@ -3,6 +3,7 @@
 from time import monotonic
 
 from app.core import limits
+from app.operations.clock import now_ms
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.telemetry.metrics import Readings
@@ -10,7 +11,7 @@ from app.services.background.savings import SavingsMeter
 from app.services.placement.compressed_disk import CompressedDisk
 from app.services.placement.former_disk import GrownChunkStore
 from app.services.placement.store import ClusterChunkStore
-from roles.node.process import WorkerProcess, now_ms
+from roles.node.process import WorkerProcess
 
 
 def start(running: WorkerProcess, store: MetadataStore, chunks: ChunkStore) -> SavingsMeter:

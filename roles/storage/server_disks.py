@@ -4,29 +4,26 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import gevent
 
 from app.adapters.storage import codecs, recovery
 from app.adapters.storage.codecs import Zstd
 from app.adapters.storage.device import IsolatedDevice
-from app.adapters.storage.only_device import OnlyDevice
 from app.adapters.storage.segments import DeviceFiles
 from app.config.settings import Settings
 from app.core import limits
 from app.core.errors import Conflict, StoreError, Unavailable
 from app.core.placement.cluster_map import IN, OUT, Placement
 from app.core.placement.local_disks import NODE_ID
-from app.ports.cluster import Cluster
-from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore, DeviceHealth, DeviceStore, PreparedDisk
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, DeviceStore, PreparedDisk
 from app.runtime.side_thread import call_within, require_writable
 from app.runtime.tasks import ThreadPool
 from app.services.placement.former_disk import GrownChunkStore
 from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 from roles.node.data_dir import DataDir
-from roles.node.process import WorkerProcess
 from roles.storage import disk_paths, local_devices, stores
 from roles.storage.known_devices import REMOVED, KnownDevices, follow_moved, relocated
 
@@ -196,31 +193,6 @@ class ServerDisks:
         for device_id in known.keys() - self.opened.keys():
             owner = self._cluster_id, NODE_ID
             self.opened[device_id] = IsolatedDevice(device_id, self._files(known[device_id]), owner, time.monotonic)
-
-
-class ServerStorage(NamedTuple):
-    """Where a server keeps chunks. `disks`: None if only in its data directory, which is then the device `only`."""
-
-    chunks: ChunkStore
-    disks: ServerDisks | None = None
-    only: OnlyDevice | None = None
-
-
-def open_storage(running: WorkerProcess, cluster: Cluster) -> ServerStorage:
-    """The chunk store of a worker process of `zapfs server`. Raises StoreError."""
-    settings = running.config.settings
-    if not uses_disks(settings):
-        own = OnlyDevice(stores.server_device(settings), running.offload)
-        running.at_end(own.close)
-        running.run_every("index", limits.DEVICE_LOOK_SECONDS, lambda: own.look(time.monotonic))
-        return ServerStorage(stores.with_compression(settings, own, running.offload), only=own)
-    disks = ServerDisks(settings, lambda: cluster.state().placement)
-    disks.open_all(cluster.state().cluster_id)
-    running.at_end(disks.close)
-    running.run_every("disks", limits.DEVICE_LOOK_SECONDS, disks.look)
-    chunks = open_chunks(settings, disks, lambda: cluster.state().placement, running.offload)
-    running.at_end(chunks.close)
-    return ServerStorage(chunks, disks)
 
 
 def open_chunks(

@@ -24,6 +24,7 @@ from app.core.backup.destination import Destination, parse_destination
 from app.core.errors import Corrupt, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
 from app.core.typed_text import decode_text
+from app.operations.clock import now_ms
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from migrations.run import MigrationError
@@ -34,7 +35,6 @@ from roles.database import gateway_database
 from roles.jobs.remotes import CLOCKS
 from roles.node import data_dir
 from roles.node.data_dir import CannotStart, DataDir
-from roles.node.process import now_ms
 from roles.storage import stores
 
 

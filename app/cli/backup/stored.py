@@ -22,6 +22,7 @@ from app.core.backup.destination import parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import Missing, StoreError
 from app.core.typed_text import decode_text
+from app.operations.clock import now_ms
 from app.ports.remotes import Remotes
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
@@ -30,7 +31,6 @@ from roles.backup import destinations, master_keys, restore, stored_checkpoints
 from roles.control import credentials
 from roles.jobs.remotes import remote_clients
 from roles.node.data_dir import CannotStart, DataDir
-from roles.node.process import now_ms
 
 _THREADS = 2
 

@@ -19,13 +19,13 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core.errors import StoreError
+from app.operations.clock import CLOCK_AND_IDS
 from app.runtime import service_manager
 from roles.control import control_plane, credentials, manager_bootstrap
 from roles.control.credentials import RootCredentials
 from roles.node import data_dir, inherited_config, server_address, tls
 from roles.node.data_dir import DataDir, InvalidSetting
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import CLOCK_AND_IDS
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,12 +33,12 @@ from app.runtime import service_manager
 from app.runtime.process import descendants
 from app.services.context import ClockAndIds
 from migrations.run import MigrationError
-from roles import copy_keeper
 from roles.control import control_plane, credentials
 from roles.control.credentials import RootCredentials
 from roles.database import database_run
 from roles.database.database_choice import Start, choose_database
 from roles.database.database_scrub import DatabaseScrub
+from roles.database.standby_upkeep import prepare_standbys
 from roles.jobs.notification_targets import check_targets
 from roles.node import data_dir, inherited_config, server_address, tls
 from roles.node.data_dir import CannotStart, DataDir
@@ -198,7 +198,7 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
         prepare_storage(settings, sources, print_error)
         if not settings.metadata_url:
             database_run.write_witnesses(directory.root)
-            copy_keeper.prepare_standbys(settings, print_error, create=not is_failover)
+            prepare_standbys(settings, print_error, create=not is_failover)
     except (StoreError, MigrationError) as error:
         if isinstance(error, Unavailable) and (hint := disk_checks.full_disk_hint(directory.root)):
             raise CannotStart(f"data directory {directory.root}: {error}{hint}") from error

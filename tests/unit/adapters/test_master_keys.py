@@ -12,7 +12,7 @@ from app.adapters.kms.local import Sealer, key_id_of, sealing_key_id
 from app.config.settings import Settings
 from app.core.errors import Corrupt
 from app.runtime.telemetry.log import Log
-from roles.control import credentials
+from roles.control.sealing import MasterKeyWatcher
 
 OLD, NEW = bytes([1]) * 32, bytes([2]) * 32
 
@@ -75,9 +75,7 @@ def test_a_changed_master_key_file_is_taken_over_and_said_once(tmp_path):
     path.chmod(0o600)
     read, write = os.pipe()
     log, sealer = Log("info", lambda: 1, write), Sealer(OLD, os.urandom)
-    following = credentials.MasterKeyWatcher(
-        path, sealer, SimpleNamespace(log=log, config=SimpleNamespace(settings=Settings()))
-    )
+    following = MasterKeyWatcher(path, sealer, SimpleNamespace(log=log, config=SimpleNamespace(settings=Settings())))
     following.step()
     path.write_bytes(base64.b64encode(NEW) + b"\n" + base64.b64encode(OLD))
     for _ in range(2):

@@ -19,13 +19,13 @@ from app.config.settings import Settings
 from app.core import limits
 from app.core.backup.destination import parse_destination
 from app.core.errors import Conflict, Missing, Unavailable
+from app.operations.clock import CLOCK_AND_IDS
 from app.services.backup.jobs import Jobs
 from migrations.run import migrate_sqlite
 from roles.admin.admin_api import Readiness
 from roles.backup.destinations import DestinationAccess
 from roles.backup.schedule_state import ScheduleState
 from roles.backup.server_backups import ServerBackups
-from roles.node.process import CLOCK_AND_IDS
 from roles.storage.server_notices import ServerNotices
 from tests.support.stopped_server import Machine
 

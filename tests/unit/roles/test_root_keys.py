@@ -9,10 +9,10 @@ import pytest
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY, Settings
 from app.core.cluster import AccessKey, AddKey, Holder, RemoveKey, SetKeyActive
+from app.operations.clock import CLOCK_AND_IDS
 from roles.control import credentials, root_keys
-from roles.control.credentials import RootCredentials
+from roles.control.credentials import HISTORY_FILE, RootCredentials, root_account
 from roles.node.data_dir import DataDir
-from roles.node.process import CLOCK_AND_IDS
 from tests.support.control_plane import NOW_MS, OTHER, ROOT, SEALER, backed_up, begin
 
 DEVELOPMENT = RootCredentials(DEV_ACCESS_KEY, DEV_SECRET_KEY)
@@ -22,7 +22,7 @@ HOUR_MS = 3_600_000
 
 def keys_of(root: Path) -> dict[str, bool]:
     """Root's access keys, and whether each is active."""
-    account = root_keys.root_account(StateFileFollower(DataDir(root).cluster).state())
+    account = root_account(StateFileFollower(DataDir(root).cluster).state())
     assert account is not None
     return {key.access_key: key.active for key in account.keys}
 
@@ -125,7 +125,7 @@ def test_generated_credentials_survive_a_start_that_was_cut_short_and_are_kept_n
 
 def forget(root: Path) -> None:
     """Make it a data directory of a release that did not note what it was given."""
-    (DataDir(root).secrets / root_keys.HISTORY_FILE).unlink()
+    (DataDir(root).secrets / HISTORY_FILE).unlink()
 
 
 def test_in_a_directory_of_an_earlier_release_a_key_made_for_root_says_that_the_settings_are_old(tmp_path):

@@ -20,9 +20,9 @@ from app.adapters.standby.wal_frames import page_offset
 from app.core.cluster import Limits, Scope, SetLimits
 from app.core.errors import Corrupt, OutcomeUnknown, Unavailable
 from app.runtime.tasks import Throttle
-from roles.copy_keeper import StandbyPlacement, StandbyUpkeep
 from roles.database import standbys
 from roles.database.database_scrub import DatabaseScrub
+from roles.database.standby_upkeep import StandbyPlacement, StandbyUpkeep
 from roles.node import server_places
 from roles.storage.database_status import metadata_copies
 from tests.support.stopped_server import Machine, contents, flip, flip_text

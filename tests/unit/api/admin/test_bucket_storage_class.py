@@ -13,8 +13,8 @@ from app.api.admin import buckets
 from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.probes import Probes
 from app.core.cluster import AccessKey, Account, PutRoot
+from app.operations.clock import CLOCK_AND_IDS
 from app.services.auth.authentication import CredentialStore
-from roles.node.process import CLOCK_AND_IDS
 from tests.support.memory_cluster import placed
 from tests.support.profiles import COLD, Cluster
 from tests.support.wire.signer import Credentials, Signer

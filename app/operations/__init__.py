@@ -1,0 +1,1 @@
+"""Procedures that need both services and adapters: preparing disks, failover, backup and restore."""

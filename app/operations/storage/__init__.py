@@ -1,0 +1,1 @@
+"""Opens the stores, and prepares the disks of a node."""

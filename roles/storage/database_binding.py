@@ -1,0 +1,26 @@
+"""Starts the verification of a MySQL or MariaDB database in an agent process."""
+
+import time
+
+from app.core import limits
+from app.operations.clock import CLOCK_AND_IDS
+from app.ports.cluster import Cluster
+from app.ports.cluster_database import ClusterDatabase
+from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
+from roles.database.gateway_database import RememberedMark
+from roles.node.process import WorkerProcess
+
+
+def start_binding(running: WorkerProcess, database: ClusterDatabase, cluster: Cluster) -> DatabaseBinding:
+    """For the agent process: bind the database, and keep recording its position."""
+    remembered = RememberedMark(running.config.settings)
+    hooks = BindingHooks(
+        lambda mark: running.offload.call(remembered.write, mark),
+        lambda level, event, reason: running.log.write(level, event, reason=reason),
+        time.monotonic,
+    )
+    binding = DatabaseBinding(database, cluster, CLOCK_AND_IDS, hooks)
+    running.run_every("database", limits.POSITION_REMEMBER_SECONDS, binding.check).run_now()
+    running.run_every("database position", limits.POSITION_REMEMBER_SECONDS, binding.record)
+    running.at_end(binding.remember_last)
+    return binding

@@ -1,0 +1,37 @@
+"""Opens the chunk store in a process of `zapfs server`, and monitors its disks."""
+
+import time
+from typing import NamedTuple
+
+from app.adapters.storage.only_device import OnlyDevice
+from app.core import limits
+from app.ports.cluster import Cluster
+from app.ports.storage import ChunkStore
+from roles.node.process import WorkerProcess
+from roles.storage import stores
+from roles.storage.server_disks import ServerDisks, open_chunks, uses_disks
+
+
+class ServerStorage(NamedTuple):
+    """Where a server keeps chunks. `disks`: None if only in its data directory, which is then the device `only`."""
+
+    chunks: ChunkStore
+    disks: ServerDisks | None = None
+    only: OnlyDevice | None = None
+
+
+def open_storage(running: WorkerProcess, cluster: Cluster) -> ServerStorage:
+    """The chunk store of a worker process of `zapfs server`. Raises StoreError."""
+    settings = running.config.settings
+    if not uses_disks(settings):
+        own = OnlyDevice(stores.server_device(settings), running.offload)
+        running.at_end(own.close)
+        running.run_every("index", limits.DEVICE_LOOK_SECONDS, lambda: own.look(time.monotonic))
+        return ServerStorage(stores.with_compression(settings, own, running.offload), only=own)
+    disks = ServerDisks(settings, lambda: cluster.state().placement)
+    disks.open_all(cluster.state().cluster_id)
+    running.at_end(disks.close)
+    running.run_every("disks", limits.DEVICE_LOOK_SECONDS, disks.look)
+    chunks = open_chunks(settings, disks, lambda: cluster.state().placement, running.offload)
+    running.at_end(chunks.close)
+    return ServerStorage(chunks, disks)
