@@ -20,14 +20,11 @@ from app.core.limits import (
     COPY_STUCK_SECONDS_MAX,
 )
 from app.operations.clock import now_ms
+from app.operations.database.standby_upkeep import StandbyPlacement, StandbyUpkeep
 from app.runtime import process
 from app.runtime.side_thread import SideCall, SideThread
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.log import Log
-from roles.database.standby_upkeep import (
-    StandbyPlacement,
-    StandbyUpkeep,
-)
 from roles.node import inherited_config
 from roles.node.inherited_config import InheritedConfig, change_working_directory
 

@@ -15,13 +15,13 @@ from app.core import limits
 from app.core.errors import Missing
 from app.core.placement.cluster_map import OUT, Placement
 from app.operations.clock import now_ms
+from app.operations.node.data_dir import DataDir
+from app.operations.storage import local_devices
 from app.runtime.buffers import BufferPool
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
-from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage import local_devices
 from roles.storage.host_devices import open_devices
 from roles.storage.node_credentials import signing_key, tls_context
 

@@ -15,12 +15,13 @@ from app.core.cluster.commands import RegisterNode
 from app.core.errors import StoreError, Unavailable
 from app.core.placement.cluster_map import NodeReport, Placement
 from app.operations.clock import new_id, now_ms
+from app.operations.storage import local_devices
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_metrics
 from roles.control.cluster_client import follow_managers
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage import cluster_stores, local_devices
+from roles.storage import cluster_stores
 from roles.storage.host_devices import open_devices
 from roles.storage.node_devices import NodeDevices, is_up
 

@@ -20,6 +20,8 @@ from app.config.values import Bind
 from app.core import limits
 from app.core.errors import Unavailable
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node import credentials
+from app.operations.remotes import remote_clients
 from app.ports.cluster import QuorumStatus
 from app.services.auth.principals import PrincipalTranslator
 from app.services.cluster.admin import ClusterChanges, ClusterStatus
@@ -31,11 +33,10 @@ from app.services.kms import KmsKeys
 from roles.admin import admin_api, console, live, node_metrics
 from roles.admin.console import ConsoleDeps
 from roles.admin.nodes import nodes_of_cluster
-from roles.control import cluster_client, credentials
+from roles.control import cluster_client
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer
-from roles.jobs.remotes import remote_clients
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import redundancy_file

@@ -22,6 +22,7 @@ from app.api.internal.control import ControlService, ControlServiceDeps, start_s
 from app.core.errors import StoreError
 from app.core.limits import LOG_FLUSH_SECONDS
 from app.operations.clock import new_id, now_ms
+from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.ports.cluster import ReplicatedLog
 from app.runtime import process
 from app.runtime.process import silence_grpc
@@ -29,7 +30,6 @@ from app.runtime.telemetry.log import Log
 from app.services.cluster.control_plane import CommandCodec, ControlPlane, HeartbeatRegistry, SilentNodeMonitor
 from roles.control import manager_bootstrap
 from roles.node import inherited_config
-from roles.node.data_dir import CannotStart, InvalidSetting
 from roles.node.inherited_config import InheritedConfig, change_working_directory
 
 COMMAND_CODEC: Final = CommandCodec(state_file.encode_command, state_file.decode_command, state_machine.decode_result)

@@ -4,8 +4,8 @@ It reads the control state that the agent process writes to disk, so it serves w
 """
 
 from app.core import limits
+from app.operations.database import gateway_database
 from roles import s3
-from roles.database import gateway_database
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores

@@ -21,6 +21,8 @@ from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.database import gateway_database
+from app.operations.node.data_dir import DataDir
 from app.ports.storage import ChunkStore
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.garbage_collection import (
@@ -37,11 +39,9 @@ from roles.control import cluster_client, control_plane, rate_limits
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
-from roles.database import gateway_database
 from roles.jobs import background, declared_endpoints, snapshots
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
-from roles.node.data_dir import DataDir
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
@@ -130,7 +130,7 @@ def _start_database_backups(
     settings, state = running.config.settings, deps.cluster.state
     if not (settings.metadata_url and settings.database_backup_to):
         return
-    from roles.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
+    from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
 
     remembered = gateway_database.RememberedMark(settings)
     own = DatabaseBackupDeps(

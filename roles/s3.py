@@ -21,6 +21,9 @@ from app.core import limits
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.operations import LISTEN
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.node import credentials
+from app.operations.node.data_dir import DataDir
+from app.operations.storage import stores
 from app.ports.cluster import Cluster
 from app.ports.identity import OidcTokenVerifier, UserDirectory
 from app.ports.metadata import MetadataStore
@@ -60,15 +63,14 @@ from app.services.storage.writer import ObjectWriter
 from app.services.tiering.restore import ObjectRestorer
 from roles.admin import key_use
 from roles.admin.auditing import AuditLog
-from roles.control import credentials, rate_limits
+from roles.control import rate_limits
 from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
 from roles.jobs import background
 from roles.jobs.read_through import CopierDeps, reading_through
-from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage import declared_buckets, stores
+from roles.storage import declared_buckets
 from roles.storage.server_storage import open_storage
 
 RemotesOf = Callable[[], Remotes]
@@ -223,7 +225,7 @@ def _profiles(cluster: CommandSocketClient, *, waits: bool = True) -> ProfileSel
 def _remotes(cluster: Cluster, sealer: Sealer) -> RemotesOf:
     @cache
     def remotes() -> Remotes:
-        from roles.jobs.remotes import remote_clients  # here, because of the memory of what it loads
+        from app.operations.remotes import remote_clients  # here, because of the memory of what it loads
 
         return remote_clients(cluster, sealer)
 
@@ -318,7 +320,7 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     cluster = follow_control_state(running)
     if config.settings.metadata_url:
-        from roles.database import gateway_database  # most servers do not need it
+        from app.operations.database import gateway_database  # most servers do not need it
 
         store, _ = gateway_database.open_verified(config.settings, cluster.state)
     else:

@@ -20,7 +20,13 @@ from app.api.admin.probes import Probes
 from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster.key_deletion import key_deletion_warning
+from app.operations.backup.source import BackupProcess, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.database import gateway_database
+from app.operations.node import credentials
+from app.operations.node.data_dir import DataDir
+from app.operations.node.server_places import copied_files
+from app.operations.storage import last_check, stores
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import GarbageCollector
@@ -37,21 +43,16 @@ from roles.admin import admin_api, console, live, node_metrics
 from roles.admin.admin_api import Readiness
 from roles.admin.console import ConsoleDeps
 from roles.admin.nodes import nodes_of_server
-from roles.backup import schedules
-from roles.backup.source import MetadataSource
-from roles.control import control_plane, credentials
+from roles.control import control_plane
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.sealing import build_sealer
-from roles.database import gateway_database
-from roles.jobs import background, declared_endpoints, snapshots
+from roles.jobs import background, backup_schedules, declared_endpoints, snapshots
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node import state_files
-from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.node.server_places import copied_files
-from roles.storage import declared_buckets, last_check, manager_disks, savings, stores
+from roles.storage import declared_buckets, manager_disks, savings
 from roles.storage.database_binding import start_binding
 from roles.storage.server_notices import ServerNotices
 from roles.storage.server_storage import open_storage
@@ -74,7 +75,8 @@ def build(config: InheritedConfig) -> Application:
     remotes, own = remotes_and_own_store(running, cluster, sealer)
     deps = BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles)
     work = snapshots.start_beside(background.start(running, deps, partial(is_isolated, store)), running, deps, sealer)
-    copies = schedules.start(MetadataSource(running, store, cluster, sealer), storage, reads, remotes)
+    process = BackupProcess(settings, running.log, running.offload, config.master_keys)
+    copies = backup_schedules.start(running, MetadataSource(process, store, cluster, sealer), storage, reads, remotes)
 
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)

@@ -27,7 +27,7 @@ settings.load_profile("seeded")
 _SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console", "system")]
 """Every test in these belongs to `make test-system`, as do the tests that are marked `system`."""
 
-_ONE_BY_ONE = ("tests/chaos/", "tests/console/", "tests/unit/roles/")
+_ONE_BY_ONE = ("tests/chaos/", "tests/console/", "tests/unit/operations/", "tests/unit/roles/")
 """Slow tests that share nothing within a module, except those of tests/chaos/test_cluster.py."""
 
 

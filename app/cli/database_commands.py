@@ -19,14 +19,14 @@ from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.errors import StoreError
+from app.operations.database import database_choice, database_recovery, database_run, state_files
+from app.operations.database.database_check import Checked, check_server
+from app.operations.node import data_dir, server_places
+from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
+from app.operations.node.server_places import Survey, survey_places
 from app.runtime.durable_files import sync_directory
 from app.runtime.process import act_as_owner
 from migrations.run import MigrationError, load_migrations
-from roles.database import database_choice, database_recovery, database_run, state_files
-from roles.database.database_check import Checked, check_server
-from roles.node import data_dir, server_places
-from roles.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
-from roles.node.server_places import Survey, survey_places
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:

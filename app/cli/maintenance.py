@@ -19,6 +19,15 @@ from app.config.settings import Settings
 from app.core.cluster.state import DELETED
 from app.core.errors import StoreError
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.database import gateway_database
+from app.operations.database.database_check import check_database, check_server
+from app.operations.node import credentials, server_places
+from app.operations.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
+from app.operations.node.server_places import Survey
+from app.operations.remotes import remote_clients
+from app.operations.storage import last_check, server_disks, stores
+from app.operations.storage.disk_preparation import recover_storage
+from app.operations.storage.server_disks import ServerDisks, uses_disks
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.process import act_as_owner
@@ -26,17 +35,8 @@ from app.runtime.tasks import ThreadPool
 from app.services.fsck import CheckReport, ConsistencyCheck
 from app.services.tiering.check import TierCheck
 from migrations.run import MigrationError
-from roles.control import credentials
-from roles.database import gateway_database
-from roles.database.database_check import check_database, check_server
-from roles.jobs.remotes import remote_clients
-from roles.node import server_places
-from roles.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir, read_owner
-from roles.node.server_places import Survey
-from roles.storage import cluster_stores, last_check, server_disks, stores
-from roles.storage.disk_preparation import recover_storage
+from roles.storage import cluster_stores
 from roles.storage.node_credentials import node_identity
-from roles.storage.server_disks import ServerDisks, uses_disks
 
 _THREADS = 2
 

@@ -25,6 +25,7 @@ from app.core.errors import StoreError, Unavailable
 from app.core.limits import BACKUP_LOOK_SECONDS
 from app.core.model import iso_time_or_empty
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node.data_dir import DataDir
 from app.ports.cluster import BackupTarget, Cluster, ManagerRegistry
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
@@ -46,7 +47,6 @@ from roles.admin import key_use
 from roles.admin.auditing import AuditLog
 from roles.control import control_plane
 from roles.node import tls
-from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import WorkerProcess
 

@@ -12,6 +12,7 @@ from app.core.errors import Unavailable
 from app.core.limits import AUDIT_FLUSH_SECONDS, AUDIT_RETRY_SECONDS
 from app.core.typed_text import parse_secret
 from app.operations.clock import now_ms
+from app.operations.node.data_dir import DataDir
 from app.runtime.telemetry.audit import (
     FILE_SINK,
     WEBHOOK_SINK,
@@ -24,7 +25,6 @@ from app.runtime.telemetry.audit import (
 )
 from app.runtime.telemetry.traces import arn_of
 from app.services.events import EventTarget
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:

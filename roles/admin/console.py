@@ -22,12 +22,12 @@ from app.api.admin.endpoints import SYSTEM_SCOPE, Endpoint
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
 from app.config.values import Bind
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node import credentials
 from app.ports.cluster import Cluster
 from app.ports.nodes import ConsoleNodes
 from app.services.auth.authentication import CredentialStore, SessionTokenReader
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.iam.sts import SecurityTokenService, SessionIssuer
-from roles.control import credentials
 from roles.control.sealing import viewer_seal
 from roles.node import tls
 from roles.node.inherited_config import InheritedConfig

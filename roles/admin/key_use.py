@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 from app.operations.clock import now_ms
+from app.operations.node.data_dir import DataDir
 from app.runtime.telemetry.key_use import KeyUse, read_key_use
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
 _SECONDS = 1.0

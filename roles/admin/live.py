@@ -12,6 +12,7 @@ from app.api.admin.endpoints import Endpoint
 from app.api.admin.live import AuditSource, WorkSource
 from app.config.settings import Settings
 from app.core.limits import ACTIVITY_STEPS, CHANGES_FILE_BYTES, CHANGES_ROTATE_SECONDS, USAGE_SECONDS
+from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
@@ -19,7 +20,6 @@ from app.runtime.telemetry.activity import ActivityRecorder, open_activity_histo
 from app.runtime.telemetry.audit import AuditFile, AuditFilter, AuditPage, search_audit_file
 from app.services.background.usage_history import UsageHistory
 from app.services.limits import BucketSummaries
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
 Gauges = Callable[[], Mapping[str, Any]]

@@ -23,12 +23,12 @@ from app.core import limits
 from app.core.errors import Corrupt, Unavailable
 from app.core.placement.cluster_map import NodeHealth, Placement
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node import credentials
 from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_UP
 from app.runtime.local_http import connect_locally
 from app.services.auth.authentication import Authenticator, CredentialStore
 from app.services.cluster.availability import Availability, Drive, device_availability
-from roles.control import credentials
 from roles.node import tls
 from roles.node.inherited_config import GATEWAY, InheritedConfig
 from roles.node.process import WorkerProcess

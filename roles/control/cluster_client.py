@@ -6,8 +6,8 @@ from time import monotonic
 from app.adapters.cluster.client import ManagerAccess, RemoteCluster
 from app.adapters.cluster.local import StateFileMirror
 from app.config.settings import Settings
+from app.operations.node.data_dir import DataDir
 from roles.node import state_files
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
 

@@ -19,15 +19,15 @@ from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome,
 from app.core.cluster.transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
 from app.core.placement.local_disks import NODE_ID
+from app.operations.node.credentials import RootCredentials, command_submitter, generator
+from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
 from app.ports.cluster import Cluster
 from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.disks import found_layout
 from app.services.context import ClockAndIds, CommandSubmitter
 from app.services.iam.iam import DryRunCluster, InvalidSeed, Seeder, SeedResult
 from app.services.kms import KmsKeys, MasterKeyRotation, SealFunctions
-from roles.control.credentials import RootCredentials, command_submitter, generator
 from roles.control.root_keys import RootKeys
-from roles.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
 from roles.node.process import WorkerProcess
 
 

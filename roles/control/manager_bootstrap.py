@@ -23,14 +23,15 @@ from app.core.errors import Unavailable
 from app.core.limits import CONTROL_TRY_SECONDS_MAX
 from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT
 from app.operations.clock import CLOCK_AND_IDS, new_id
+from app.operations.node import credentials
+from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting, write_durably
 from app.ports.cluster import Cluster
 from app.proto import control
 from app.proto import control_pb2 as pb
 from app.services.cluster.control_plane import ControlPlane, ManagerMember
 from app.services.kms import KmsKeys
-from roles.control import control_plane, credentials
+from roles.control import control_plane
 from roles.control.root_keys import RootKeys
-from roles.node.data_dir import CannotStart, DataDir, InvalidSetting, write_durably
 from roles.node.inherited_config import InheritedConfig
 
 _LOOK_SECONDS: Final = 0.02

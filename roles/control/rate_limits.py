@@ -4,10 +4,10 @@ from time import monotonic
 
 from app.adapters.shared_counters import MappedCounters
 from app.core import limits
+from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.runtime.telemetry import metrics
 from app.services.limits import RateLimiter
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
 

@@ -17,11 +17,11 @@ from app.adapters.kms.local import Sealer
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY, Settings
 from app.core.cluster import AccessKey, Account, ClusterState, Command, Holder, PutRoot, RemoveKey
 from app.core.limits import ROOT_CREDENTIALS_REMEMBERED
+from app.operations.node import credentials
+from app.operations.node.credentials import HISTORY_FILE, RootCredentials, root_account
+from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
 from app.ports.cluster import Cluster
 from app.services.context import ClockAndIds
-from roles.control import credentials
-from roles.control.credentials import HISTORY_FILE, RootCredentials, root_account
-from roles.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
 
 _LEFT_ALONE: Final = (
     "root access key {} is not active: it was replaced, deactivated or deleted, and a restart does not reactivate it. "

@@ -11,11 +11,11 @@ from app.adapters.standby.files import SECRETS
 from app.core.errors import Unavailable
 from app.core.limits import MASTER_KEYS_LOOK_SECONDS
 from app.operations.clock import now_ms
+from app.operations.node import server_places
+from app.operations.node.credentials import master_key_path, read_master_keys, undecryptable, unique_keys
+from app.operations.node.data_dir import DataDir
 from app.services.auth.viewers import ViewerSeal
 from app.services.kms import unopenable_reason
-from roles.control.credentials import master_key_path, read_master_keys, undecryptable, unique_keys
-from roles.node import server_places
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
 

@@ -27,6 +27,7 @@ from app.config.settings import Settings
 from app.core.errors import Missing
 from app.core.limits import BUCKETS_PAGE
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.node import credentials
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
@@ -43,7 +44,6 @@ from app.services.s3.tags_and_locks import ObjectLocks
 from app.services.snapshots.gate import require_upgraded
 from app.services.snapshots.schedules import Schedules
 from app.services.storage.storage_classes import ProfileSelector
-from roles.control import credentials
 from roles.jobs import background
 from roles.storage.declared_buckets import bucket_defaults
 

@@ -8,8 +8,8 @@ from typing import Final
 from app.config.settings import Settings
 from app.core.s3.event_targets import AMQP, KAFKA, NATS, REDIS, broker_kind, parse_broker_url
 from app.core.typed_text import parse_secret
+from app.operations.node.data_dir import InvalidSetting
 from app.services.events import EventTarget
-from roles.node.data_dir import InvalidSetting
 
 _MODULES: Final[Mapping[str, str]] = {AMQP: "amqp", KAFKA: "confluent_kafka", NATS: "nats", REDIS: "redis"}
 """Kind of broker, which is also the name of an extra of the package -> the module that the extra brings."""

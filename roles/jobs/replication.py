@@ -15,6 +15,8 @@ from app.core.cluster.remotes import Remote
 from app.core.cluster.sessions import CONSOLE, ROOT, Party
 from app.core.errors import Unavailable
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node import credentials
+from app.operations.remotes import CLOCKS, remote_clients
 from app.ports.cluster import Cluster
 from app.ports.remotes import Remotes, RemoteStore
 from app.services.iam.sts import SessionGrant, SessionIssuer
@@ -22,8 +24,6 @@ from app.services.replication.admin import ReplicationStatus
 from app.services.replication.sender import ReplicaSender
 from app.services.replication.worker import ReplicationDeps, Replicator
 from roles.admin.nodes import nodes_of_server
-from roles.control import credentials
-from roles.jobs.remotes import CLOCKS, remote_clients
 from roles.jobs.transfers import BackgroundDeps, Transfers
 from roles.node.process import WorkerProcess
 

@@ -10,13 +10,13 @@ from app.api.admin.endpoints import Endpoint
 from app.api.admin.tiers import tier_endpoints
 from app.core.s3.lifecycle import LifecycleClock
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.node import credentials
 from app.services import events
 from app.services.background.lifecycle import StorageClassTransitions
 from app.services.tiering.admin import TierSettings
 from app.services.tiering.remote_objects import TierObjects
 from app.services.tiering.worker import TierSettings as WorkerSettings
 from app.services.tiering.worker import TierStores, TierWorker
-from roles.control import credentials
 from roles.jobs.transfers import BackgroundDeps, Transfers
 from roles.node.process import WorkerProcess
 

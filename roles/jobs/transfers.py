@@ -6,6 +6,7 @@ from typing import NamedTuple
 from app.adapters.shared_counters import FileReadTracker
 from app.core import limits
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes, RemoteStore
@@ -20,7 +21,6 @@ from app.services.storage.outgoing import OutgoingObjects
 from app.services.storage.reader import ObjectReader
 from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
 from app.services.storage.writer import ObjectWriter
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
 
 

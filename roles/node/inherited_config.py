@@ -14,9 +14,9 @@ from typing import Final
 
 from app.config.settings import Settings
 from app.core.errors import Unavailable
+from app.operations.node.data_dir import why_lost
 from app.runtime.durable_files import write_whole
 from app.runtime.memory_file import create_memory_file
-from roles.node.data_dir import why_lost
 
 DESCRIPTOR_VARIABLE = "_ZAPFS_HANDOVER"
 SERVER_S3 = "data"

@@ -15,13 +15,13 @@ from app.api.wsgi import TrustedProxies
 from app.core import limits
 from app.core.errors import Full, S3Error, StoreError, Unavailable
 from app.operations.clock import now_ms
+from app.operations.node.data_dir import DataDir
 from app.runtime.tasks import PeriodicTask, ThreadPool
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.log import FailureFields, Log
 from app.runtime.telemetry.work import TaskRecord
 from app.services.auth.viewers import ViewerSeal
 from roles.node import server_address, tls
-from roles.node.data_dir import DataDir
 from roles.node.inherited_config import InheritedConfig
 
 _HAS_MORE: Final = object()  # returned by the step of a task that has more to do

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from app.config.settings import Settings
 from app.core.limits import CERTIFICATE_WARNING_INTERVAL_SECONDS
+from app.operations.node.data_dir import InvalidSetting
 from roles.node import inherited_config
-from roles.node.data_dir import InvalidSetting
 
 if TYPE_CHECKING:
     from app.runtime.http1.certificates import CertificateChange, ServerCertificates

@@ -4,10 +4,10 @@ import time
 
 from app.core import limits
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.database.gateway_database import RememberedMark
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
-from roles.database.gateway_database import RememberedMark
 from roles.node.process import WorkerProcess
 
 

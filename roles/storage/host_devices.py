@@ -5,10 +5,10 @@ import time
 from app.adapters.storage import recovery
 from app.adapters.storage.device import IsolatedDevice
 from app.core import limits
-from roles.node.data_dir import DataDir
+from app.operations.node.data_dir import DataDir
+from app.operations.storage.known_devices import KnownDevices, follow_moved
+from app.operations.storage.local_devices import host_devices
 from roles.node.process import WorkerProcess
-from roles.storage.known_devices import KnownDevices, follow_moved
-from roles.storage.local_devices import host_devices
 
 
 def open_devices(running: WorkerProcess, cluster_id: str) -> dict[str, IsolatedDevice]:

@@ -32,6 +32,11 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.local_disks import NODE_ID
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node import server_places
+from app.operations.node.data_dir import DataDir
+from app.operations.storage import local_devices
+from app.operations.storage.database_status import metadata_copies
+from app.operations.storage.server_disks import ServerDisks
 from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
 from app.runtime import disk_space
@@ -48,13 +53,9 @@ from app.services.healing.census import ChunkCensus, FindAbsent, absent_blobs
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterDeps, ClusterView
 from app.services.placement.former_disk import FormerChunks, GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
-from roles.node import server_places
-from roles.node.data_dir import DataDir
 from roles.node.process import WorkerProcess
-from roles.storage import local_devices, redundancy_file
-from roles.storage.database_status import metadata_copies
+from roles.storage import redundancy_file
 from roles.storage.node_devices import NodeDevices
-from roles.storage.server_disks import ServerDisks
 from roles.storage.server_notices import ServerNotices
 from roles.storage.server_storage import ServerStorage
 

@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import Final
 
 from app.operations.clock import now_ms
+from app.operations.node.data_dir import tolerating_full_disk, write_durably
 from app.services.cluster.redundancy_history import RedundancyHistory, Spells
-from roles.node.data_dir import tolerating_full_disk, write_durably
 from roles.node.process import WorkerProcess
 
 _FILE: Final = "redundancy.json"

@@ -5,11 +5,11 @@ from typing import NamedTuple
 
 from app.adapters.storage.only_device import OnlyDevice
 from app.core import limits
+from app.operations.storage import stores
+from app.operations.storage.server_disks import ServerDisks, open_chunks, uses_disks
 from app.ports.cluster import Cluster
 from app.ports.storage import ChunkStore
 from roles.node.process import WorkerProcess
-from roles.storage import stores
-from roles.storage.server_disks import ServerDisks, open_chunks, uses_disks
 
 
 class ServerStorage(NamedTuple):

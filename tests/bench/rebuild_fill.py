@@ -25,9 +25,9 @@ from app.adapters.storage.store import BlobWrite, SegmentWriter
 from app.core.checksums import block_checksums
 from app.core.model import NULL_VERSION, ChunkEntry, Content, Version, make_id
 from app.core.placement.cluster_map import STANDARD, Placement, blob_id_for, chunk_id_for, fragment_id
+from app.operations.node.data_dir import DataDir
 from app.ports.metadata import Commit
 from app.ports.storage import BlobName
-from roles.node.data_dir import DataDir
 
 BUCKET = "rebuild"
 _OBJECT_CHUNKS_MAX = 1_000

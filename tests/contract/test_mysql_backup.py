@@ -25,10 +25,10 @@ from app.core.backup.database_backups import DatabaseManifest
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, Unavailable, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
+from app.operations.database import gateway_database
 from app.services.background.pauses import read_pause
 from migrations.run import load_migrations, migrate_mysql, mysql_tables, require_current
-from roles.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
-from roles.database import gateway_database
 from tests.support import sql_server
 from tests.support.metadata_values import BUCKET, bucket, inline
 from tests.support.metadata_values import snapshot as bucket_snapshot

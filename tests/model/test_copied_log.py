@@ -31,8 +31,8 @@ from app.adapters.standby.log_copy import LogCopy
 from app.adapters.standby.log_files import DATABASE, LogFiles
 from app.adapters.standby.page_sums import PageSums
 from app.adapters.standby.witness import read_evidence
-from roles.database import standbys
-from roles.database.standbys import Target
+from app.operations.database import standbys
+from app.operations.database.standbys import Target
 from tests.support.stopped_server import Machine
 
 CLIENTS = 3

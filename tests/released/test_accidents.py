@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from roles.node.data_dir import InvalidSetting
+from app.operations.node.data_dir import InvalidSetting
 from tests.support.stopped_server import Machine
 
 pytestmark = pytest.mark.system

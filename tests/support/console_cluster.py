@@ -29,6 +29,7 @@ from app.core.placement.cluster_map import (
     RedundancyCounts,
 )
 from app.core.placement.database_report import DatabaseReport
+from app.operations.node import credentials
 from app.ports.cluster import ManagerNode, QuorumStatus
 from app.ports.nodes import ConsoleNodes
 from app.services.auth.authentication import Credential, CredentialStore
@@ -37,7 +38,6 @@ from app.services.cluster.admin import ClusterChanges, ClusterStatus, DeviceSele
 from app.services.cluster.control_plane import ManagerMembership
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
-from roles.control import credentials
 
 ACCESS, SECRET = "AKROOTROOTROOTROOT", "a-secret-of-the-operator"
 TIB = 1 << 40

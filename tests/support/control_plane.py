@@ -11,10 +11,10 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
+from app.operations.node.credentials import RootCredentials
+from app.operations.node.data_dir import DataDir
 from app.services.context import ClockAndIds
 from roles.control import control_plane
-from roles.control.credentials import RootCredentials
-from roles.node.data_dir import DataDir
 
 ROOT = RootCredentials("AKROOTROOTROOTROOT", "a-secret-of-the-operator")
 OTHER = RootCredentials("AKOTHEROTHER", "another-secret")

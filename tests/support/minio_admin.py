@@ -19,6 +19,7 @@ from app.api.wsgi import BufferedBody, Request
 from app.core.auth import sigv4
 from app.core.cluster import AccessKey, Account
 from app.core.cluster.state import build_state
+from app.operations.node import credentials
 from app.services.auth.authentication import Authenticator, CredentialStore, SessionTokenReader
 from app.services.cluster.availability import Availability, Drive
 from app.services.context import NOBODY, RequestContext, RequestTrace
@@ -27,7 +28,6 @@ from app.services.iam.identity_import import Sealing
 from app.services.iam.sts import SecurityTokenService, SessionIssuer
 from app.services.limits import BucketSummaries, LimitSettings
 from app.services.s3.buckets import NewBucket
-from roles.control import credentials
 from tests.support.in_process_server import OTHER, OWNER, InProcessServer
 
 ROOT, TENANT = "root-key", "tenant-key"

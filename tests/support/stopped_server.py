@@ -14,9 +14,9 @@ from app.adapters.metadata.store import SqliteStore
 from app.adapters.standby.link import COMPLETE, read_link
 from app.cli.serve import server
 from app.config.settings import resolve_settings
-from roles.database import database_run
-from roles.node import server_places
-from roles.node.data_dir import DataDir
+from app.operations.database import database_run
+from app.operations.node import server_places
+from app.operations.node.data_dir import DataDir
 
 
 def flip(path: Path, offset: int) -> None:

@@ -19,10 +19,11 @@ from app.cli.serve.supervisor import GUNICORN
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
 from app.core.errors import StoreError
-from roles.node import data_dir, inherited_config
-from roles.node.data_dir import DataDir
+from app.operations.node import data_dir
+from app.operations.node.data_dir import DataDir
+from app.operations.storage import local_devices
+from roles.node import inherited_config
 from roles.node.inherited_config import InheritedConfig
-from roles.storage import local_devices
 from roles.storage.node_credentials import node_identity
 from tests.support.server import ROOT, ServerFailed, clean_environment, pids_of_group
 from tests.support.waiting import wait_until

@@ -17,8 +17,8 @@ from app.core.cluster import ClusterState
 from app.core.errors import Missing, StoreError
 from app.core.limits import MIB
 from app.core.placement.cluster_map import IN, OUT, Device, Layout, Placement
+from app.operations.node.data_dir import DataDir
 from app.runtime.tasks import ThreadPool
-from roles.node.data_dir import DataDir
 from tests.support.chunk_stores import name_of, payload_of
 from tests.system.blob_host import CLUSTER, BlobHost
 

@@ -39,8 +39,9 @@ from app.config.values import Bind
 from app.core.auth import sigv4
 from app.core.errors import StoreError
 from app.core.typed_text import parse_toml
-from roles.node import server_address, server_places, tls
-from roles.node.data_dir import CannotStart, DataDir
+from app.operations.node import server_places
+from app.operations.node.data_dir import CannotStart, DataDir
+from roles.node import server_address, tls
 from roles.node.server_address import ServerAddress
 
 # --- requests, signed (SigV4) or with a bearer token
@@ -436,7 +437,7 @@ def _given_root(settings: Settings) -> AdminCredentials | None:
 
 def _root_credentials(settings: Settings, local: ServerAddress) -> AdminCredentials:
     """The root credentials of the server that uses this data directory. Raises CannotStart."""
-    from roles.control import credentials  # what reads them takes longer to load than all the rest of a command
+    from app.operations.node import credentials  # what reads them takes longer to load than all the rest of a command
 
     if not settings.iam_master_key and not settings.iam_master_key_file:
         settings = replace(settings, iam_master_key_file=local.master_key_file)

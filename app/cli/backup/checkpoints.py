@@ -11,11 +11,16 @@ from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import format_size, format_table, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.errors import Missing
+from app.operations.backup import master_keys, stored_checkpoints
+from app.operations.backup.checkpoint_restore import (
+    RecoveryReport,
+    RecoveryRequest,
+    restore_checkpoint,
+    restore_control_state,
+)
+from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
-from roles.backup import master_keys, stored_checkpoints
-from roles.backup.checkpoint_restore import RecoveryReport, RecoveryRequest, restore_checkpoint, restore_control_state
-from roles.node.data_dir import CannotStart
 
 _THREADS = 2
 _COLUMNS = ("name", "created_ms", "objects", "bytes", "copies", "master_keys", "key_included")

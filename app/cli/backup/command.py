@@ -11,8 +11,8 @@ from app.cli.backup.reports import CLUSTER_REFUSAL
 from app.cli.output import print_error
 from app.config.settings import Settings
 from app.core.errors import CommandRefused, StoreError
-from roles.node import data_dir
-from roles.node.data_dir import CannotStart
+from app.operations.node import data_dir
+from app.operations.node.data_dir import CannotStart
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:

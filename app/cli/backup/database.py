@@ -24,18 +24,17 @@ from app.core.backup.destination import Destination, parse_destination
 from app.core.errors import Corrupt, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
 from app.core.typed_text import decode_text
+from app.operations.backup import database_backups, destinations
+from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
 from app.operations.clock import now_ms
+from app.operations.database import gateway_database
+from app.operations.node import credentials, data_dir
+from app.operations.node.data_dir import CannotStart, DataDir
+from app.operations.remotes import CLOCKS
+from app.operations.storage import stores
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from migrations.run import MigrationError
-from roles.backup import database_backups, destinations
-from roles.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
-from roles.control import credentials
-from roles.database import gateway_database
-from roles.jobs.remotes import CLOCKS
-from roles.node import data_dir
-from roles.node.data_dir import CannotStart, DataDir
-from roles.storage import stores
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:

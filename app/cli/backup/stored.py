@@ -22,15 +22,15 @@ from app.core.backup.destination import parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import Missing, StoreError
 from app.core.typed_text import decode_text
+from app.operations.backup import destinations, master_keys, restore, stored_checkpoints
 from app.operations.clock import now_ms
+from app.operations.node import credentials
+from app.operations.node.data_dir import CannotStart, DataDir
+from app.operations.remotes import remote_clients
 from app.ports.remotes import Remotes
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATED
-from roles.backup import destinations, master_keys, restore, stored_checkpoints
-from roles.control import credentials
-from roles.jobs.remotes import remote_clients
-from roles.node.data_dir import CannotStart, DataDir
 
 _THREADS = 2
 

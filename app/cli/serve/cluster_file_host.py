@@ -10,9 +10,9 @@ from app.cli.serve.cluster_node import NodeKind
 from app.config.settings import Settings
 from app.core.blob_protocol import TLS_OFF
 from app.core.errors import Missing
+from app.operations.node.data_dir import DataDir, InvalidSetting
+from app.operations.storage import local_devices
 from roles.node import inherited_config
-from roles.node.data_dir import DataDir, InvalidSetting
-from roles.storage import local_devices
 
 
 def run(settings: Settings) -> int:

@@ -3,11 +3,11 @@
 from app.cli.serve import cluster_node, prefork
 from app.cli.serve.cluster_node import NodeKind
 from app.config.settings import Settings
-from roles.control import credentials
+from app.operations.node import credentials
+from app.operations.node.data_dir import InvalidSetting
+from app.operations.storage import stores
 from roles.jobs.notification_targets import check_targets
 from roles.node import inherited_config
-from roles.node.data_dir import InvalidSetting
-from roles.storage import stores
 
 
 def run(settings: Settings) -> int:

@@ -20,11 +20,12 @@ from app.config.settings import Settings
 from app.config.values import Bind
 from app.core.errors import StoreError
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.node import credentials, data_dir
+from app.operations.node.credentials import RootCredentials
+from app.operations.node.data_dir import DataDir, InvalidSetting
 from app.runtime import service_manager
-from roles.control import control_plane, credentials, manager_bootstrap
-from roles.control.credentials import RootCredentials
-from roles.node import data_dir, inherited_config, server_address, tls
-from roles.node.data_dir import DataDir, InvalidSetting
+from roles.control import control_plane, manager_bootstrap
+from roles.node import inherited_config, server_address, tls
 from roles.node.inherited_config import InheritedConfig
 
 

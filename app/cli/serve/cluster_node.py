@@ -22,10 +22,11 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core.errors import StoreError
+from app.operations.node import data_dir
+from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.runtime import service_manager
 from migrations.run import MigrationError
-from roles.node import data_dir, inherited_config, server_address, tls
-from roles.node.data_dir import CannotStart, DataDir, InvalidSetting
+from roles.node import inherited_config, server_address, tls
 from roles.node.inherited_config import InheritedConfig
 
 

@@ -26,11 +26,11 @@ from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.database_members import Data, Phase, Report, Reports
 from app.core.errors import StoreError
+from app.operations.database.member_supervisor import MemberSupervisor
+from app.operations.node import data_dir
+from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import process, service_manager
 from app.runtime.telemetry.log import Log
-from roles.database_member import MemberSupervisor
-from roles.node import data_dir
-from roles.node.data_dir import CannotStart, InvalidSetting
 
 _POLL_SECONDS: Final = 1.0
 _CONTINUE_SECONDS_MAX: Final = 600.0

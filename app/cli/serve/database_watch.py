@@ -18,12 +18,12 @@ from app.cli.serve.supervisor import ServerFailed
 from app.config.settings import Settings
 from app.core.errors import StoreError
 from app.core.limits import DATABASE_DISK_LOOK_SECONDS, DATABASE_DISK_SECONDS_MAX
+from app.operations.database import database_run
+from app.operations.database.database_choice import Start
+from app.operations.database.database_scrub import DatabaseScrub
+from app.operations.node import data_dir
+from app.operations.node.data_dir import DataDir
 from app.runtime.side_thread import SideCall, SideThread, call_within
-from roles.database import database_run
-from roles.database.database_choice import Start
-from roles.database.database_scrub import DatabaseScrub
-from roles.node import data_dir
-from roles.node.data_dir import DataDir
 
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)  # a full disk responds to requests, and must be able to delete
 

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from app.config.values import Bind
+from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import service_manager
-from roles.node.data_dir import CannotStart, InvalidSetting
 
 Address = tuple[str, int]
 _FLAGS = {

@@ -29,9 +29,9 @@ from app.cli.output import print_error, print_line
 from app.cli.serve.local_database import database_command
 from app.config.settings import ROLES, SETTINGS, SettingsError, resolve_settings, variable_of
 from app.core.limits import MEMBER_PORTS
+from app.operations.node import credentials
+from app.operations.node.data_dir import CannotStart, DataDir, write_durably
 from app.runtime.process import die_with_parent
-from roles.control import credentials
-from roles.node.data_dir import CannotStart, DataDir, write_durably
 
 # --- the plan: directory, secrets, addresses, and a settings file for each node
 

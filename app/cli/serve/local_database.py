@@ -4,7 +4,7 @@ from pathlib import Path
 
 from app.adapters.galera import programs
 from app.core.errors import Unavailable
-from roles.node.data_dir import CannotStart, write_durably
+from app.operations.node.data_dir import CannotStart, write_durably
 
 
 def database_command(root: Path, port: int, password: str) -> list[str]:

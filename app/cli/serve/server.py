@@ -29,23 +29,24 @@ from app.config.values import Bind
 from app.core.errors import StoreError, Unavailable
 from app.core.limits import READY_SECONDS_MAX
 from app.core.model import make_id
+from app.operations.database import database_run
+from app.operations.database.database_choice import Start, choose_database
+from app.operations.database.database_scrub import DatabaseScrub
+from app.operations.database.standby_upkeep import prepare_standbys
+from app.operations.node import credentials, data_dir
+from app.operations.node.credentials import RootCredentials
+from app.operations.node.data_dir import CannotStart, DataDir
+from app.operations.node.server_places import Survey
+from app.operations.storage import stores
+from app.operations.storage.disk_preparation import abandon_disk_locks, prepare_storage
 from app.runtime import service_manager
 from app.runtime.process import descendants
 from app.services.context import ClockAndIds
 from migrations.run import MigrationError
-from roles.control import control_plane, credentials
-from roles.control.credentials import RootCredentials
-from roles.database import database_run
-from roles.database.database_choice import Start, choose_database
-from roles.database.database_scrub import DatabaseScrub
-from roles.database.standby_upkeep import prepare_standbys
+from roles.control import control_plane
 from roles.jobs.notification_targets import check_targets
-from roles.node import data_dir, inherited_config, server_address, tls
-from roles.node.data_dir import CannotStart, DataDir
+from roles.node import inherited_config, server_address, tls
 from roles.node.inherited_config import InheritedConfig
-from roles.node.server_places import Survey
-from roles.storage import stores
-from roles.storage.disk_preparation import abandon_disk_locks, prepare_storage
 
 _RESTARTS_MAX: Final = 5  # on another copy of the database; then the server ends
 _RESTARTS_SECONDS: Final = 300.0

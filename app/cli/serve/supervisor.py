@@ -24,11 +24,11 @@ from app.cli.serve.probes import Probe, first_failure
 from app.cli.serve.watchdog import Watchdog
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import READY_SECONDS_MAX
+from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import service_manager
 from app.runtime.process import adopt_orphans, descendants, give_terminal, lead_group, reap_orphans
 from migrations.run import MigrationError, MigrationPending
 from roles.node import inherited_config
-from roles.node.data_dir import CannotStart, InvalidSetting
 from roles.node.inherited_config import InheritedConfig
 
 _ROOT = Path(app.__file__).parent.parent

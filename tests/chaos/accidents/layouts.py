@@ -134,7 +134,7 @@ class SingleServer(Layout):
         settings = [
             f"ZAPFS_ROOT_ACCESS_KEY={_ROOT_KEYS.access_key}",
             f"ZAPFS_ROOT_SECRET_KEY={_ROOT_KEYS.secret_key}",
-            *(["ZAPFS_CHECKPOINT_INTERVAL_S=2"] if (release / "roles/backup").is_dir() else []),  # not in 0.2.0
+            *(["ZAPFS_CHECKPOINT_INTERVAL_S=2"] if (release / "app/cli/backup").is_dir() else []),  # not in 0.2.0
         ]
         self.processes["server"] = ClusterProcess(
             "server", ["env", *settings, *server.command()], self.logs / "server.log"

@@ -27,7 +27,7 @@ from app.cli.serve.local_cluster import (
     claim_directory,
     write_plan,
 )
-from roles.node.data_dir import CannotStart
+from app.operations.node.data_dir import CannotStart
 from tests.chaos.cluster.clocks import Clocks
 from tests.chaos.cluster.links import Links
 from tests.chaos.cluster.switchboard import OUTER

@@ -21,8 +21,8 @@ from app.cli.serve.local_cluster import (
     run_migration,
     write_plan,
 )
+from app.operations.node.data_dir import write_durably
 from app.runtime.process import die_with_parent
-from roles.node.data_dir import write_durably
 from tests.chaos.upgrade.balancer import Balancer
 from tests.chaos.upgrade.releases import old_settings
 from tests.support.ports import own_ports

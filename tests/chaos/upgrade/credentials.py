@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize
-from roles.node.data_dir import write_durably
+from app.operations.node.data_dir import write_durably
 from tests.chaos.upgrade import releases
 from tests.chaos.upgrade.clients import Application, Load, client_of
 from tests.chaos.upgrade.cluster import RollingCluster

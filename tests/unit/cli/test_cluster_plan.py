@@ -19,7 +19,7 @@ from app.cli.serve.local_cluster import (
     write_plan,
 )
 from app.config import settings as config_settings
-from roles.node.data_dir import CannotStart
+from app.operations.node.data_dir import CannotStart
 from tests.support.ports import own_ports
 
 SMALL = ClusterSize(managers=3, gateways=2, hosts=2, devices=2)

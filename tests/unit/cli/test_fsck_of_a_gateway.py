@@ -4,9 +4,9 @@ import os
 
 from app.cli import maintenance
 from app.config.settings import Settings
+from app.operations.node import data_dir
+from app.operations.node.data_dir import DataDir
 from migrations.run import migrate_sqlite
-from roles.node import data_dir
-from roles.node.data_dir import DataDir
 
 
 def test_a_check_that_no_file_host_would_answer_calls_nothing_corrupt(tmp_path, capsys):

@@ -9,8 +9,8 @@ import pytest
 from app.adapters.kms.local import Sealer
 from app.config.secret_files import read_secret_file
 from app.config.settings import SettingsError, resolve_settings
-from roles.control import credentials
-from roles.node.data_dir import CannotStart, DataDir
+from app.operations.node import credentials
+from app.operations.node.data_dir import CannotStart, DataDir
 
 OLD, NEW = bytes(range(32)), bytes(range(32, 64))
 

@@ -17,8 +17,8 @@ from app.cli import command
 from app.cli.serve.local_cluster import ClusterPlan, ClusterSize, Member, PlanOptions
 from app.config import settings as config_settings
 from app.core.cluster.commands import SeedKey
+from app.operations.node.credentials import RootCredentials
 from app.services.iam.iam import CreatedKey, NewAccount
-from roles.control.credentials import RootCredentials
 from roles.node.inherited_config import InheritedConfig
 
 RAW = b"not to be shown to a soul, ever!"

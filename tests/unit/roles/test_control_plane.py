@@ -5,7 +5,7 @@ import pytest
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.core.cluster import DEFAULT_KMS_ALIAS, SSE_S3_KEY
-from roles.node.data_dir import CannotStart, DataDir
+from app.operations.node.data_dir import CannotStart, DataDir
 from tests.support import server
 from tests.support.control_plane import OTHER, ROOT, SEALER, backed_up, begin, start
 

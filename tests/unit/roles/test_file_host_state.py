@@ -8,8 +8,8 @@ from app.adapters.cluster.local import StateFileWriter
 from app.config.settings import resolve_settings
 from app.core.cluster.commands import FoundCluster, PutProfile, RegisterNode, SetDeviceState
 from app.core.placement.cluster_map import IN, STANDARD, replicated_profile
+from app.operations.node.data_dir import DataDir
 from roles.file import _ClusterStateWaiter
-from roles.node.data_dir import DataDir
 
 FIRST, SECOND = "1" * 32, "2" * 32
 

@@ -6,9 +6,9 @@ import pytest
 
 from app.adapters import raft
 from app.config.settings import resolve_settings
+from app.operations.node.data_dir import InvalidSetting
 from app.services.cluster.control_plane import ManagerMember
 from roles.control import manager_bootstrap
-from roles.node.data_dir import InvalidSetting
 
 SECRET = {"ZAPFS_CLUSTER_SECRET": base64.b64encode(bytes(32)).decode()}
 

@@ -10,9 +10,10 @@ from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY, Settings
 from app.core.cluster import AccessKey, AddKey, Holder, RemoveKey, SetKeyActive
 from app.operations.clock import CLOCK_AND_IDS
-from roles.control import credentials, root_keys
-from roles.control.credentials import HISTORY_FILE, RootCredentials, root_account
-from roles.node.data_dir import DataDir
+from app.operations.node import credentials
+from app.operations.node.credentials import HISTORY_FILE, RootCredentials, root_account
+from app.operations.node.data_dir import DataDir
+from roles.control import root_keys
 from tests.support.control_plane import NOW_MS, OTHER, ROOT, SEALER, backed_up, begin
 
 DEVELOPMENT = RootCredentials(DEV_ACCESS_KEY, DEV_SECRET_KEY)

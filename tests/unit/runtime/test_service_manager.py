@@ -13,8 +13,8 @@ import pytest
 from app.cli.serve import listeners
 from app.cli.serve.watchdog import Watchdog
 from app.config.values import Bind
+from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import service_manager
-from roles.node.data_dir import CannotStart, InvalidSetting
 
 BACKLOG = 16
 

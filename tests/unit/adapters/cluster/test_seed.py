@@ -12,8 +12,8 @@ from app.adapters.kms.local import Sealer
 from app.config.settings import Settings
 from app.core.cluster import Account, ClusterState, DeleteAccount, Limits, PutRoot, Scope, find_access_key_holder
 from app.operations.clock import CLOCK_AND_IDS
+from app.operations.node.data_dir import CannotStart
 from roles.control import control_plane
-from roles.node.data_dir import CannotStart
 from tests.support.server import ROOT
 
 EXAMPLE = ROOT / "deploy" / "iam.toml"

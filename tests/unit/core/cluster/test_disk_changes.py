@@ -13,13 +13,13 @@ from app.core.errors import CommandRefused, Conflict
 from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
 from app.core.placement.cluster_map import DRAINING, IN, OUT, DeviceReport, NodeHealth, NodeReport
 from app.core.placement.local_disks import profile_for_disks
+from app.operations.node import credentials
+from app.operations.storage.known_devices import REMOVED, relocated
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, PreparedDisk
 from app.services.cluster.admin import ClusterChanges, redundancy_text
 from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
-from roles.control import credentials
-from roles.storage.known_devices import REMOVED, relocated
 
 SIZE = 1 << 40
 

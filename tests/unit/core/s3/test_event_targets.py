@@ -7,9 +7,9 @@ from app.config.settings import Settings
 from app.config.values import notification_targets
 from app.core.errors import Unavailable
 from app.core.s3.event_targets import parse_broker_url
+from app.operations.node.data_dir import InvalidSetting
 from app.services.events import EventTarget
 from roles.jobs.notification_targets import check_targets
-from roles.node.data_dir import InvalidSetting
 from tests.support.ports import free_port
 
 ARN = "arn:aws:sqs:us-east-1:0:t"

@@ -30,12 +30,12 @@ from app.core.placement.cluster_map import (
     NodeReport,
     RedundancyCounts,
 )
+from app.operations.node import credentials
 from app.services.auth.authentication import CredentialStore
 from app.services.cluster.admin import ClusterChanges, ClusterStatus
 from app.services.cluster.disk_status import DiskStatus, readiness_warning
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
-from roles.control import credentials
 
 ACCESS, SECRET = "AKROOTROOTROOTROOT", "a-secret-of-the-operator"
 TIB = 1 << 40

@@ -1,0 +1,120 @@
+"""Writes one server backup: the chunks that the destination lacks, the database, the control state, the manifest."""
+
+import io
+from collections.abc import Callable
+from dataclasses import replace
+from importlib.metadata import version
+
+from gevent.pool import Pool
+
+from app.adapters.backup import contents
+from app.adapters.backup.blocks import BlockStore, KeyTreeWriter
+from app.core import limits
+from app.core.backup.manifests import KEY_BYTES, BackupManifest, CopyCounts, KeyTree, copy_name
+from app.core.backup.progress import Progress
+from app.core.errors import StoreError
+from app.core.model import ChunkEntry, id_time_ms
+from app.core.placement.cluster_map import blob_id_time_ms
+from app.operations.backup.source import MetadataCopy
+from app.runtime.tasks import ThreadPool
+from app.services.backup.chunks import read_chunk
+from app.services.storage.reader import ChunkOpener
+
+
+class BackupWriter:
+    """One backup. `spend(bytes)` is called for each chunk read, and may wait. `first_error`: of a missing chunk."""
+
+    def __init__(
+        self,
+        copy: MetadataCopy,
+        blocks: BlockStore,
+        opener: ChunkOpener,
+        offload: ThreadPool,
+        progress: Progress,
+        spend: Callable[[int], object],
+    ) -> None:
+        self._copy = copy
+        self._blocks = blocks
+        self._opener = opener
+        self._offload = offload
+        self._progress = progress
+        self._spend = spend
+        self.first_error = ""
+
+    def write(self, created_ms: int, sequence: int) -> BackupManifest:
+        """Make every block durable, and return the manifest to commit. Raises StoreError, OSError, sqlite3.Error."""
+        counts = self._copy_chunks()
+        self._blocks.flush()  # metadata expires sooner than object data, so it gets packs of its own
+        chunks = self._store_chunk_list()
+        self._progress.begin("storing the database", self._copy.database.file_bytes)
+        with self._copy.snapshot.path.open("rb") as file:
+            database = contents.store_file(self._blocks, file, self._offload.call, self._progress)
+        control = contents.store_file(self._blocks, io.BytesIO(self._copy.control), self._offload.call, Progress())
+        self._blocks.flush()
+        return BackupManifest(
+            name=copy_name(created_ms, sequence),
+            sequence=sequence,
+            created_ms=created_ms,
+            release=version("zapfs"),
+            master_keys=self._copy.master_keys,
+            database=self._copy.database,
+            counts=replace(counts, written_bytes=self._blocks.written_bytes),
+            database_blocks=database,
+            control_blocks=control,
+            chunk_blocks=chunks,
+        )
+
+    def _queue_chunks(self) -> tuple[CopyCounts, int]:
+        """Queue the chunks that the destination lacks in the order in which they were written, which keeps reads close
+        to sequential. Returns their bytes too."""
+        written_ms = blob_id_time_ms if self._copy.state.placement.profiles else id_time_ms
+        chunks = chunk_bytes = queued_bytes = 0
+        self._progress.begin("comparing")
+        for entry in self._copy.snapshot.chunks():
+            chunks, chunk_bytes = chunks + 1, chunk_bytes + entry.length
+            if not self._blocks.has(entry.chunk_id[:KEY_BYTES]):
+                self._blocks.catalog.add_pending(written_ms(entry.blob_id), entry)
+                queued_bytes += entry.length
+            if chunks % limits.SWEEP_ROWS == 0:
+                self._progress.advance(0)
+        return CopyCounts(chunks, chunk_bytes), queued_bytes
+
+    def _copy_chunks(self) -> CopyCounts:
+        counts, queued_bytes = self._queue_chunks()
+        copied = copied_bytes = 0
+        self._progress.begin("copying object data", queued_bytes)
+        pool = Pool(limits.BACKUP_READS_AT_ONCE)
+        reads = pool.imap(self._read, self._blocks.catalog.pending(), maxsize=1)
+        try:
+            for entry, data in reads:
+                if data:
+                    self._blocks.put(entry.chunk_id[:KEY_BYTES], data, len(data))
+                    copied, copied_bytes = copied + 1, copied_bytes + len(data)
+                self._progress.advance(entry.length)
+                self._spend(entry.length)
+        finally:
+            reads.kill()
+            pool.kill()
+        self._blocks.flush()
+        missing = 0
+        if self.first_error:
+            missing = sum(not self._blocks.has(entry.chunk_id[:KEY_BYTES]) for entry in self._blocks.catalog.pending())
+        return replace(counts, copied_chunks=copied, copied_bytes=copied_bytes, missing_chunks=missing)
+
+    def _read(self, entry: ChunkEntry) -> tuple[ChunkEntry, bytes]:
+        """One unreadable chunk must not prevent the backup of all others; it gets b""."""
+        try:
+            return entry, read_chunk(self._opener, entry, self._offload)
+        except StoreError as error:
+            self.first_error = self.first_error or f"chunk {entry.chunk_id.hex()}: {error}"
+            return entry, b""
+
+    def _store_chunk_list(self) -> KeyTree:
+        """Missing chunks are listed too: if a later backup stores one, a restore of this backup finds it."""
+        tree = KeyTreeWriter(self._blocks)
+        self._progress.begin("storing the chunk list")
+        for number, entry in enumerate(self._copy.snapshot.chunks()):
+            tree.add(entry.chunk_id[:KEY_BYTES])
+            if number % limits.SWEEP_ROWS == 0:
+                self._progress.advance(0)
+        return tree.finish()

@@ -1,0 +1,260 @@
+"""Backs up the MySQL or MariaDB database of a cluster, on a schedule or on request, and restores it.
+
+A lease in the database lets one process at a time write a backup. Manual: docs/database-backups.md.
+"""
+
+import os
+import socket
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import gevent
+
+from app.adapters.backup.database_archive import DatabaseArchive, list_database_backups
+from app.adapters.backup.repository import DestinationLock, Repository
+from app.adapters.backup.watchdog import Watchdog
+from app.adapters.cluster.local import RunBlocking
+from app.adapters.kms.local import Sealer
+from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql_dump import Snapshot, existing_tables, query
+from app.adapters.metadata.mysql_restore import Restore
+from app.core import limits
+from app.core.backup.database_backups import BackupRecord, DatabaseManifest, record_note
+from app.core.backup.destination import Destination, parse_destination
+from app.core.backup.manifests import copy_name
+from app.core.backup.retention import Retention
+from app.core.cluster.database import DatabaseMark, wrong_database_reason
+from app.core.errors import Conflict, Missing, StoreError, Unavailable, WrongDatabase
+from app.core.garbage_collection import Pause
+from app.operations.backup.destinations import DestinationAccess
+from app.operations.clock import now_ms
+from app.operations.options import DatabaseBackupOptions
+from app.operations.storage import disk_paths
+from app.ports.metadata import MetadataStore
+from app.ports.remotes import Remotes
+from app.runtime.telemetry.log import Log
+from app.services.background.pauses import read_pause
+from migrations import run as migrations
+
+OWNER_PREFIX: Final = "database "
+_LEASE: Final = "database-backup"
+
+
+class BackupRunning(Conflict):
+    """Another process is writing a backup."""
+
+
+class DatabaseBackupDeps(NamedTuple):
+    """`expected()`: the cluster's database and its highest known position. `holder`: names this process in locks."""
+
+    store: MetadataStore
+    sealer: Sealer
+    remotes: Remotes
+    run: RunBlocking
+    expected: Callable[[], DatabaseMark]
+    holder: str
+
+
+class DatabaseBackups:
+    """Methods raise StoreError."""
+
+    def __init__(self, settings: DatabaseBackupOptions, deps: DatabaseBackupDeps) -> None:
+        self._settings = settings
+        self._deps = deps
+        self._access = DestinationAccess(settings, deps.remotes)
+
+    def record(self) -> BackupRecord:
+        """The state of the scheduled destination."""
+        try:
+            return BackupRecord.decode(self._deps.store.note_get(record_note(self._settings.database_backup_to)))
+        except Missing:
+            return BackupRecord()
+
+    @contextmanager
+    def leased(self, wait_s: float = 0, on_wait: Callable[[], object] = bool) -> Iterator[None]:
+        """For the two methods below. Raises BackupRunning if another process still has the lease after `wait_s`."""
+        deadline_s = time.monotonic() + wait_s
+        if wait_s and not self._take_lease():
+            on_wait()
+            while time.monotonic() < deadline_s and not self._take_lease():
+                gevent.sleep(min(wait_s, 1))
+        self._renew_lease()
+        try:
+            yield
+        finally:
+            with suppress(StoreError):  # the lease expires
+                self._deps.store.lease_take(_LEASE, self._deps.holder, now_ms(), 0)
+
+    def back_up(self, destination: Destination) -> DatabaseManifest:
+        """Write and verify a backup. At the scheduled destination, also record the result and apply the retention."""
+        try:
+            return self._back_up(destination)
+        except StoreError as error:
+            with suppress(StoreError):
+                self._save(destination, self.record()._replace(error=str(error)))
+            raise
+
+    def check_last(self) -> None:
+        """Forget the last scheduled backup if it is gone, or if `zapfs database verify` has found damage."""
+        destination, record = parse_destination(self._settings.database_backup_to), self.record()
+        if not record.name or record.node_id not in ("", self._settings.node_id):
+            return
+        with self._open(destination, limits.BACKUP_SECONDS_MAX, create=False) as repository:
+            if repository is None or not self._archive(repository).exists(record.name):
+                self._save(destination, BackupRecord(error=f"backup {record.name} is missing from {destination}"))
+            elif repository.damage_report():
+                self._save(destination, BackupRecord(error=f"`zapfs database verify` found damage at {destination}"))
+
+    def _back_up(self, destination: Destination) -> DatabaseManifest:
+        with self._open(destination, limits.BACKUP_LOCK_SECONDS, create=True) as repository:
+            if repository is None:
+                raise Unavailable(f"{destination} cannot be created")
+            with self._snapshot() as (_, mark):  # a wrong database must not become the owner of the destination
+                pass
+            _require_owner(repository, mark.database_id)
+            lock = DestinationLock(repository.files, self._deps.holder, os.urandom(16).hex(), now_ms)
+
+            def renew() -> None:
+                lock.renew()
+                self._renew_lease()
+
+            with lock.held():
+                archive = self._archive(repository, renew)
+                archive.remove_unused_parts(lock.confirm)
+                damage_report = repository.damage_report()
+                manifest = self._write(repository, archive, mark.database_id)
+                archive.verify(manifest)
+                lock.confirm()
+                archive.commit(manifest)
+                repository.clear_damage(damage_report)
+                self._save(destination, self._record_of(manifest, destination))
+                # After an empty or older database was accepted, the earlier backups may be the only complete ones.
+                if self._is_scheduled(destination) and read_pause(self._deps.store) is None:
+                    retention = Retention(
+                        self._settings.database_backup_keep, self._settings.database_backup_keep_days, 0
+                    )
+                    archive.prune(manifest, retention, lock.confirm)
+        return manifest
+
+    def _write(self, repository: Repository, archive: DatabaseArchive, database_id: str) -> DatabaseManifest:
+        sequence = 1 + max((one.sequence for one in list_database_backups(repository.files).backups), default=0)
+        began_ms = now_ms()
+        with self._snapshot() as (snapshot, mark):
+            if mark.database_id != database_id:
+                raise WrongDatabase("the database was replaced during the backup")
+            name, backup_id = copy_name(began_ms, sequence), os.urandom(16).hex()
+            begun = DatabaseManifest(name, sequence, began_ms, backup_id, *mark, snapshot.schema)
+            return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))
+
+    @contextmanager
+    def _snapshot(self) -> Iterator[tuple[Snapshot, DatabaseMark]]:
+        expected = self._deps.expected()  # first: a position that is learned later may be newer than the snapshot
+        with mysql.cursor(mysql.parse_mysql_url(self._settings.metadata_url)) as cursor:
+            snapshot = Snapshot(cursor)
+            _require_known_schema(snapshot.schema, "the database was migrated")
+            found = snapshot.identity()
+            if reason := wrong_database_reason(found, expected):
+                raise WrongDatabase(reason)
+            if not found.database_id:
+                raise WrongDatabase("no gateway has used this database yet, so there is nothing to back up")
+            yield snapshot, DatabaseMark(found.database_id, found.position)
+
+    @contextmanager
+    def _open(self, destination: Destination, seconds: float, *, create: bool) -> Iterator[Repository | None]:
+        with self._access.open(destination, Watchdog(str(destination), seconds), self._deps.run, create=create) as it:
+            yield it
+
+    def _archive(self, repository: Repository, on_part: Callable[[], object] = bool) -> DatabaseArchive:
+        return DatabaseArchive(repository.files, self._deps.sealer, self._deps.run, on_part)
+
+    def _take_lease(self) -> bool:
+        return self._deps.store.lease_take(_LEASE, self._deps.holder, now_ms(), limits.BACKUP_LOCK_SECONDS * 1000)
+
+    def _renew_lease(self) -> None:
+        if not self._take_lease():
+            raise BackupRunning("another process is backing up the database; try again when it has finished")
+
+    def _record_of(self, manifest: DatabaseManifest, destination: Destination) -> BackupRecord:
+        record = BackupRecord(manifest.name, manifest.created_ms)
+        if destination.directory and not disk_paths.is_on_network(Path(destination.directory)):
+            return record._replace(node_id=self._settings.node_id or self._deps.holder, host=socket.gethostname())
+        return record
+
+    def _is_scheduled(self, destination: Destination) -> bool:
+        return str(destination) == self._settings.database_backup_to
+
+    def _save(self, destination: Destination, record: BackupRecord) -> None:
+        if self._is_scheduled(destination):
+            self._deps.store.note_put(record_note(str(destination)), record.encode())
+
+
+class DatabaseBackupSchedule:
+    """Runs on every gateway. Only a gateway whose attempt failed waits before the next one, so another can succeed."""
+
+    def __init__(self, backups: DatabaseBackups, settings: DatabaseBackupOptions, log: Log) -> None:
+        self._backups = backups
+        self._destination = parse_destination(settings.database_backup_to)
+        self._interval_s = settings.database_backup_interval_s
+        self._log = log
+        self._next_attempt_s = self._next_check_s = 0.0
+
+    def step(self) -> None:
+        """Write a backup if one is due. Raises StoreError."""
+        now_s = time.monotonic()
+        if now_s < self._next_attempt_s or not (self._is_due() or now_s >= self._next_check_s):
+            return
+        pause_s = min(self._interval_s, limits.BACKUP_RETRY_SECONDS)
+        with suppress(BackupRunning), self._backups.leased():
+            self._next_check_s = now_s + pause_s
+            if not self._is_due():
+                self._backups.check_last()
+            if self._is_due():  # again, because another gateway may have finished a backup before the lease was taken
+                try:
+                    manifest = self._backups.back_up(self._destination)
+                except Exception:
+                    self._next_attempt_s = time.monotonic() + pause_s
+                    raise
+                self._log.write("info", "database backup finished", reason=f"{manifest.name} at {self._destination}")
+
+    def _is_due(self) -> bool:
+        return self._backups.record().is_due(now_ms(), self._interval_s)
+
+
+def require_unused_database(settings: DatabaseBackupOptions) -> None:
+    """Raises DatabaseInUse if a restore would refuse the database, and other StoreErrors."""
+    with mysql.cursor(mysql.parse_mysql_url(settings.metadata_url)) as cursor:
+        Restore(cursor, b"").require_unused()
+
+
+def restore_database(settings: DatabaseBackupOptions, archive: DatabaseArchive, manifest: DatabaseManifest) -> None:
+    """Verify a backup, then load it. Raises DatabaseInUse, other StoreErrors and MigrationError."""
+    _require_known_schema(manifest.schema, f"backup {manifest.name} was written")
+    archive.verify(manifest)
+    with mysql.cursor(mysql.parse_mysql_url(settings.metadata_url)) as cursor:
+        if "schema_migration" in existing_tables(cursor):
+            ((schema,),) = query(cursor, "SELECT max(number) FROM schema_migration")
+            _require_known_schema(schema or 0, "the database was migrated")
+        restore = Restore(cursor, os.urandom(16).hex().encode())
+        restore.drop_tables(migrations.mysql_tables())
+        migrations.migrate_mysql(cursor, up_to=manifest.schema)
+        restore.claim()
+        restore.load(archive.lines(manifest))
+        restore.require_rows(manifest.rows or {})
+        migrations.migrate_mysql(cursor)
+        restore.finish(Pause("the database was restored", now_ms(), lifecycle=True))
+
+
+def _require_known_schema(schema: int, subject: str) -> None:
+    if schema > len(migrations.load_migrations("mysql")):
+        raise Conflict(f"{subject} by a later release of ZapFS (schema migration {schema}); use that release")
+
+
+def _require_owner(repository: Repository, database_id: str) -> None:
+    owner = repository.owner()
+    if owner is None:
+        repository.initialize(OWNER_PREFIX + database_id)
+    elif owner != OWNER_PREFIX + database_id:
+        raise Conflict(f"{repository.name} has the backups of another cluster or server; use an empty destination")

@@ -1,0 +1,83 @@
+"""Opens the destination of server backups."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from app.adapters.backup.file_process import FileProcesses
+from app.adapters.backup.files import BucketFiles, DirectoryFiles
+from app.adapters.backup.repository import Repository
+from app.adapters.backup.watchdog import Watchdog, WatchedFiles
+from app.adapters.cluster.local import RunBlocking
+from app.adapters.remotes import RemoteClients
+from app.adapters.standby import records
+from app.core.backup.destination import Destination
+from app.core.cluster import ClusterState
+from app.core.cluster.remotes import Remote
+from app.core.errors import Conflict, Corrupt, Unavailable
+from app.operations.options import DestinationOptions
+from app.operations.remotes import CLOCKS
+from app.operations.storage import disk_paths
+from app.operations.storage.known_devices import KnownDevices
+from app.ports.remotes import Remotes, RemoteStore
+
+
+def open_repository(
+    destination: Destination,
+    settings: DestinationOptions,
+    remotes: Callable[[], Remotes],
+    run: RunBlocking,
+    authorities: str = "",
+) -> Repository:
+    """`remotes` is called only for a destination that names one. `authorities`: certificates to trust for a URL, as
+    PEM. Raises StoreError."""
+    if destination.directory:
+        return Repository(DirectoryFiles(Path(destination.directory), run, settings.disk_reserve_bytes))
+    store = (
+        remotes().get(destination.remote) if destination.remote else _store_at(destination.url, settings, authorities)
+    )
+    return Repository(BucketFiles(store, destination, run))
+
+
+def _store_at(url: str, settings: DestinationOptions, authorities: str) -> RemoteStore:
+    if not (settings.backup_access_key and settings.backup_secret_key):
+        raise Unavailable(
+            f"{url} needs credentials: set backup_access_key and backup_secret_key, for example as the variables "
+            "ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"
+        )
+    remote = Remote(url, url, settings.region, settings.backup_access_key, b"", 0, authorities)
+    return RemoteClients(ClusterState, lambda *_: settings.backup_secret_key, CLOCKS).of(remote)
+
+
+class DestinationAccess:
+    """The server's access to destinations, which may hang at any time."""
+
+    def __init__(self, settings: DestinationOptions, remotes: Remotes) -> None:
+        self._settings = settings
+        self._remotes = remotes
+        self._processes = FileProcesses()
+
+    @contextmanager
+    def open(
+        self, destination: Destination, watchdog: Watchdog, run: RunBlocking, *, create: bool
+    ) -> Iterator[Repository | None]:
+        """None for a directory that does not exist; `create` creates it. Raises StoreError."""
+        settings = self._settings
+        if not destination.directory:
+            opened = watchdog.call(open_repository, destination, settings, lambda: self._remotes, run)
+            yield Repository(WatchedFiles(opened.files, watchdog))
+            return
+        _require_outside_places(Path(destination.directory), settings.data_dir)
+        own = [settings.data_dir, *map(Path, KnownDevices(settings.data_dir).read())]
+        with self._processes.started(destination.directory) as files:
+            exists = watchdog.call(files.open, own, disk_paths.mount_points(), create, settings.disk_reserve_bytes)
+            yield Repository(WatchedFiles(files, watchdog)) if exists else None
+
+
+def _require_outside_places(path: Path, database_directory: Path) -> None:
+    """After a failover the configured data directory is one of the places. Its disk may hang, so only names count."""
+    with suppress(OSError, Corrupt):
+        found = records.read_record(database_directory)
+        for place in found.record.places.values() if found else ():
+            if path.is_relative_to(place.path):
+                raise Conflict(f"{path} is inside {place.path}, which is part of the data to back up; use another disk")

@@ -1,0 +1,307 @@
+"""Runs server backups and prunes in the manager process, on schedule and on request. See docs/backup.md."""
+
+import json
+import math
+import os
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import gevent
+
+from app.adapters.backup import contents
+from app.adapters.backup.blocks import BlockStore
+from app.adapters.backup.catalog import Catalog
+from app.adapters.backup.repository import DestinationLock, Repository
+from app.adapters.backup.watchdog import Watchdog
+from app.core import limits
+from app.core.backup.destination import Destination, parse_destination
+from app.core.backup.manifests import BackupManifest
+from app.core.backup.retention import Retention
+from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.operations.backup import master_keys
+from app.operations.backup.copying import BackupWriter
+from app.operations.backup.destinations import DestinationAccess
+from app.operations.backup.schedule_state import ScheduleState
+from app.operations.backup.source import MetadataSource
+from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.ports.remotes import Remotes
+from app.ports.storage import ChunkStore
+from app.runtime.tasks import ThreadPool, Throttle
+from app.runtime.telemetry.metrics import Readings
+from app.services.background.pauses import end_pause, read_pause
+from app.services.backup.chunks import HeldReads
+from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
+from app.services.backup.jobs import Job, Jobs
+from app.services.storage.reader import ChunkOpener
+
+OWNER_NOTE: Final = "backup/owner"
+"""Of a restored server, whose database has a new id: the id that owns the destination of the original."""
+_HISTORY_NOTE: Final = "backup/to/"
+"""Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began."""
+_BACKUP: Final = "backup"
+
+
+class _Session(NamedTuple):
+    """A destination whose lock is held. `damage_report`: as it was before the destination was read."""
+
+    repository: Repository
+    lock: DestinationLock
+    blocks: BlockStore
+    directory: Path
+    offload: ThreadPool
+    damage_report: bytes
+
+
+class ServerBackups:
+    """app.api.admin.backups.ServerBackupActions."""
+
+    def __init__(self, source: MetadataSource, chunks: ChunkStore, reads: HeldReads, remotes: Remotes) -> None:
+        self._source = source
+        self._settings = source.settings
+        self._opener = ChunkOpener(source.store, chunks)
+        self._reads = reads
+        self._access = DestinationAccess(self._settings, remotes)
+        self._log = source.running.log
+        self._failures = 0
+        self._state = ScheduleState(source.store, self._settings.server_backup_to)
+        self.jobs = Jobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error))
+
+    # --- requests
+
+    def destination(self, text: str) -> Destination:
+        """The destination of a request; "" for the scheduled one."""
+        if not text and not self._settings.server_backup_to:
+            raise CommandRefused("InvalidInput", "Specify a destination, or set server_backup_to.")
+        try:
+            return parse_destination(text or self._settings.server_backup_to)
+        except ValueError as error:
+            raise CommandRefused("InvalidInput", f"destination: {error}") from error
+
+    def start_backup(self, destination: Destination, *, initialize: bool = False) -> Job:
+        """Raises Conflict while a backup or a prune is running."""
+        return self.jobs.start(_BACKUP, str(destination), partial(self._back_up, destination, initialize))
+
+    def start_prune(self, destination: Destination) -> Job:
+        """Raises Conflict while a backup or a prune is running."""
+        return self.jobs.start("prune", str(destination), partial(self._prune_only, destination))
+
+    def promote(self) -> None:
+        """End the isolation and the pause of a restore, durably."""
+        if is_isolated(self._source.store):
+            self._state.record_success()  # what failed before concerns the original, or was refused as isolated
+        pause = read_pause(self._source.store)
+        if pause is not None and pause.reason == RESTORE_PAUSE:
+            end_pause(self._source.store)
+        self._source.store.note_put(ISOLATION_NOTE, None)
+
+    def step(self) -> None:
+        """Start the scheduled backup if it is due. Raises StoreError."""
+        if self.jobs.running is not None or is_isolated(self._source.store):
+            return
+        self._state.save()
+        _, interval_s, complete_ms = self.status()
+        if not self._state.is_due(now_ms(), interval_s, complete_ms):
+            self._look_for_damage()
+        if self.jobs.running is None and self._state.is_due(now_ms(), interval_s, self.status()[2]):
+            self.start_backup(self.destination(""))
+
+    def _look_for_damage(self) -> None:
+        """`zapfs backup verify` needs no server, so it leaves its report at the destination."""
+        destination, offload, jobs = self.destination(""), self._source.running.offload, list(self.jobs.recent)
+        watchdog = Watchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
+        with (
+            suppress(StoreError),  # the next backup reports a destination that cannot be used
+            self._access.open(destination, watchdog, offload.call, create=False) as repository,
+        ):
+            is_new = repository is not None and repository.damage_report() and not self._state.is_damaged
+            if is_new and jobs == list(self.jobs.recent):  # a backup that ran meanwhile may have repaired it
+                self._log.write("warning", "server backups damaged", reason=str(destination))
+                self._state.record_damage()
+
+    # --- status
+
+    def status(self) -> tuple[str, int, int]:
+        """See Schedule."""
+        name = self._settings.server_backup_to
+        if not name:
+            return "", 0, 0
+        return name, self._settings.server_backup_interval_s, self._history(name).get("complete_ms", 0)
+
+    def warning(self) -> str:
+        """See Schedule."""
+        with suppress(StoreError):  # readiness reports a database that cannot be read
+            if is_isolated(self._source.store):
+                return ISOLATED
+        lines, job = self._state.warnings(), self.jobs.running
+        if job is not None and job.idle_s >= limits.BACKUP_STALL_SECONDS:
+            lines.append(
+                f"the server {job.kind} to {job.destination} has made no progress for {job.idle_s:.0f} s: check the "
+                "destination, or run `zapfs backup cancel`"
+            )
+        return "; ".join(lines)
+
+    def gauges(self) -> Readings:
+        """Name -> (help, value). Raises StoreError."""
+        _, interval_s, last_ms = self.status()
+        return {
+            "zapfs_server_backup_age_seconds": (
+                "Seconds since the newest complete backup to server_backup_to began.",
+                (now_ms() - last_ms) / 1000 if last_ms else math.inf,
+            ),
+            "zapfs_server_backup_interval_seconds": (
+                "Seconds between server backups; 0 without a schedule.",
+                interval_s,
+            ),
+            "zapfs_server_backup_failed": (
+                "1 if the last backup to server_backup_to failed, or damage was found there since.",
+                int(bool(self._state.warnings())),
+            ),
+            "zapfs_server_backup_failures_total": ("Server backups and prunes that failed.", self._failures),
+            "zapfs_server_backup_running": ("1 during a server backup or prune.", int(self.jobs.running is not None)),
+            "zapfs_server_isolated": ("1 until a restored server is promoted.", int(is_isolated(self._source.store))),
+        }
+
+    def _history(self, name: str) -> dict[str, int]:
+        try:
+            return dict(json.loads(self._source.note(_HISTORY_NOTE + name) or b"{}"))
+        except (ValueError, TypeError):
+            return {}
+
+    def _record(self, name: str, **times_ms: int) -> None:
+        self._source.store.note_put(_HISTORY_NOTE + name, json.dumps(self._history(name) | times_ms).encode())
+
+    def _report(self, job: Job) -> None:
+        if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
+            with suppress(StoreError):  # `step` saves it later
+                if not job.error:
+                    self._state.record_success()
+                elif self.jobs.is_closed:
+                    pass  # a backup that the server's stop interrupts is still due after the start
+                elif job.result.get("missing_chunks") == 0:
+                    self._state.record_prune_failure(job.error)
+                else:
+                    self._state.record_failure(job.error, job.finished_ms)
+        if job.error:
+            self._failures += 1
+            self._log.write("warning", f"server {job.kind} failed", reason=job.error)
+        else:
+            self._log.write("info", f"server {job.kind} finished", reason=job.destination)
+
+    # --- the jobs
+
+    def _back_up(self, destination: Destination, initialize: bool, job: Job) -> None:
+        with self._session(job, destination, initialize=initialize) as session:
+            backups = session.repository.list_backups().backups
+            with self._reads.held(now_ms()), self._source.copy(job, session.directory, session.offload) as copy:
+                spend = self._pace(job, session.lock)
+                writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
+                manifest = writer.write(job.started_ms, backups[0].sequence + 1 if backups else 1)
+            copy.snapshot.path.unlink()
+            session.lock.confirm()
+            session.repository.commit(manifest)
+            job.result = self._result(manifest)
+            if manifest.is_complete:
+                self._record(job.destination, complete_ms=job.started_ms)
+                session.repository.clear_damage(session.damage_report)
+            if job.destination == self._settings.server_backup_to:
+                self._prune(job, session)
+        if not manifest.is_complete:
+            raise Corrupt(
+                f"backup {manifest.name} is incomplete: {manifest.counts.missing_chunks} chunks could not be read "
+                f"({writer.first_error}). `zapfs fsck` lists the affected objects"
+            )
+
+    def _pace(self, job: Job, lock: DestinationLock) -> Throttle:
+        def pause(seconds: float) -> None:
+            gevent.sleep(min(seconds, 1))
+            job.progress.advance(0)
+            lock.renew()
+
+        return Throttle(lambda: self._settings.server_backup_bytes_per_s, time.monotonic, pause)
+
+    def _result(self, manifest: BackupManifest) -> dict[str, Any]:
+        return {
+            "name": manifest.name,
+            "objects": manifest.database.objects,
+            "tiered_objects": manifest.database.tiered_objects,
+            "database_bytes": manifest.database.file_bytes,
+            **asdict(manifest.counts),
+            "master_keys": list(manifest.master_keys),
+            "master_key_location": master_keys.key_location(self._settings),
+        }
+
+    def _prune_only(self, destination: Destination, job: Job) -> None:
+        with self._session(job, destination, initialize=None) as session:
+            self._prune(job, session)
+
+    def _prune(self, job: Job, session: _Session) -> None:
+        job.progress.begin("pruning")
+        settings = self._settings
+        retention = Retention(
+            settings.server_backup_keep, settings.server_backup_keep_days, settings.server_backup_keep_weeks
+        )
+        pruned = contents.prune_backups(session.repository, session.blocks, session.lock, retention, job.progress)
+        job.result = {**job.result, "pruned_backups": pruned.backups, "freed_bytes": pruned.freed_bytes}
+
+    @contextmanager
+    def _session(self, job: Job, destination: Destination, *, initialize: bool | None) -> Iterator[_Session]:
+        """`initialize`: None never begins a destination, False only one that this server has not used."""
+        if is_isolated(self._source.store):
+            raise Conflict(ISOLATED)
+        with (
+            self._source.workspace("backup") as (directory, offload),
+            self._open(job, destination, offload, initialize) as repository,
+        ):
+            own = self._settings.data_dir.stat()
+            holder = f"{socket.gethostname()}:{self._settings.data_dir.absolute()} (inode {own.st_ino})"
+            lock = DestinationLock(repository.files, holder, job.job_id, now_ms)
+            with (
+                lock.held(),
+                closing(Catalog(directory / "catalog.db")) as catalog,
+                closing(BlockStore(repository.files, catalog, offload.call, os.urandom)) as blocks,
+            ):
+                blocks.before_write = lock.renew
+                job.progress.begin("reading the destination")
+                damage_report = repository.damage_report()
+                blocks.load(job.progress)
+                if blocks.unreadable_packs:
+                    reason = f"{repository.name}: run `zapfs backup verify`"
+                    self._log.write("warning", "backup packs unreadable", count=blocks.unreadable_packs, reason=reason)
+                yield _Session(repository, lock, blocks, directory, offload, damage_report)
+
+    @contextmanager
+    def _open(
+        self, job: Job, destination: Destination, offload: ThreadPool, initialize: bool | None
+    ) -> Iterator[Repository]:
+        name = str(destination)
+        was_used = bool(self._source.note(_HISTORY_NOTE + name))
+        may_begin = bool(initialize) or (initialize is not None and not was_used)
+        watchdog = Watchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
+        with self._access.open(destination, watchdog, offload.call, create=may_begin) as repository:
+            if repository is None:
+                raise _no_backups(name, was_used=was_used)
+            owner, found = self._source.note(OWNER_NOTE).decode() or self._source.database_id, repository.owner()
+            if found is None and may_begin:
+                repository.initialize(owner)
+            elif found is None:
+                raise _no_backups(name, was_used=was_used)
+            elif found != owner:
+                raise Conflict(f"{name} has the backups of another server: give each server its own destination")
+            if not was_used:
+                self._record(name)
+            yield repository
+
+
+def _no_backups(name: str, *, was_used: bool) -> StoreError:
+    if not was_used:
+        return Missing(f"{name} has no backups")
+    return Unavailable(
+        f"{name} had backups of this server and has none now. Mount its disk; to start over there, run "
+        f"`zapfs backup create --initialize {name}`"
+    )

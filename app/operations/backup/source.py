@@ -1,0 +1,115 @@
+"""Verified copies of a running server's database and control state, for checkpoints and backups."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from app.adapters.backup.files import translating_os_errors
+from app.adapters.backup.snapshot import DATABASE_NOTE, Snapshot, take_snapshot, translating_sqlite_errors
+from app.adapters.cluster.backups import BackupFormat
+from app.adapters.kms.local import Sealer
+from app.core.backup.manifests import DatabaseSummary
+from app.core.cluster import ClusterState
+from app.core.errors import Conflict, Corrupt, Missing, StoreError
+from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.operations.clock import now_ms
+from app.operations.node.data_dir import DataDir
+from app.operations.options import ServerBackupOptions
+from app.ports.cluster import Cluster
+from app.ports.metadata import MetadataStore
+from app.runtime.tasks import ThreadPool
+from app.runtime.telemetry.log import Log
+from app.services.backup.jobs import Job
+
+
+class MetadataCopy(NamedTuple):
+    """`control`: the encrypted backup of `state`. `master_keys`: ids of the keys that it needs."""
+
+    snapshot: Snapshot
+    database: DatabaseSummary
+    state: ClusterState
+    control: bytes
+    master_keys: tuple[str, ...]
+
+
+class BackupProcess(NamedTuple):
+    """The facilities of the process that runs backups. `master_keys`: those that it started with."""
+
+    settings: ServerBackupOptions
+    log: Log
+    offload: ThreadPool
+    master_keys: tuple[bytes, ...]
+
+
+class MetadataSource:
+    """`damage`: why the database failed its last check, "" if it passed."""
+
+    def __init__(self, running: BackupProcess, store: MetadataStore, cluster: Cluster, sealer: Sealer) -> None:
+        self.running = running
+        self.settings = running.settings
+        self.store = store
+        self.cluster = cluster
+        self.sealer = sealer
+        self.damage = ""
+        self.database_id = self.note(DATABASE_NOTE).decode()
+        self._directory = DataDir(self.settings.data_dir)
+        self._file = None if self.settings.metadata_url else self._directory.database.stat()
+
+    def note(self, name: str) -> bytes:
+        """A note of the live database, b"" if it does not exist. Raises StoreError."""
+        try:
+            return self.store.note_get(name)
+        except Missing:
+            return b""
+
+    @contextmanager
+    def workspace(self, name: str) -> Iterator[tuple[Path, ThreadPool]]:
+        """A temporary directory and threads for one job. Errors of the disk and of SQLite become store errors."""
+        directory = self._directory.run / name
+        with closing(ThreadPool(2)) as offload:
+            try:
+                with translating_os_errors(directory.absolute()), translating_sqlite_errors(directory.absolute()):
+                    offload.call(shutil.rmtree, directory, True)
+                    directory.mkdir(mode=0o700)
+                    yield directory, offload
+            finally:
+                offload.call(shutil.rmtree, directory, True)
+
+    @contextmanager
+    def copy(self, job: Job, directory: Path, offload: ThreadPool) -> Iterator[MetadataCopy]:
+        """Copy and verify the database. Raises StoreError; damage is also reported, and pauses garbage collection."""
+        path = directory / "zapfs.db"
+        if self._file is None:
+            raise Conflict("the database of metadata_url must be backed up with the tools of MariaDB or MySQL")
+        with self._reporting_damage():
+            job.progress.begin("copying the database")
+            if not os.path.samestat(self._directory.database.stat(), self._file):
+                raise Corrupt("the database file was replaced while the server was running")
+            reserve = self.settings.disk_reserve_bytes
+            offload.call(take_snapshot, self._directory.database, path, reserve, job.should_stop)
+        # After the database, so that the state has every account, key and profile that the database refers to.
+        state, keys = self.cluster.state(), self.sealer.key_ids
+        control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
+        with closing(Snapshot(path)) as snapshot:
+            with self._reporting_damage():
+                job.progress.begin("checking the database")
+                summary = offload.call(snapshot.verify, job.should_stop)
+                if summary.database_id != self.database_id:
+                    raise Corrupt(f"its id changed from {self.database_id} to {summary.database_id or 'none'}")
+            self.damage = ""
+            yield MetadataCopy(snapshot, summary, state, control, keys)
+
+    @contextmanager
+    def _reporting_damage(self) -> Iterator[None]:
+        try:
+            yield
+        except Corrupt as error:
+            self.damage = f"the database failed its integrity check ({error}); see `zapfs checkpoint list`"
+            self.running.log.write("error", "database integrity check failed", reason=str(error))
+            with suppress(StoreError):  # a database that cannot be written cannot collect garbage either
+                if not self.note(PAUSE_NOTE):
+                    self.store.note_put(PAUSE_NOTE, Pause("the database failed its integrity check", now_ms()).encode())
+            raise Corrupt(self.damage) from error

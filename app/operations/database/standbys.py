@@ -1,0 +1,205 @@
+"""Chooses the locations of a `zapfs server`'s standbys, and creates, verifies and retires them.
+
+The process that does this keeps no SQLite connection to the database: closing the file would drop its locks.
+
+Manual: docs/internals/standbys.md.
+"""
+
+import os
+import shutil
+import sqlite3
+from collections.abc import Callable, Collection
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from app.adapters.standby import records
+from app.adapters.standby.files import CONTROL_STATE, SECRETS, ServerFiles
+from app.adapters.standby.inspection import INCOMPLETE, inspect_database, read_only
+from app.adapters.standby.lineage_notes import read_lineage
+from app.adapters.standby.link import CopyLink, StandbyLink, commits_stopped, read_link
+from app.adapters.standby.log_files import DATABASE, DATABASE_FOLDER
+from app.adapters.standby.records import ServerRecord
+from app.adapters.standby.seeding import seed_standby
+from app.adapters.standby.set_aside import set_aside
+from app.adapters.standby.witness import read_evidence
+from app.core.cluster import ClusterState
+from app.core.errors import Corrupt, Unavailable
+from app.core.limits import COPY_SECONDS_MAX, PLACE_SECONDS_MAX, STANDBYS_MAX
+from app.core.lineage import Lineage
+from app.core.placement.cluster_map import DRAINING, OUT
+from app.operations.clock import now_ms
+from app.operations.database import state_files
+from app.operations.database.database_run import new_id
+from app.operations.node import server_places
+from app.operations.node.data_dir import DataDir
+from app.operations.options import NodeOptions
+from app.operations.storage import known_devices
+from app.operations.storage.known_devices import KnownDevices
+from app.runtime.side_thread import call_within, require_writable
+
+_PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
+"""An outdated standby, until the new one in its place is complete."""
+
+
+class Target(NamedTuple):
+    """A place for a standby."""
+
+    place: str
+    path: Path
+
+
+def standbys_wanted(state: ClusterState) -> int:
+    """As many as disks may fail under the safest storage class, and at least one."""
+    profiles = (state.placement.profiles[number] for number in state.placement.classes.values())
+    return min(STANDBYS_MAX, max([1, *(profile.width - profile.needed for profile in profiles)]))
+
+
+def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[Path] = ()) -> list[Target]:
+    """Where the standbys belong: each on a file system of its own, not on a disk that is being removed. First comes the
+    configured data directory, to which the next start returns; then present standbys; `failed` ones come last. Raises
+    OSError, StoreError."""
+    record, link = _own_record(directory), read_link(directory.database)
+    usable = _usable_devices(directory, state)
+    update = partial(server_places.with_devices, paths=set(_device_places(directory)), new_id=new_id)
+    if usable and update(record) != record:
+        with commits_stopped(directory.database):
+            record = records.change_record(directory.root, update)
+    places = [Target(place, record.path_of(place)) for place in record.places if place != record.database]
+    places = [one for one in places if one.path in usable or not record.places[one.place].is_device]
+    places.sort(key=lambda one: (one.path in failed, one.path in usable, one.place not in record.standbys))
+    targets: list[Target] = []
+    file_systems = {server_places.file_system(directory.root)}
+    for target in places:
+        if len(targets) < standbys_wanted(state):
+            with suppress(OSError, Corrupt):
+                if target.place not in record.standbys:  # commits test the others
+                    require_writable(PLACE_SECONDS_MAX, target.path if target.path.exists() else target.path.parent)
+                file_system = call_within(PLACE_SECONDS_MAX, _probe, target, record, link.database_id)
+                if file_system not in (None, *file_systems):
+                    targets.append(target)
+                    file_systems.add(file_system or 0)
+    return targets
+
+
+def is_usable(directory: DataDir, state: ClusterState, standby: StandbyLink) -> bool:
+    """False for a standby on a disk that is being removed. Raises OSError, StoreError."""
+    place = _own_record(directory).places[standby.place]
+    return not place.is_device or Path(place.path) in _usable_devices(directory, state)
+
+
+def _usable_devices(directory: DataDir, state: ClusterState) -> set[Path]:
+    """The places of the devices that are in use."""
+    leaving = {device.device_id for device in state.placement.devices.values() if device.state in (DRAINING, OUT)}
+    return {path for path, device in _device_places(directory).items() if device not in leaving}
+
+
+def _device_places(directory: DataDir) -> dict[Path, str]:
+    """The id of each known device, by its place."""
+    known = KnownDevices(directory.root).read().items()
+    return {
+        Path(path, server_places.FOLDER).absolute(): device for path, device in known if device != known_devices.REMOVED
+    }
+
+
+def _own_record(directory: DataDir) -> ServerRecord:
+    found = records.read_record(directory.root)
+    if found is None:
+        raise Unavailable(f"{directory.root / records.RECORD_FILE} is missing")
+    return found.record
+
+
+def _probe(target: Target, record: ServerRecord, database_id: str) -> int | None:
+    """The file system of a place; None if its disk is not there."""
+    if not server_places.claim_place(target.place, record, database_id):
+        return None
+    return server_places.file_system(target.path)
+
+
+def create_standby(settings: NodeOptions, target: Target, spend: Callable[[int], object]) -> Path | None:
+    """Create a standby of the database in `settings.data_dir`.
+
+    An earlier state of the same database in that place is removed once the new standby is verified. Anything else
+    there is set aside, and its new directory returned. Raises OSError, StoreError."""
+    database = DataDir(settings.data_dir).database
+    kept = _make_room(target.path, database)
+    for folder in (CONTROL_STATE, SECRETS):
+        (target.path / folder).mkdir(mode=0o700, exist_ok=True)
+    seed_standby(database, target.place, target.path, partial(_complete, settings, target), spend)
+    shutil.rmtree(target.path / _PREVIOUS, ignore_errors=True)
+    return kept
+
+
+def _make_room(place: Path, database: Path) -> Path | None:
+    folder = place / DATABASE_FOLDER
+    if not folder.exists():
+        return None
+    if (folder / INCOMPLETE).exists() or not any(folder.iterdir()):
+        shutil.rmtree(folder)
+        return None
+    found = inspect_database(folder / DATABASE)
+    if found.is_transient:
+        raise Unavailable(f"the standby in {place} {found.problem}")
+    if found.lineage is not None and not found.problem and _lineage_of(database).includes(found.lineage.witness):
+        shutil.rmtree(place / _PREVIOUS, ignore_errors=True)  # older still
+        folder.rename(place / _PREVIOUS)
+        return None
+    return set_aside(place, [DATABASE_FOLDER, CONTROL_STATE, SECRETS], now_ms())
+
+
+def _lineage_of(database: Path) -> Lineage:
+    """Read by a connection that is closed before this process opens the file itself."""
+    try:
+        with read_only(database, is_in_use=os.path.exists(f"{database}-shm")) as db:
+            return read_lineage(db)
+    except sqlite3.Error as error:
+        raise Unavailable(f"{database}: {error}") from error
+
+
+def server_files(settings: NodeOptions, *folders: str) -> ServerFiles:
+    """Copies those small files of the data directory that are valid. Raises OSError."""
+    directory = DataDir(settings.data_dir)
+    is_valid = partial(state_files.is_valid, settings, partial(state_files.read_state, directory.root))
+    return ServerFiles(directory.root, directory.database, folders, is_valid)
+
+
+def _complete(settings: NodeOptions, target: Target) -> None:
+    """Copy and verify the small files, and record that this standby is complete. Commits wait meanwhile. The record in
+    the standby itself comes last, and must be there: the other disks may all be lost."""
+    root = settings.data_dir
+    with closing(server_files(settings, CONTROL_STATE, SECRETS, ".")) as files:
+        call_within(COPY_SECONDS_MAX, files.copy_to, target.path)
+    if problem := files_problem(settings, root, target.path):
+        raise Corrupt(f"the new standby {problem}")
+    record = records.change_record(root, lambda record: replace(record, standbys=(*record.standbys, target.place)))
+    try:
+        call_within(COPY_SECONDS_MAX, records.write_record, target.path, target.place, record)
+    except OSError:
+        records.change_record(root, lambda record: record.without_standbys(target.place))
+        raise
+
+
+def files_problem(settings: NodeOptions, root: Path, standby: Path) -> str:
+    """Why a server could not start with the small files of a standby; "" if it could. `root`: has the database.
+    Exact under the commit lock. Raises OSError, StoreError."""
+    witness = read_evidence(root).control
+    state = state_files.read_state(standby)
+    if problem := state_files.state_shortfall(state, witness):
+        return f"has a control state that {problem}"
+    key = state_files.read_file(standby, state_files.MASTER_KEY)
+    return "" if state_files.is_valid(settings, lambda: state, state_files.MASTER_KEY, key) else "lacks the master key"
+
+
+def end_standby(directory: DataDir, attempt: int) -> None:
+    """Stop using a standby. Its files stay. Raises OSError, StoreError."""
+    with commits_stopped(directory.database), closing(CopyLink(directory.database)) as link:
+        records.end_standbys(directory.root, link, attempt)
+
+
+def retire_standby(directory: DataDir, attempt: int, path: Path) -> None:
+    """Remove a standby that others have replaced, with its secrets. Raises OSError, StoreError."""
+    end_standby(directory, attempt)
+    for folder in (DATABASE_FOLDER, _PREVIOUS, CONTROL_STATE, SECRETS):
+        shutil.rmtree(path / folder, ignore_errors=True)

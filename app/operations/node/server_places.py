@@ -1,0 +1,320 @@
+"""The places of a `zapfs server`: the directories that may have its database, a standby or a witness.
+
+They are the configured data directory and the folder `server` of each device. A place is identified by the id in its
+record, not by its path.
+
+Manual: docs/internals/standbys.md.
+"""
+
+import os
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from app.adapters.standby import records
+from app.adapters.standby.files import ServerFiles
+from app.adapters.standby.records import FoundRecord, Place, ServerRecord
+from app.adapters.standby.witness import Evidence, copy_evidence, read_evidence
+from app.core.errors import Corrupt, LaterRelease
+from app.core.limits import PLACE_SECONDS_MAX
+from app.core.lineage import Witness, expected_id
+from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
+from app.operations.options import SameOptions, StorageOptions
+from app.runtime.side_thread import SideThread, call_all, call_within
+
+FOLDER: Final = "server"
+"""Of a device, beside its segments."""
+_DEVICE_MARKER: Final = "device.json"
+
+
+class _Found(NamedTuple):
+    """What a place has. `is_damaged`: it has a record that cannot be read."""
+
+    record: FoundRecord | None
+    evidence: Evidence
+    is_damaged: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """- `configured`: the places of the settings, the data directory first.
+    - `record`: the newest one, with the paths at which the places are now; None for a server that has none.
+    - `present`: the path of each place that responds and belongs to this server, by id.
+    - `evidence`: the witness files, by directory.
+    - `original`: for a copy of a server that still exists, a directory of the original.
+    """
+
+    configured: tuple[Path, ...]
+    record: ServerRecord | None
+    present: Mapping[str, Path]
+    evidence: Mapping[Path, Evidence]
+    original: Path | None = None
+
+    @property
+    def witnesses(self) -> list[Witness]:
+        """Of the database."""
+        return [each.database for each in self.evidence.values() if each.database]
+
+    @property
+    def primary(self) -> Path:
+        """The directory that last had the database. It may be gone."""
+        return self.configured[0] if self.record is None else self.record.path_of(self.record.database)
+
+    @property
+    def copies(self) -> list[Path]:
+        """Those of the primary and the complete standbys that are present, the primary first."""
+        if self.record is None:
+            return [self.primary]
+        return [self.present[each] for each in (self.record.database, *self.record.standbys) if each in self.present]
+
+    def place_at(self, path: Path) -> str:
+        """The id of a present place, else ""."""
+        return next((place for place, found in self.present.items() if found == path), "")
+
+
+def survey_places(settings: StorageOptions, without: Path | None = None, *, is_accepting: bool = False) -> Survey:
+    """Read the records and witnesses. Changes nothing. Disks that fail or do not respond in time are left out, and so
+    is `without`. `is_accepting`: the data directory may have any database. Raises CannotStart."""
+    data_dir = settings.data_dir.absolute()
+    configured = tuple(dict.fromkeys((data_dir, *(Path(device, FOLDER).absolute() for device in settings.devices))))
+    found = _read_places(path for path in (*configured, DataDir(data_dir).device) if path != without)
+    record = _newest_record(found)
+    if record is None:
+        if damaged := next((path for path, each in found.items() if each.is_damaged and not is_accepting), None):
+            raise InvalidSetting(
+                f"{damaged / records.RECORD_FILE} is damaged, and no other disk of this server has a valid copy. List "
+                "all disks in `devices`, or run `zapfs database accept`"
+            )
+        return Survey(configured, None, {}, {path: each.evidence for path, each in found.items()})
+    original = _find_original(settings, record, _identify(record, found))
+    if original is None:  # devices that were added by a command are not in the settings
+        known = _identify(record, found)
+        others = (Path(one.path) for place, one in record.places.items() if place not in known)
+        found |= _read_places(path for path in others if path not in configured and path != without)
+        record = _newest_record(found) or record
+    present = _identify(record, found)
+    if data_dir in found and data_dir not in present.values():
+        _check_unknown_data_dir(data_dir, record, present, is_accepting=is_accepting)
+    moved = {place: _place(path, data_dir) for place, path in present.items()}
+    kept = {place: one for place, one in record.places.items() if place not in moved or moved[place].path == one.path}
+    record = replace(record, places={place: kept.get(place) or moved[place] for place in {**record.places, **moved}})
+    return Survey(configured, record, present, {path: each.evidence for path, each in found.items()}, original)
+
+
+def _read_places(paths: Iterable[Path]) -> dict[Path, _Found]:
+    """Of those that respond. Raises CannotStart."""
+    threads = {path: SideThread() for path in paths}
+    calls = {path: thread.begin(_read_place, path) for path, thread in threads.items()}
+    found = {}
+    for path, call in calls.items():
+        threads[path].close()
+        try:
+            found[path] = call.wait(PLACE_SECONDS_MAX)
+        except OSError:
+            continue
+        except LaterRelease as error:
+            raise InvalidSetting(f"{error}. Start that release") from error
+    return found
+
+
+def _read_place(path: Path) -> _Found:
+    evidence = read_evidence(path)
+    try:
+        return _Found(records.read_record(path), evidence)
+    except LaterRelease:
+        raise
+    except Corrupt:
+        return _Found(None, evidence, is_damaged=True)
+
+
+def _newest_record(found: Mapping[Path, _Found]) -> ServerRecord | None:
+    """Of the server that most places name, preferring places that are where their record says."""
+    own = [(path, each.record) for path, each in found.items() if each.record]
+    votes: Counter[str] = Counter()
+    for path, one in own:
+        votes[one.record.server] += 1 + (one.record.places.get(one.place, Place("", False)).path == str(path))
+    server = max(votes, key=votes.__getitem__, default="")
+    return max((one.record for _, one in own if one.record.server == server), key=lambda one: one.number, default=None)
+
+
+def _identify(record: ServerRecord, found: Mapping[Path, _Found]) -> dict[str, Path]:
+    """The places of this server by id. One whose record is lost or wrong is recognised by its path and its witness.
+    Raises CannotStart for a place of another server."""
+    own = {path: each.record for path, each in found.items() if each.record}
+    present = {one.place: path for path, one in reversed(own.items()) if one.record.server == record.server}
+    database = expected_id(witness for path in present.values() if (witness := found[path].evidence.database))
+    by_path = {Path(one.path): place for place, one in record.places.items() if place not in present}
+    for path, each in found.items():
+        if path in present.values():
+            continue
+        witness = each.evidence.database
+        is_ours = witness.database_id == database if witness else each.is_damaged
+        if is_ours and path in by_path:
+            present[by_path[path]] = path
+        elif not is_ours and path in own and own[path].record.server != record.server:
+            raise InvalidSetting(f"{next(iter(present.values()))} and {path} belong to different servers")
+    return present
+
+
+def _find_original(settings: StorageOptions, record: ServerRecord, present: Mapping[str, Path]) -> Path | None:
+    """A directory of the server that this one was copied from, if that still exists. Raises CannotStart if this copy
+    would use disks of the original."""
+    recorded = {place: record.path_of(place) for place in present.keys() & record.places.keys()}
+    moved = {place: path for place, path in recorded.items() if path.resolve() != present[place].resolve()}
+    for path, each in _read_places(moved.values()).items():
+        place = each.record.place if each.record else ""
+        if moved.get(place) == path and not _is_same(path, present[place]):
+            if settings.devices and moved.keys() == recorded.keys():
+                return path
+            raise InvalidSetting(
+                f"{present[place]} is a copy of {path} and would share disks with it. To start a copy, also copy all "
+                f"disks and list the copies in `devices`. If this directory replaces {path}, rename or remove {path}"
+            )
+    return None
+
+
+def _is_same(one: Path, other: Path) -> bool:
+    with suppress(OSError):
+        return one.samefile(other)
+    return False
+
+
+def _check_unknown_data_dir(
+    data_dir: Path, record: ServerRecord, present: Mapping[str, Path], *, is_accepting: bool
+) -> None:
+    """Raises CannotStart if a data directory that is no place of these devices was named by mistake."""
+    primary = present.get(record.database)
+    if primary is not None and not record.places[record.database].is_device:
+        raise InvalidSetting(
+            f"the database of these devices is in {primary}: set data_dir to that directory, or set `devices` to the "
+            f"devices of {data_dir}"
+        )
+    if DataDir(data_dir).database.exists() and not is_accepting:
+        raise InvalidSetting(
+            f"{data_dir} has a database, but {next(iter(present.values()))} belongs to another server: check data_dir "
+            "and `devices`. To use this database with these disks, run `zapfs database accept`"
+        )
+
+
+def with_database(settings: SameOptions) -> SameOptions:
+    """For commands beside the server: `data_dir` is where the database is now. Raises CannotStart when that is lost."""
+    survey = survey_places(settings)
+    if survey.original is not None:
+        raise CannotStart(f"{settings.data_dir} is a copy of {survey.original}; start `zapfs server` on it first")
+    if survey.record is None:
+        return settings
+    if survey.primary not in survey.copies:
+        step = f"Start the server to fail over to {survey.copies[0]}" if survey.copies else "It has no standby"
+        raise CannotStart(f"data directory {survey.primary} is gone. {step}")
+    return replace(settings, data_dir=survey.primary)
+
+
+def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: Callable[[], str]) -> None:
+    """Record that `directory` has the database, and which standbys are complete. No process of the server may run.
+    Does nothing for a server that never had devices. Raises OSError.
+
+    A copy of a server forgets the places of the original."""
+    if survey.record is None and len(survey.configured) == 1:
+        return
+    old = survey.record or ServerRecord(new_id(), 0, "", (), {})
+    taken = {str(path) for path in survey.present.values()}
+    places = {
+        place: one
+        for place, one in old.places.items()
+        if place in survey.present or (survey.original is None and one.path not in taken and _is_named(one, survey))
+    }
+    for path in (directory, *survey.configured):
+        if all(one.path != str(path) for one in places.values()):
+            places[new_id()] = _place(path, survey.configured[0])
+    ids = {Path(one.path): place for place, one in places.items()}
+    record = ServerRecord(old.server, old.number, ids[directory], tuple(ids[path] for path in standbys), places)
+    if _own_record(directory) != FoundRecord(ids[directory], record):
+        record = replace(record, number=record.number + 1)
+        records.write_record(directory, ids[directory], record)
+    others = [(path, FoundRecord(place, record)) for place, path in survey.present.items() if path != directory]
+    call_all(PLACE_SECONDS_MAX, [partial(_write_if_different, *each) for each in others], Corrupt)
+
+
+def _is_named(place: Place, survey: Survey) -> bool:
+    """False for a former data directory."""
+    return place.is_device or Path(place.path) == survey.configured[0]
+
+
+def _own_record(path: Path) -> FoundRecord | None:
+    try:
+        return records.read_record(path)
+    except Corrupt:
+        return None
+
+
+def _write_if_different(path: Path, found: FoundRecord) -> None:
+    if _own_record(path) != found:
+        records.write_record(path, found.place, found.record)
+
+
+def with_devices(record: ServerRecord, paths: set[Path], new_id: Callable[[], str]) -> ServerRecord:
+    """The record with these places of devices. Those of removed devices are dropped, since they would count as absent,
+    unless they still have a copy of the database."""
+    in_use = {record.database, *record.standbys}
+    kept = {
+        place: one
+        for place, one in record.places.items()
+        if place in in_use or not one.is_device or Path(one.path) in paths
+    }
+    new = paths - {Path(one.path) for one in kept.values()}
+    return replace(record, places={**kept, **{new_id(): _place(path) for path in sorted(new)}})
+
+
+def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
+    """Whether a place has this server's record. It gets one if its disk is there and nothing shows that the directory
+    is another server's. Raises OSError."""
+    path, found = record.path_of(place), _read_place(record.path_of(place))
+    if found.record is not None and found.record.record.server == record.server:
+        return found.record.place == place
+    witness = found.evidence.database
+    is_blank = found.record is None and not DataDir(path).database.exists()
+    if not (witness.database_id == database_id if witness else is_blank):
+        return False
+    if _is_mounted(path) != record.places[place].is_mounted:
+        return False
+    if record.places[place].is_device and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point
+        return False
+    path.mkdir(exist_ok=True, mode=0o700)
+    records.write_record(path, place, record)
+    return True
+
+
+def publish_evidence(place: str, record: ServerRecord, evidence: Evidence) -> None:
+    """Write the evidence to a place, if it is this server's. Raises OSError, Corrupt."""
+    path, witness = record.path_of(place), evidence.database
+    if witness is not None and claim_place(place, record, witness.database_id):
+        copy_evidence(path, evidence)
+
+
+def _place(path: Path, data_dir: Path | None = None) -> Place:
+    return Place(str(path), _is_mounted(path), is_device=path != data_dir)
+
+
+def file_system(path: Path) -> int:
+    """The file system of a directory that may not exist yet. Raises OSError."""
+    return next(each.stat().st_dev for each in (path, *path.parents) if each.exists())
+
+
+def _is_mounted(path: Path) -> bool:
+    try:
+        return call_within(PLACE_SECONDS_MAX, file_system, path) != os.stat("/").st_dev
+    except OSError:
+        return True
+
+
+def copied_files(settings: StorageOptions, *folders: str) -> Callable[..., object]:
+    """ServerFiles.copy_changes for these folders; a function that does nothing where no `zapfs server` runs."""
+    directory = DataDir(settings.data_dir)
+    try:
+        return ServerFiles(directory.root, directory.database, folders).copy_changes
+    except FileNotFoundError:
+        return bool

@@ -1,0 +1,45 @@
+"""Reports where the database of a running `zapfs server` and its standbys are, and what the scrub has found."""
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from app.adapters.standby.link import COMPLETE, read_link
+from app.core.metadata_copies import COPYING, CURRENT, MetadataCopies, Standby
+from app.operations.node.data_dir import DataDir
+from app.operations.options import StorageOptions
+
+_FILE: Final = "database.json"  # in `run`
+
+
+class ScrubReport(NamedTuple):
+    """Written by the front process. The fields are those of MetadataCopies."""
+
+    problem: str = ""
+    set_aside: tuple[str, ...] = ()
+    verified_ms: int = 0
+
+
+def write_report(directory: Path, report: ScrubReport) -> None:
+    """Raises OSError."""
+    path = DataDir(directory).run / _FILE
+    path.with_suffix(".tmp").write_text(json.dumps(report))
+    path.with_suffix(".tmp").replace(path)
+
+
+def metadata_copies(settings: StorageOptions) -> MetadataCopies:
+    """The present state. Reads two small files of the data directory, and no other disk."""
+    directory, report = DataDir(settings.data_dir), ScrubReport()
+    with suppress(OSError, ValueError, TypeError):
+        report = ScrubReport(*json.loads((directory.run / _FILE).read_bytes()))
+    path = str(directory.root.absolute())
+    if settings.metadata_url:
+        return MetadataCopies(path)
+    try:
+        link = read_link(directory.database)
+    except OSError as error:
+        return MetadataCopies(path, problem=f"the state of the database cannot be read: {error.strerror}")
+    standbys = tuple(Standby(one.target, CURRENT if one.phase == COMPLETE else COPYING) for one in link.standbys)
+    problem = f"the database cannot be used ({link.fault}); the server is restarting" if link.fault else report.problem
+    return MetadataCopies(path, standbys, problem, tuple(report.set_aside), report.verified_ms)

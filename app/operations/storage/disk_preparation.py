@@ -1,0 +1,122 @@
+"""Before `zapfs server` starts: its disks are checked, recovered and entered into the layout."""
+
+import shutil
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+
+from app.adapters.cluster.local import StateFileWriter
+from app.adapters.storage.recovery import abandon_locks, recover
+from app.core.errors import CommandRefused, Conflict, StoreError, Unavailable
+from app.core.limits import PLACE_SECONDS_MAX
+from app.core.placement.cluster_map import STANDARD, ZSTD, Placement
+from app.operations.node.credentials import command_submitter
+from app.operations.node.data_dir import DataDir
+from app.operations.options import StorageOptions
+from app.operations.storage import disk_paths, local_devices, stores
+from app.operations.storage.server_disks import ServerDisks, uses_disks
+from app.ports.storage import PreparedDisk
+from app.runtime.side_thread import require_writable
+from app.services.cluster.disks import DiskChanges
+from app.services.context import ClockAndIds
+
+PrintLine = Callable[[str], object]
+
+
+def prepare_storage(settings: StorageOptions, sources: ClockAndIds, warn: PrintLine) -> None:
+    """Make the disks ready, or the one device in the data directory. `warn` gets a line for each disk that is missing.
+    Raises StoreError, OSError."""
+    if not uses_disks(settings):
+        recover(stores.server_device(settings), warn)
+        return
+    directory = DataDir(settings.data_dir)
+    if directory.device.exists():
+        _recover_former_device(settings, directory)
+    with closing(StateFileWriter(directory.cluster)) as cluster:
+        disks = ServerDisks(settings, lambda: cluster.state().placement)
+        changes = DiskChanges(command_submitter(cluster, sources), disks, compression=settings.compression)
+        try:
+            _enter_disks(settings, disks, changes, warn)
+        except CommandRefused as error:
+            raise Conflict(error.message) from error
+        standard = cluster.state().placement.profile_for(STANDARD)
+        if settings.compression == ZSTD and standard is not None and standard.compression != ZSTD:
+            warn(
+                "compression is set, but the storage class STANDARD already exists without it; enable it with `zapfs "
+                "admin cluster profile STANDARD REDUNDANCY --compression zstd`"
+            )
+
+
+def _recover_former_device(settings: StorageOptions, directory: DataDir) -> None:
+    """The chunks from before there were disks; the directory is removed once all of them were moved."""
+    recover(stores.server_device(settings))
+    if not any((directory.device / "segments").iterdir()):
+        shutil.rmtree(directory.device)
+
+
+def abandon_disk_locks(settings: StorageOptions) -> None:
+    """During a failover, when killed processes hang on the failed disk. Raises StoreError."""
+    for path in ServerDisks(settings, Placement).known():
+        with suppress(OSError):
+            require_writable(PLACE_SECONDS_MAX, Path(path))
+            abandon_locks(Path(path))
+
+
+def recover_storage(settings: StorageOptions) -> None:
+    """Recover all disks that are there, or the one device in the data directory, while no server runs. Raises
+    StoreError, OSError."""
+    if DataDir(settings.data_dir).device.exists() or not uses_disks(settings):
+        recover(stores.server_device(settings))
+    for path in ServerDisks(settings, Placement).known():
+        with suppress(OSError, StoreError):  # the check tells what is missing
+            recover(local_devices.disk_files(settings, path))
+
+
+def _prepare_known(disks: ServerDisks, cluster_id: str, warn: PrintLine) -> tuple[dict[str, PreparedDisk], list[str]]:
+    """The usable disks, and the errors of the others. Raises Conflict for a disk of another server.
+
+    A marker with the right device id and the wrong cluster id is damaged, provided that another disk confirms the
+    control state."""
+    prepared: dict[str, PreparedDisk] = {}
+    errors: dict[str, Exception] = {}
+    for path, device_id in disks.known().items():
+        try:
+            prepared[path] = disks.prepare_known(path, cluster_id)
+        except (OSError, StoreError) as error:
+            if isinstance(error, Conflict) and disks.identify(path) != device_id:
+                raise
+            errors[path] = error
+    for failure in errors.values():
+        if isinstance(failure, Conflict) and not prepared:
+            raise failure
+        warn(f"starting without a disk: {failure}")
+    return prepared, [str(failure) for failure in errors.values()]
+
+
+def _enter_disks(settings: StorageOptions, disks: ServerDisks, changes: DiskChanges, warn: PrintLine) -> None:
+    disks.warn = warn
+    if moved := disks.find_moved():
+        warn(f"the disks at {', '.join(moved)} have changed paths; each is identified by its ID")
+    known, cluster_id = disks.known(), changes.found()
+    removed = [path for path in settings.devices if disks.is_removed(path)]
+    for path in removed:
+        warn(f"{path} was removed from this server and is not used: remove it from `devices`, or add it again")
+    new = [path for path in settings.devices if path not in known and path not in removed]
+    disks.check_new(new)
+    prepared, failures = _prepare_known(disks, cluster_id, warn)
+    for path in new:
+        disk = disks.prepare(path, cluster_id)
+        twin = next((other for other, one in prepared.items() if one.device_id == disk.device_id), None)
+        if twin is not None:
+            raise Conflict(f"{path} and {twin} are the same disk, or one is a copy of the other: list only one of them")
+        prepared[path] = disk
+    if not prepared:
+        raise Unavailable(
+            f"all disks are absent: {', '.join(known)} ({'; '.join(failures[:1])}). Mount them and start again"
+        )
+    disks.use({path: prepared[path].device_id for path in new})
+    changes.register(prepared.values())
+    changes.use_waiting()
+    if not settings.dev:
+        for one, other in disk_paths.shared_file_systems(map(Path, disks.known())):
+            warn(f"{one} and {other} are on the same file system: if that disk fails, both are lost")

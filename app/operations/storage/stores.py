@@ -1,0 +1,84 @@
+"""Opens the metadata database and the device in the data directory."""
+
+from contextlib import AbstractContextManager
+from functools import cache
+from typing import Any
+
+from app.adapters.metadata import sqlite
+from app.adapters.metadata.buckets import BucketCache
+from app.adapters.metadata.store import SqliteStore, SqlStore
+from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.store import SegmentStore
+from app.core.placement.cluster_map import ZSTD
+from app.operations.node.data_dir import DataDir
+from app.operations.options import StorageOptions
+from app.ports.storage import Compressor
+from app.runtime.tasks import ThreadPool
+from app.services.placement.compressed_disk import CompressedDisk, IndexedChunks
+from migrations import run
+from migrations.run import migrate_sqlite
+
+
+def server_device(settings: StorageOptions) -> DeviceFiles:
+    """The device of `zapfs server`."""
+    return DeviceFiles(DataDir(settings.data_dir).device, reserve_bytes=settings.disk_reserve_bytes)
+
+
+def migrate_metadata(settings: StorageOptions) -> None:
+    """Before a start: update the schema of the SQLite database. A shared database is only checked; `zapfs migrate`
+    updates it. Raises MigrationError, StoreError, sqlite3.Error."""
+    if not settings.metadata_url:
+        migrate_sqlite(DataDir(settings.data_dir).database)
+        return
+    with _shared_database(settings) as cursor:
+        run.require_current(cursor)
+
+
+def migrate_database(settings: StorageOptions) -> int:
+    """Update the schema of the database; returns the number of its last migration. Raises as migrate_metadata."""
+    if not settings.metadata_url:
+        return migrate_sqlite(DataDir(settings.data_dir).database)
+    with _shared_database(settings) as cursor:
+        return run.migrate_mysql(cursor)
+
+
+def _shared_database(settings: StorageOptions) -> AbstractContextManager[Any]:
+    """A cursor of the database of `metadata_url`."""
+    from app.adapters.metadata import mysql  # 11 MiB that `zapfs server` does not need
+
+    return mysql.cursor(mysql.parse_mysql_url(settings.metadata_url))
+
+
+def open_metadata(settings: StorageOptions) -> SqlStore:
+    """The database of `metadata_url`, or the SQLite database of the data directory. Raises StoreError."""
+    if settings.metadata_url:
+        from app.adapters.metadata.mysql import MysqlStore  # see _shared_database
+
+        return MysqlStore(settings.metadata_url, settings.metadata_connections)
+    return SqliteStore(DataDir(settings.data_dir).database)
+
+
+def read_metadata(settings: StorageOptions, *, is_in_use: bool) -> SqlStore:
+    """As `open_metadata`, for a check: an SQLite database and its log are never changed. Raises StoreError."""
+    if settings.metadata_url:
+        return open_metadata(settings)
+    path = DataDir(settings.data_dir).database
+    return SqlStore(sqlite.ReadOnlyDatabase(str(path), is_in_use=is_in_use), BucketCache(f"{path}.namespace"))
+
+
+def open_chunks(settings: StorageOptions, offload: ThreadPool) -> CompressedDisk:
+    """The chunk store on the recovered device. Raises StoreError."""
+    return with_compression(settings, SegmentStore(server_device(settings), offload), offload)
+
+
+def with_compression(settings: StorageOptions, disk: IndexedChunks, offload: ThreadPool) -> CompressedDisk:
+    """The device in the data directory as every reader must see it: it may hold compressed chunks whatever the setting
+    is now."""
+    return CompressedDisk(disk, _compressor, offload, compresses=settings.compression == ZSTD)
+
+
+@cache
+def _compressor() -> Compressor:
+    from app.adapters.storage.codecs import Zstd  # most servers do not need it
+
+    return Zstd()

@@ -1,0 +1,135 @@
+"""Server backups that fail or hang, and how the status reports a server that cannot serve."""
+
+import fcntl
+import os
+import subprocess
+import sys
+from contextlib import closing
+from types import SimpleNamespace
+from typing import Any
+
+import gevent
+import pytest
+from gevent.event import Event
+
+from app.adapters.backup.file_process import FileProcesses
+from app.adapters.backup.watchdog import Watchdog
+from app.adapters.metadata.store import SqliteStore
+from app.config.settings import Settings
+from app.core import limits
+from app.core.backup.destination import parse_destination
+from app.core.errors import Conflict, Missing, Unavailable
+from app.operations.backup.destinations import DestinationAccess
+from app.operations.backup.schedule_state import ScheduleState
+from app.operations.backup.server_backups import ServerBackups
+from app.operations.clock import CLOCK_AND_IDS
+from app.services.backup.jobs import Jobs
+from migrations.run import migrate_sqlite
+from roles.admin.admin_api import Readiness
+from roles.storage.server_notices import ServerNotices
+from tests.support.stopped_server import Machine
+
+DAY_S = 86_400
+
+
+@pytest.fixture
+def store(tmp_path):
+    migrate_sqlite(tmp_path / "zapfs.db")
+    with closing(SqliteStore(tmp_path / "zapfs.db")) as opened:
+        yield opened
+
+
+def test_failure_is_retried_and_damage_is_repaired_before_the_next_interval_after_a_restart(store):
+    ScheduleState(store, "/b").record_failure("incomplete", 1_000)
+    state, retry_ms = ScheduleState(store, "/b"), 1_000 + limits.BACKUP_RETRY_SECONDS * 1000
+    assert state.warnings() == ["the last server backup failed: incomplete"]
+    assert [state.is_due(at_ms, DAY_S, 500) for at_ms in (retry_ms - 1, retry_ms)] == [False, True]
+    assert ScheduleState(store, "/other").warnings() == []
+    state.record_success()
+    assert not ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
+    state.record_damage()
+    assert ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
+    state.record_prune_failure("nothing was pruned")
+    assert state.warnings()
+    assert not state.is_due(retry_ms, DAY_S, 500)
+
+
+def test_backup_without_progress_is_a_warning(store, monkeypatch):
+    settings, running = SimpleNamespace(server_backup_to=""), SimpleNamespace(log=SimpleNamespace(write=print))
+    source: Any = SimpleNamespace(settings=settings, store=store, running=running)
+    backups = ServerBackups(source, source, source, source)
+    backups.jobs = Jobs(CLOCK_AND_IDS, bool, print)
+    released = Event()
+    backups.jobs.start("backup", "/b", lambda _: released.wait())
+    assert backups.warning() == ""
+    monkeypatch.setattr(limits, "BACKUP_STALL_SECONDS", 0)
+    assert "/b has made no progress" in backups.warning()
+    assert not backups.jobs.cancel(0)
+    released.set()
+    assert backups.jobs.cancel(None)
+
+
+def test_child_process_holds_no_lock_of_the_server_and_is_killed_when_it_hangs(tmp_path):
+    lock, processes = os.open(tmp_path / "lock", os.O_CREAT | os.O_RDWR), FileProcesses()
+    os.set_inheritable(lock, True)
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    with processes.started(str(tmp_path)) as files, (tmp_path / "lock").open() as again:
+        assert files.open([], [], False, 0)
+        os.close(lock)
+        fcntl.flock(again, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with pytest.raises(Missing):
+            files.read("absent")
+        os.mkfifo(tmp_path / "pipe")
+        with pytest.raises(Unavailable, match="/b does not respond"):
+            Watchdog("/b", 0.1).call(files.read, "pipe")
+    with processes.started(str(tmp_path)) as files:  # refused while the first one is alive
+        assert files.open([], [], False, 0)
+        for data in (b"", b"line\n" * 500_000):
+            files.write("folder/file", data)
+            assert (files.read("folder/file"), list(files.scan("folder"))) == (data, [("folder/file", len(data))])
+
+
+@pytest.mark.parametrize(("free_blocks", "cause"), [(0, "is full"), (1 << 20, "disk I/O error")])
+def test_status_and_readiness_name_why_the_database_cannot_be_written(tmp_path, monkeypatch, free_blocks, cause):
+    def fail(*_: object) -> None:
+        raise Unavailable("SQLITE_IOERR_SHMSIZE: disk I/O error")
+
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_blocks, f_frsize=4096, f_files=0))
+    config: Any = SimpleNamespace(settings=Settings(data_dir=tmp_path), s3_port=0)
+    failing: Any = SimpleNamespace(lease_take=fail)
+    status = ServerNotices(Readiness(config, failing).reason, [str, lambda: "paused"]).added_to(dict)()
+    assert cause in status["unready"]
+    assert str(tmp_path) in status["unready"]
+    assert status["warnings"] == ["paused"]
+    assert bool(Readiness(config, failing).space_warning()) == (not free_blocks)
+
+
+def test_status_responds_while_the_database_hangs(monkeypatch):
+    monkeypatch.setattr(limits, "PROBE_SECONDS_MAX", 0.01)
+    assert "did not respond" in ServerNotices(lambda: str(gevent.sleep(1)), []).added_to(dict)()["unready"]
+
+
+def test_front_process_does_not_wait_for_a_process_outside_its_group():
+    script = (
+        "import subprocess; from app.cli.serve.supervisor import _reap_all\n"
+        "hung = subprocess.Popen(['cat'], stdin=subprocess.PIPE, process_group=0)\n"
+        "worker = subprocess.Popen(['sleep', '0.2'])\n"
+        "_reap_all(float('inf'))\n"
+        "import os; assert not os.path.exists(f'/proc/{worker.pid}')"
+    )
+    subprocess.run([sys.executable, "-c", script], check=True, timeout=60)
+
+
+def test_destination_in_the_configured_data_directory_is_refused_after_a_failover(tmp_path, monkeypatch):
+    machine = Machine(tmp_path / "four", monkeypatch, "abcd")
+    machine.run("one")
+    machine.lose("data")
+    machine.run("failed over")
+    assert machine.in_use.data_dir != machine.settings.data_dir
+    unused: Any = None
+    destination = parse_destination(str(machine.settings.data_dir / "inside"))
+    with (
+        pytest.raises(Conflict, match="which is part of the data to back up"),
+        DestinationAccess(machine.in_use, unused).open(destination, Watchdog("", 30), unused, create=True),
+    ):
+        pass

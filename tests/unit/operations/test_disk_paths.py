@@ -1,0 +1,81 @@
+"""Directories that must not become disks of a server."""
+
+from pathlib import Path
+
+import pytest
+
+from app.core.errors import Conflict
+from app.operations.storage.disk_paths import candidates, check_new_disks, mounted_disks, shared_file_systems
+
+TABLE = """\
+# comment /disks/c
+UUID=1 / ext4 defaults 0 1
+UUID=2 {point} xfs noatime,nofail 0 0
+UUID=3 none swap sw 0 0
+"""
+
+
+def directories(root: Path, *names: str) -> list[Path]:
+    found = [root / name for name in names]
+    for path in found:
+        path.mkdir(parents=True, exist_ok=True)
+    return found
+
+
+@pytest.fixture
+def table(tmp_path: Path) -> Path:
+    file = tmp_path / "fstab"
+    file.write_text(TABLE.format(point=str(tmp_path / "my\\040disk")))
+    return file
+
+
+def test_separate_directories_are_taken_also_new_ones(tmp_path, table):
+    known = directories(tmp_path, "a")
+    check_new_disks([*directories(tmp_path, "b"), tmp_path / "new"], known, table)
+
+
+@pytest.mark.parametrize(
+    ("names", "words"),
+    [
+        (("a", "link"), "are the same directory"),
+        (("a", "a/deeper"), "is inside"),
+        (("a/deeper", "a"), "is inside"),
+        (("a", "file"), "is not a directory"),
+        (("a", "server"), "set it as data_dir"),
+        (("a", "my disk/zapfs"), "is not mounted: mount .*my disk first"),
+        (("a", "my disk"), "is not mounted"),
+    ],
+)
+def test_what_would_lose_two_disks_at_once_or_is_no_disk_is_refused(tmp_path, table, names, words):
+    directories(tmp_path, "a/deeper", "my disk")
+    (tmp_path / "link").symlink_to(tmp_path / "a")
+    (tmp_path / "file").write_text("")
+    (tmp_path / "server").mkdir()
+    (tmp_path / "server/zapfs.json").write_text("{}")
+    with pytest.raises(Conflict, match=words):
+        check_new_disks([tmp_path / name for name in names], [], table)
+
+
+def test_a_path_on_the_system_s_own_file_system_is_a_missing_mount_if_another_disk_is_elsewhere(table):
+    with pytest.raises(Conflict, match="/usr/lib is on the root file system, but /proc is on a separate one"):
+        check_new_disks([Path("/usr/lib")], [Path("/proc")], table)
+
+
+def test_directories_that_are_lost_together_are_named(tmp_path):
+    one, other = directories(tmp_path, "a", "b")
+    assert shared_file_systems([one, other, tmp_path / "absent"]) == [(one, other)]
+
+
+def test_mounted_disks_without_one_of_the_servers_are_offered(tmp_path: Path) -> None:
+    mounts = tmp_path / "mounts"
+    for name in ("a", "new disk", "read-only"):
+        (tmp_path / name).mkdir()
+    mounts.write_text(
+        f"/dev/sda {tmp_path}/a ext4 rw 0 0\n"
+        f"/dev/sdb {tmp_path}/new\\040disk xfs rw,noatime 0 0\n"
+        f"/dev/sdc {tmp_path}/read-only xfs ro 0 0\n"
+        f"tmpfs {tmp_path} tmpfs rw 0 0\n"
+        "/dev/sdd / ext4 rw 0 0\n"
+    )
+    assert mounted_disks(mounts) == [tmp_path / "a", tmp_path / "new disk"]
+    assert candidates([tmp_path / "a" / "zapfs"], mounts) == [], "all of these are one file system"
