@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from app.core.limits import RATE_CELLS, RATE_COLUMNS
+from app.runtime.durable_files import write_volatile
 from app.runtime.memory_file import create_memory_file
 
 _WORD: Final = 8
@@ -164,9 +165,7 @@ class FileReadTracker:
         if oldest_ms is None:
             self._own.unlink(missing_ok=True)
         else:
-            temporary = self._own.with_suffix(".new")
-            temporary.write_text(str(oldest_ms))
-            temporary.replace(self._own)
+            write_volatile(self._own, str(oldest_ms))
         self._published = oldest_ms
 
     def oldest_ms(self) -> int:

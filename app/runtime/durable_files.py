@@ -1,6 +1,8 @@
-"""Complete writes, and durable directory entries."""
+"""Complete writes, syncs, and atomic replacement of small files."""
 
+import ctypes
 import os
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -19,3 +21,76 @@ def sync_directory(path: Path) -> None:
         os.fsync(fd)
     finally:
         os.close(fd)
+
+
+def sync_file(path: Path) -> None:
+    """Make the content of a file durable. Raises OSError."""
+    with path.open("rb") as file:
+        os.fsync(file.fileno())
+
+
+def sync_file_system(path: Path) -> None:
+    """Make all files on the file system of `path` durable. Raises OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if ctypes.CDLL(None, use_errno=True).syncfs(fd) != 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
+    finally:
+        os.close(fd)
+
+
+def write_synced(path: Path, data: bytes, dir_fd: int | None = None, mode: int = 0o600) -> None:
+    """Write and sync a new file, in place of any leftover of that name.
+
+    The directory is not synced. Raises OSError, after removing the incomplete file, which would take space on a full
+    disk.
+    """
+    with suppress(FileNotFoundError):
+        os.unlink(path, dir_fd=dir_fd)
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode, dir_fd=dir_fd)
+    try:
+        write_whole(fd, data)
+        os.fsync(fd)
+    except OSError:
+        _discard(path, dir_fd)
+        raise
+    finally:
+        os.close(fd)
+
+
+def write_durably(
+    path: Path, data: bytes, *, suffix: str = ".tmp", dir_fd: int | None = None, mode: int = 0o600
+) -> None:
+    """Create or replace a small file atomically. It is durable on return.
+
+    The temporary file is named with `suffix`, so concurrent writers need different ones. With `dir_fd`, `path` is a
+    name in that directory. Raises OSError; the file then has either its old or its new content.
+    """
+    temporary = path.with_name(path.name + suffix)
+    write_synced(temporary, data, dir_fd, mode)
+    try:
+        os.replace(temporary, path, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
+    except OSError:
+        _discard(temporary, dir_fd)
+        raise
+    if dir_fd is None:
+        sync_directory(path.parent)
+    else:
+        os.fsync(dir_fd)
+
+
+def write_shared(path: Path, data: bytes) -> None:
+    """As `write_durably`, for a file that several processes may replace at the same time."""
+    write_durably(path, data, suffix=f".{os.getpid()}.new")
+
+
+def write_volatile(path: Path, text: str) -> None:
+    """Replace a file atomically without syncing it, for state that a restart discards. Raises OSError."""
+    temporary = path.with_suffix(".new")
+    temporary.write_text(text)
+    temporary.replace(path)
+
+
+def _discard(path: Path, dir_fd: int | None) -> None:
+    with suppress(OSError):  # the caller raises the original error
+        os.unlink(path, dir_fd=dir_fd)

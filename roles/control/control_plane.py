@@ -20,8 +20,9 @@ from app.core.cluster.transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
 from app.core.placement.local_disks import NODE_ID
 from app.operations.node.credentials import RootCredentials, command_submitter, generator
-from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
+from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk
 from app.ports.cluster import Cluster
+from app.runtime.durable_files import write_durably
 from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.disks import found_layout
 from app.services.context import ClockAndIds, CommandSubmitter

@@ -24,10 +24,11 @@ from app.core.limits import CONTROL_TRY_SECONDS_MAX
 from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT
 from app.operations.clock import CLOCK_AND_IDS, new_id
 from app.operations.node import credentials
-from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting, write_durably
+from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.ports.cluster import Cluster
 from app.proto import control
 from app.proto import control_pb2 as pb
+from app.runtime.durable_files import write_durably
 from app.services.cluster.control_plane import ControlPlane, ManagerMember
 from app.services.kms import KmsKeys
 from roles.control import control_plane

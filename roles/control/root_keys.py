@@ -19,8 +19,9 @@ from app.core.cluster import AccessKey, Account, ClusterState, Command, Holder, 
 from app.core.limits import ROOT_CREDENTIALS_REMEMBERED
 from app.operations.node import credentials
 from app.operations.node.credentials import HISTORY_FILE, RootCredentials, root_account
-from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk, write_durably
+from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk
 from app.ports.cluster import Cluster
+from app.runtime.durable_files import write_durably
 from app.services.context import ClockAndIds
 
 _LEFT_ALONE: Final = (

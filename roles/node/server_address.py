@@ -10,7 +10,8 @@ from typing import Final
 
 from app.config.settings import Settings
 from app.config.values import Bind
-from app.operations.node.data_dir import CannotStart, DataDir, tolerating_full_disk, write_durably
+from app.operations.node.data_dir import CannotStart, DataDir, tolerating_full_disk
+from app.runtime.durable_files import write_durably
 from roles.node import tls
 
 _FILE: Final = "server.json"

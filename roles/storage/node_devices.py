@@ -14,6 +14,7 @@ from app.core.errors import StoreError
 from app.core.placement.cluster_map import DeviceReport, NodeReport, Placement
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
+from app.runtime.durable_files import write_shared
 from app.runtime.telemetry import metrics
 from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
@@ -179,7 +180,7 @@ class _Cursor:
     def store(self, document: bytes) -> None:
         """See app.services.healing."""
         try:
-            segments.write_file(self._path, document)
+            write_shared(self._path, document)
         except OSError as error:
             if not segments.is_full(error):  # on a full disk the scrub continues, and repeats a part after a restart
                 raise

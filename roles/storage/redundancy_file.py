@@ -5,7 +5,8 @@ from contextlib import suppress
 from typing import Final
 
 from app.operations.clock import now_ms
-from app.operations.node.data_dir import tolerating_full_disk, write_durably
+from app.operations.node.data_dir import tolerating_full_disk
+from app.runtime.durable_files import write_durably
 from app.services.cluster.redundancy_history import RedundancyHistory, Spells
 from roles.node.process import WorkerProcess
 

@@ -17,6 +17,7 @@ from app.config.settings import resolve_settings
 from app.operations.database import database_run
 from app.operations.node import server_places
 from app.operations.node.data_dir import DataDir
+from app.runtime import mounts
 
 
 def flip(path: Path, offset: int) -> None:
@@ -48,7 +49,7 @@ class Machine:
         self.settings = resolve_settings(flags, {}, None)
         for name in devices:
             (root / name).mkdir(parents=True, exist_ok=True)
-        monkeypatch.setattr(server_places, "file_system", _disk_of)
+        monkeypatch.setattr(mounts, "file_system", _disk_of)
         monkeypatch.setattr(server_places, "_is_mounted", lambda path: not Path(f"{_disk_of(path)}.taken").exists())
         self._monkeypatch = monkeypatch
 

@@ -13,13 +13,13 @@ from typing import BinaryIO, Final, NamedTuple
 import zstandard
 from blake3 import blake3
 
-from app.adapters.backup.files import private_opener, write_synced
+from app.adapters.backup.files import private_opener
 from app.adapters.backup.snapshot import file_digest
 from app.core.backup.manifests import CheckpointManifest, encode_manifest
 from app.core.backup.retention import Retention, most_redundant, retained
 from app.core.errors import Corrupt, Full
 from app.core.limits import MIB
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, write_synced
 
 FOLDER: Final = "checkpoints"
 MANIFEST: Final = "checkpoint.json"

@@ -14,7 +14,7 @@ from app.core.backup.destination import Destination
 from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
 from app.core.limits import MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, write_durably
 
 _PARTIAL: Final = ".partial"
 
@@ -50,14 +50,6 @@ def translating_os_errors(where: object) -> Iterator[None]:
             raise Full(f"{where} is full") from error
         hint = "; under systemd, add it to ReadWritePaths of the unit" if error.errno == errno.EROFS else ""
         raise Unavailable(f"{where}: {error.strerror or error}{hint}") from error
-
-
-def write_synced(path: Path, data: bytes) -> None:
-    """Write a file that only its owner can read. Its directory is not synced. Raises OSError."""
-    with open(path, "wb", opener=private_opener) as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
 
 
 def private_opener(path: str, flags: int) -> int:
@@ -165,15 +157,7 @@ class DirectoryFiles:
             with suppress(FileExistsError):
                 (self._root / directory).mkdir(mode=0o700)
                 sync_directory((self._root / directory).parent)
-        partial = path.with_name(path.name + _PARTIAL)
-        try:
-            write_synced(partial, data)
-            partial.replace(path)
-        except OSError:
-            with suppress(OSError):
-                partial.unlink()
-            raise
-        sync_directory(path.parent)
+        write_durably(path, data, suffix=_PARTIAL)
 
     def _remove(self, path: Path) -> None:
         self._require_mounted()

@@ -11,7 +11,7 @@ Manual: docs/internals/cluster.md.
 import json
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from http import HTTPStatus
@@ -40,7 +40,7 @@ from app.core.limits import (
 )
 from app.ports.cluster import BackupFile
 from app.ports.nodes import HttpAnswer, NodeAddress, Readable
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import write_durably
 
 PURPOSE: Final = "backup"
 _MAGIC: Final = b"zapfs-backup "
@@ -152,19 +152,11 @@ class DirectoryTarget:
 
     def put(self, name: str, document: bytes) -> None:
         """See BackupTarget."""
-        partial = self._directory / (name + _PARTIAL_SUFFIX)
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._remove_partial_files()
-            with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                file.write(document)
-                file.flush()
-                os.fsync(file.fileno())
-            partial.replace(self._directory / name)
-            sync_directory(self._directory)
+            write_durably(self._directory / name, document, suffix=_PARTIAL_SUFFIX)
         except OSError as error:
-            with suppress(OSError):
-                partial.unlink(missing_ok=True)
             raise _store_error(self._directory, error) from error
 
     def _remove_partial_files(self) -> None:

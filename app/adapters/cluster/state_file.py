@@ -13,7 +13,6 @@ Manual: docs/internals/cluster.md.
 
 import base64
 import json
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import fields, is_dataclass, replace
@@ -39,7 +38,7 @@ from app.core.placement.cluster_map import (
     Placement,
     Profile,
 )
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, write_synced
 
 _MAGIC: Final = b"zapfs-cluster "
 _HEAD_BYTES_MAX: Final = 128  # of the first line
@@ -364,11 +363,7 @@ def translating_write_errors(path: Path) -> Iterator[None]:
 def replace_file(path: Path, data: bytes, *, keep: bool = False) -> None:
     """Replace a file atomically and durably. `keep`: the old file stays as `previous_of(path)`. Raises OSError."""
     temporary = path.with_name(path.name + ".tmp")
-    try:
-        _write_synced(temporary, data)
-    except OSError:
-        temporary.unlink(missing_ok=True)  # an incomplete file would take space on a full disk
-        raise
+    write_synced(temporary, data)
     if keep and path.exists():
         link = path.with_name(path.name + ".kept")
         link.unlink(missing_ok=True)
@@ -381,17 +376,6 @@ def replace_file(path: Path, data: bytes, *, keep: bool = False) -> None:
 def previous_of(path: Path) -> Path:
     """The path of the file's previous version."""
     return path.with_name(path.name + ".previous")
-
-
-def _write_synced(path: Path, data: bytes) -> None:
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
-        view = memoryview(data)
-        while view:
-            view = view[os.write(fd, view) :]
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 # The placement as JSON, with packed group maps: a line of the state's document.

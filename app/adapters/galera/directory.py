@@ -5,18 +5,15 @@ and it is written again only when the new copy is durable. `joining.json`, outsi
 before a join, so that an interrupted transfer is recognized even if it has deleted only some of them.
 """
 
-import ctypes
 import json
-import os
 import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from app.adapters.storage.segments import write_file
 from app.core.database_members import Data, Lineage
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, sync_file_system, write_shared
 
 _TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
 _TRANSFER_FILES: Final = ("gvwstate.dat", "*sst_in_progress", "wsrep_sst.pid", "mariabackup.*.log")
@@ -63,12 +60,12 @@ class MemberDirectory:
         """Record that the data may be replaced from now on."""
         self.data.mkdir(mode=0o700, parents=True, exist_ok=True)
         tables = [str(path.relative_to(self.data)) for pattern in _TABLE_FILES for path in self.data.glob(pattern)]
-        write_file(self._joining, json.dumps({"directory": str(self.data.resolve()), "files": tables}).encode())
+        write_shared(self._joining, json.dumps({"directory": str(self.data.resolve()), "files": tables}).encode())
 
     def complete(self, lineage: Lineage) -> None:
         """Make the data durable, which a state transfer does not do, and then mark it as a member's."""
-        _sync_file_system(self.data)
-        write_file(self._marker, json.dumps(lineage._asdict()).encode())
+        sync_file_system(self.data)
+        write_shared(self._marker, json.dumps(lineage._asdict()).encode())
         self._joining.unlink(missing_ok=True)
         sync_directory(self.root)
 
@@ -89,7 +86,7 @@ class MemberDirectory:
         target.mkdir(mode=0o700, parents=True)
         for entry in self._entries():
             shutil.move(entry, target)
-        _sync_file_system(target)
+        sync_file_system(target)
         return target
 
     def saved_position(self, history: str) -> int:
@@ -104,7 +101,7 @@ class MemberDirectory:
     def allow_bootstrap(self, history: str, position: int) -> None:
         """Tell Galera that this member is the most advanced."""
         state = f"# GALERA saved state\nversion: 2.1\nuuid:    {history}\nseqno:   {position}\nsafe_to_bootstrap: 1\n"
-        write_file(self._galera_state, state.encode())
+        write_shared(self._galera_state, state.encode())
 
     def forget_history(self) -> None:
         """Make Galera begin a new history at a bootstrap, and request a full copy at a join. No table is changed."""
@@ -117,12 +114,3 @@ class MemberDirectory:
 
     def _entries(self) -> list[Path]:
         return [entry for entry in self.data.iterdir() if entry.name not in _IGNORED] if self.data.exists() else []
-
-
-def _sync_file_system(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        if ctypes.CDLL(None, use_errno=True).syncfs(fd) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
-    finally:
-        os.close(fd)

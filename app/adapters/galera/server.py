@@ -25,10 +25,10 @@ from app.adapters.galera.configuration import (
     server_options,
 )
 from app.adapters.node_tls import TlsIdentity
-from app.adapters.storage.segments import write_file
 from app.core.database_members import Lineage
 from app.core.errors import Corrupt, Unavailable
 from app.runtime import service_manager
+from app.runtime.durable_files import write_shared
 from app.runtime.process import descendants, die_with_parent, reap_orphans
 
 NO_HISTORY: Final = "00000000-0000-0000-0000-000000000000"
@@ -82,7 +82,7 @@ class MemberServer:
             "client.cnf": client_options(local).encode(),
             "server.cnf": server_options(self._options, local, listen, name).encode(),
         }.items():
-            write_file(local.root / file, content)
+            write_shared(local.root / file, content)
 
     def recover(self, is_stopping: Callable[[], bool]) -> Position:
         """Run InnoDB's crash recovery, which can take minutes; returns the last durable write.

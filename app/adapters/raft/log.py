@@ -18,7 +18,6 @@ import os
 import struct
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -26,6 +25,7 @@ from typing import Any, Final, NoReturn, Protocol, overload
 
 from app.adapters.raft.types import Corrupt, NotBootstrapped, StartMode
 from app.core import limits
+from app.runtime.durable_files import write_durably, write_whole
 
 
 class Disk(Protocol):
@@ -72,27 +72,14 @@ class DirectoryDisk:
     def replace(self, name: str, data: bytes) -> None:
         """See Disk. Writes a new file, syncs it, renames it, and syncs the directory."""
         self._close_file(name)
-        temporary = f"{name}.new"
-        fd = self._open_fd(temporary, os.O_CREAT | os.O_TRUNC | os.O_WRONLY)
-        try:
-            _write_all(fd, data)
-            os.fsync(fd)
-        except OSError:
-            # An incomplete snapshot would take space on a full disk.
-            with suppress(FileNotFoundError):
-                os.unlink(temporary, dir_fd=self._directory)
-            raise
-        finally:
-            os.close(fd)
-        os.rename(temporary, name, src_dir_fd=self._directory, dst_dir_fd=self._directory)
-        os.fsync(self._directory)
+        write_durably(Path(name), data, suffix=".new", dir_fd=self._directory)
 
     def append(self, name: str, data: bytes) -> None:
         """See Disk. One write and one fdatasync."""
         fd = self._open.get(name)
         if fd is None:
             fd = self._open[name] = self._open_fd(name, os.O_WRONLY | os.O_APPEND)
-        _write_all(fd, data)
+        write_whole(fd, data)
         os.fdatasync(fd)
 
     def truncate(self, name: str, size: int) -> None:
@@ -119,12 +106,6 @@ class DirectoryDisk:
         fd = self._open.pop(name, None)
         if fd is not None:
             os.close(fd)
-
-
-def _write_all(fd: int, data: bytes) -> None:
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(fd, rest) :]
 
 
 # Snapshots.

@@ -18,7 +18,7 @@ from app.core.cluster import ClusterState
 from app.core.errors import Unavailable
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Witness
-from app.runtime.durable_files import write_whole
+from app.runtime.durable_files import write_durably, write_whole
 from app.runtime.side_thread import call_within
 
 CONTROL_STATE: Final = "cluster"
@@ -170,7 +170,7 @@ def _write(target: Path, changes: list[_Change]) -> None:
             elif end:
                 _append(folders[folder], name, data, end)
             elif _read(folders[folder], name) != data:  # needs no free space when nothing has changed
-                _replace(folders[folder], name, data)
+                write_durably(Path(name), data, dir_fd=folders[folder])
     finally:
         for fd in folders.values():
             os.close(fd)
@@ -192,15 +192,3 @@ def _append(directory: int, name: str, data: bytes, end: int) -> None:
         os.fdatasync(fd)
     finally:
         os.close(fd)
-
-
-def _replace(directory: int, name: str, data: bytes) -> None:
-    fresh = name + ".tmp"
-    with suppress(FileNotFoundError):
-        os.unlink(fresh, dir_fd=directory)
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=directory), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    os.replace(fresh, name, src_dir_fd=directory, dst_dir_fd=directory)
-    os.fsync(directory)

@@ -29,7 +29,7 @@ from app.adapters.storage.index_check import CLEAN, read_state, write_state
 from app.adapters.storage.segments import FORMAT, Damage, DeviceFiles, SegmentContents, SegmentHead, read_end, read_head
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
 from app.core.limits import RESCAN_FINDINGS_MAX
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, write_shared
 
 MARKER = "device.json"
 
@@ -318,7 +318,7 @@ def _create_directories(device: DeviceFiles) -> None:
         if any(device.segments.iterdir()):
             raise Corrupt(f"{device.root} has segments but no {MARKER}; restore the marker from a backup")
         identity = str(uuid.UUID(bytes=device.entropy(16), version=4))
-        segments.write_file(marker, json.dumps({"format": FORMAT, "uuid": identity}).encode())
+        write_shared(marker, json.dumps({"format": FORMAT, "uuid": identity}).encode())
         sync_directory(device.root.parent)
     try:
         version = json.loads(marker.read_bytes())["format"]
@@ -372,5 +372,5 @@ def claim_device(device: DeviceFiles, cluster_id: str, node_id: str) -> DeviceMa
     if cluster_id and claimed != marker:
         path = device.root / MARKER
         fields: dict[str, Any] = json.loads(path.read_bytes())
-        segments.write_file(path, json.dumps(fields | {"cluster_id": cluster_id, "node_id": node_id}).encode())
+        write_shared(path, json.dumps(fields | {"cluster_id": cluster_id, "node_id": node_id}).encode())
     return claimed

@@ -35,7 +35,7 @@ from app.core.limits import (
 )
 from app.ports.storage import BlobName, DiskError
 from app.runtime import disk_space
-from app.runtime.durable_files import sync_directory, write_whole
+from app.runtime.durable_files import sync_directory
 
 FORMAT = 1
 PAGE = RECORD_ALIGN_BYTES
@@ -669,23 +669,6 @@ def store_error(error: OSError, doing: str) -> StoreError:
 def is_full(error: OSError) -> bool:
     """Whether the file system had no space. The file is still intact then."""
     return error.errno in _FULL
-
-
-def write_file(path: Path, data: bytes) -> None:
-    """Replace a small file atomically and durably. Raises OSError; the old file is unchanged then."""
-    fresh = path.with_suffix(f".{os.getpid()}.new")
-    fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
-        write_whole(fd, data)
-        os.fsync(fd)
-    except OSError:
-        with suppress(OSError):
-            fresh.unlink()
-        raise
-    finally:
-        os.close(fd)
-    fresh.replace(path)
-    sync_directory(path.parent)
 
 
 def try_lock_file(fd: int) -> bool:

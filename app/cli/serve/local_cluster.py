@@ -30,7 +30,8 @@ from app.cli.serve.local_database import database_command
 from app.config.settings import ROLES, SETTINGS, SettingsError, resolve_settings, variable_of
 from app.core.limits import MEMBER_PORTS
 from app.operations.node import credentials
-from app.operations.node.data_dir import CannotStart, DataDir, write_durably
+from app.operations.node.data_dir import CannotStart, DataDir
+from app.runtime.durable_files import write_durably
 from app.runtime.process import die_with_parent
 
 # --- the plan: directory, secrets, addresses, and a settings file for each node
@@ -199,9 +200,9 @@ def write_plan(root: Path, size: ClusterSize, options: PlanOptions) -> ClusterPl
     for kind, node_id in size.members():
         settings = {**_settings(plan, kind, node_id, managers), **options.extra.get(kind, {})}
         member = Member(kind, node_id, root / f"{node_id}.toml", settings)
-        write_durably(member.config, _toml(settings), 0o600)
+        write_durably(member.config, _toml(settings))
         plan.members.append(member)
-    write_durably(root / PLAN_FILE, json.dumps(plan.kept, indent=1).encode() + b"\n", 0o600)
+    write_durably(root / PLAN_FILE, json.dumps(plan.kept, indent=1).encode() + b"\n")
     return plan
 
 
@@ -231,7 +232,7 @@ def _plan_databases(plan: ClusterPlan) -> None:
             **({"database_dir": str(single)} if single.exists() and not plan.databases else {}),
         }
         plan.databases.append(Member(DATABASE, node_id, plan.root / f"{node_id}.toml", settings))
-        write_durably(plan.databases[-1].config, _toml(settings), 0o600)
+        write_durably(plan.databases[-1].config, _toml(settings))
 
 
 def _load_secrets(root: Path) -> dict[str, Any]:

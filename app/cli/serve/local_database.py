@@ -4,7 +4,8 @@ from pathlib import Path
 
 from app.adapters.galera import programs
 from app.core.errors import Unavailable
-from app.operations.node.data_dir import CannotStart, write_durably
+from app.operations.node.data_dir import CannotStart
+from app.runtime.durable_files import write_durably
 
 
 def database_command(root: Path, port: int, password: str) -> list[str]:
@@ -22,7 +23,7 @@ def database_command(root: Path, port: int, password: str) -> list[str]:
         "GRANT ALL ON zapfs.* TO zapfs@'127.0.0.1';\n"
         f"ALTER USER root@localhost IDENTIFIED BY '{password}';\n"
     )
-    write_durably(root / "users.sql", users.encode(), 0o600)
+    write_durably(root / "users.sql", users.encode())
     return [
         programs.find_program(programs.SERVER),
         "--no-defaults",

@@ -43,7 +43,7 @@ from app.operations.storage import known_devices
 from app.operations.storage.disk_preparation import recover_storage
 from app.operations.storage.known_devices import REMOVED, KnownDevices
 from app.ports.storage import ChunkStore
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, sync_file, write_durably
 from app.runtime.tasks import ThreadPool
 from app.services.backup.chunks import is_readable
 
@@ -223,7 +223,7 @@ def _stage_control_state(
         )
     offline.write_control_state(stage.cluster, state)
     if not master_keys.is_key_configured(settings):
-        data_dir.write_durably(stage.root / _KEY, master_keys.key_file_content(keys))
+        write_durably(stage.root / _KEY, master_keys.key_file_content(keys))
     return state
 
 
@@ -328,8 +328,7 @@ def _install(settings: NodeOptions, stage: DataDir, report: RecoveryReport, say:
     """The database moves out first and in last, so an interruption never leaves a mixture that a server starts on."""
     root, reason = settings.data_dir, f"checkpoint {report.checkpoint.manifest.name} was restored"
     finish_database(stage.database, {PAUSE_NOTE: Pause(reason, now_ms(), lifecycle=True).encode()}, is_new_server=False)
-    with stage.database.open("rb") as file:
-        os.fsync(file.fileno())
+    sync_file(stage.database)
     sync_directory(stage.database.parent)
     kept = report.set_aside = new_folder(root, now_ms())
     names = [name for name in ("metadata", "cluster", _KEY, known_devices.FILE) if (stage.root / name).exists()]

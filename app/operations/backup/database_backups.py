@@ -32,9 +32,9 @@ from app.core.garbage_collection import Pause
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.clock import now_ms
 from app.operations.options import DatabaseBackupOptions
-from app.operations.storage import disk_paths
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
+from app.runtime.mounts import may_be_shared
 from app.runtime.telemetry.log import Log
 from app.services.background.pauses import read_pause
 from migrations import run as migrations
@@ -179,7 +179,7 @@ class DatabaseBackups:
 
     def _record_of(self, manifest: DatabaseManifest, destination: Destination) -> BackupRecord:
         record = BackupRecord(manifest.name, manifest.created_ms)
-        if destination.directory and not disk_paths.is_on_network(Path(destination.directory)):
+        if destination.directory and not may_be_shared(Path(destination.directory)):
             return record._replace(node_id=self._settings.node_id or self._deps.holder, host=socket.gethostname())
         return record
 

@@ -17,9 +17,9 @@ from app.core.cluster.remotes import Remote
 from app.core.errors import Conflict, Corrupt, Unavailable
 from app.operations.options import DestinationOptions
 from app.operations.remotes import CLOCKS
-from app.operations.storage import disk_paths
 from app.operations.storage.known_devices import KnownDevices
 from app.ports.remotes import Remotes, RemoteStore
+from app.runtime.mounts import mount_points
 
 
 def open_repository(
@@ -70,7 +70,7 @@ class DestinationAccess:
         _require_outside_places(Path(destination.directory), settings.data_dir)
         own = [settings.data_dir, *map(Path, KnownDevices(settings.data_dir).read())]
         with self._processes.started(destination.directory) as files:
-            exists = watchdog.call(files.open, own, disk_paths.mount_points(), create, settings.disk_reserve_bytes)
+            exists = watchdog.call(files.open, own, mount_points(), create, settings.disk_reserve_bytes)
             yield Repository(WatchedFiles(files, watchdog)) if exists else None
 
 

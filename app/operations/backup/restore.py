@@ -52,7 +52,7 @@ from app.operations.options import NodeOptions
 from app.operations.storage import local_devices
 from app.operations.storage.disk_preparation import prepare_storage
 from app.ports.storage import BlobName, ChunkStore
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, sync_file, write_durably
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE
 
@@ -195,11 +195,11 @@ def _prepare_server(
     """Write the master key and the control state, and enter the devices into a new layout."""
     directory = DataDir(settings.data_dir)
     work = directory.root / RESTORING
-    data_dir.write_durably(work / _PLAN, json.dumps(_plan(settings, request.manifest)).encode())
+    write_durably(work / _PLAN, json.dumps(_plan(settings, request.manifest)).encode())
     sync_directory(directory.root)
     data_dir.create_directories(directory)
     if not master_keys.is_key_configured(settings):
-        data_dir.write_durably(directory.secrets / credentials.MASTER_KEY_FILE, master_keys.key_file_content(keys))
+        write_durably(directory.secrets / credentials.MASTER_KEY_FILE, master_keys.key_file_content(keys))
     if not any(directory.cluster.iterdir()):
         shutil.rmtree(work / "cluster", ignore_errors=True)
         state = replace(original, cluster_id="", database_id="", placement=EMPTY_PLACEMENT, formats=0)
@@ -254,8 +254,7 @@ def _install_database(settings: NodeOptions, request: RestoreRequest, path: Path
     notes = {ISOLATION_NOTE: request.manifest.name.encode(), OWNER_NOTE: (request.repository.owner() or "").encode()}
     notes[PAUSE_NOTE] = Pause(RESTORE_PAUSE, now_ms(), lifecycle=True).encode()
     finish_database(path, notes, is_new_server=True)
-    with path.open("rb") as file:
-        os.fsync(file.fileno())
+    sync_file(path)
     with closing(Snapshot(path)) as snapshot:
         snapshot.verify()
     database = DataDir(settings.data_dir).database

@@ -10,7 +10,6 @@ from typing import Final
 
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqlStore
-from app.adapters.storage import segments
 from app.core.cluster import ClusterState
 from app.core.cluster.database import ACCEPT_COMMAND, DatabaseMark, wrong_database_reason
 from app.core.errors import Missing, WrongDatabase
@@ -18,6 +17,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.operations.storage import stores
 from app.ports.cluster_database import ClusterDatabase
+from app.runtime.durable_files import write_shared
 from migrations.run import is_initialized_mysql
 
 _MARK_FILE: Final = "database.json"
@@ -47,7 +47,7 @@ class RememberedMark:
         """Store a mark that is ahead, or of another database, durably. Raises StoreError."""
         before = self.read()
         if mark.database_id != before.database_id or mark.position > before.position:
-            segments.write_file(self._path, json.dumps(mark).encode())
+            write_shared(self._path, json.dumps(mark).encode())
 
 
 def open_verified(settings: StorageOptions, state: Callable[[], ClusterState]) -> tuple[SqlStore, ClusterDatabase]:

@@ -38,6 +38,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
 from app.operations.storage.known_devices import KnownDevices
+from app.runtime import mounts
 from app.runtime.side_thread import call_within, require_writable
 
 _PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
@@ -71,7 +72,7 @@ def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[P
     places = [one for one in places if one.path in usable or not record.places[one.place].is_device]
     places.sort(key=lambda one: (one.path in failed, one.path in usable, one.place not in record.standbys))
     targets: list[Target] = []
-    file_systems = {server_places.file_system(directory.root)}
+    file_systems = {mounts.file_system(directory.root)}
     for target in places:
         if len(targets) < standbys_wanted(state):
             with suppress(OSError, Corrupt):
@@ -115,7 +116,7 @@ def _probe(target: Target, record: ServerRecord, database_id: str) -> int | None
     """The file system of a place; None if its disk is not there."""
     if not server_places.claim_place(target.place, record, database_id):
         return None
-    return server_places.file_system(target.path)
+    return mounts.file_system(target.path)
 
 
 def create_standby(settings: NodeOptions, target: Target, spend: Callable[[int], object]) -> Path | None:

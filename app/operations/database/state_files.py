@@ -20,9 +20,10 @@ from app.core.lineage import Witness
 from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.credentials import HISTORY_FILE
-from app.operations.node.data_dir import MARKER, DataDir, InvalidSetting, is_marker, write_durably
+from app.operations.node.data_dir import MARKER, DataDir, InvalidSetting, is_marker
 from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
+from app.runtime.durable_files import write_durably
 
 MASTER_KEY: Final = f"{SECRETS}/{credentials.MASTER_KEY_FILE}"
 CHECKED: Final = (MASTER_KEY, f"{SECRETS}/{HISTORY_FILE}", known_devices.FILE, MARKER)

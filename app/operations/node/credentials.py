@@ -21,9 +21,10 @@ from app.config.secret_files import read_secret_file, remove_group_access
 from app.core.cluster import Account, ClusterState
 from app.core.errors import Corrupt, StoreError
 from app.core.limits import MASTER_KEYS_MAX
-from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting, write_durably
+from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.operations.options import NodeOptions
 from app.ports.cluster import Cluster
+from app.runtime.durable_files import write_durably
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.kms import unopenable_reason
 

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, write_durably
 
 MARKER = "zapfs.json"
 LOCK = "lock"
@@ -229,18 +229,6 @@ def create_directories(directory: DataDir) -> None:
         raise CannotStart(f"data directory {directory.root} is not writable: {error.strerror}") from error
 
 
-def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Create or replace a small file atomically; it is durable when this returns. Raises OSError."""
-    fresh = path.with_name(path.name + ".tmp")
-    fresh.unlink(missing_ok=True)
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    fresh.replace(path)
-    sync_directory(path.parent)
-
-
 @contextmanager
 def tolerating_full_disk() -> Iterator[None]:
     """For writes that a start does not need: a server must start on a full disk, so that objects can be deleted."""
@@ -355,6 +343,6 @@ def _upgrade_marker(root: Path) -> None:
 def _write_marker(root: Path, content: Mapping[str, object]) -> None:
     marked = {**content, "version": FORMAT_VERSION}
     try:
-        write_durably(root / MARKER, json.dumps(marked, indent=1).encode() + b"\n", 0o644)
+        write_durably(root / MARKER, json.dumps(marked, indent=1).encode() + b"\n", mode=0o644)
     except OSError as error:
         raise CannotStart(f"data directory {root} is not writable: {error.strerror}") from error

@@ -6,7 +6,6 @@ record, not by its path.
 Manual: docs/internals/standbys.md.
 """
 
-import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -24,6 +23,7 @@ from app.core.limits import PLACE_SECONDS_MAX
 from app.core.lineage import Witness, expected_id
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.operations.options import SameOptions, StorageOptions
+from app.runtime import mounts
 from app.runtime.side_thread import SideThread, call_all, call_within
 
 FOLDER: Final = "server"
@@ -299,14 +299,9 @@ def _place(path: Path, data_dir: Path | None = None) -> Place:
     return Place(str(path), _is_mounted(path), is_device=path != data_dir)
 
 
-def file_system(path: Path) -> int:
-    """The file system of a directory that may not exist yet. Raises OSError."""
-    return next(each.stat().st_dev for each in (path, *path.parents) if each.exists())
-
-
 def _is_mounted(path: Path) -> bool:
     try:
-        return call_within(PLACE_SECONDS_MAX, file_system, path) != os.stat("/").st_dev
+        return call_within(PLACE_SECONDS_MAX, mounts.file_system, path) != mounts.file_system(Path("/"))
     except OSError:
         return True
 

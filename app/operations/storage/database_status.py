@@ -9,6 +9,7 @@ from app.adapters.standby.link import COMPLETE, read_link
 from app.core.metadata_copies import COPYING, CURRENT, MetadataCopies, Standby
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
+from app.runtime.durable_files import write_volatile
 
 _FILE: Final = "database.json"  # in `run`
 
@@ -23,9 +24,7 @@ class ScrubReport(NamedTuple):
 
 def write_report(directory: Path, report: ScrubReport) -> None:
     """Raises OSError."""
-    path = DataDir(directory).run / _FILE
-    path.with_suffix(".tmp").write_text(json.dumps(report))
-    path.with_suffix(".tmp").replace(path)
+    write_volatile(DataDir(directory).run / _FILE, json.dumps(report))
 
 
 def metadata_copies(settings: StorageOptions) -> MetadataCopies:

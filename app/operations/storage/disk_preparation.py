@@ -13,9 +13,10 @@ from app.core.placement.cluster_map import STANDARD, ZSTD, Placement
 from app.operations.node.credentials import command_submitter
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
-from app.operations.storage import disk_paths, local_devices, stores
+from app.operations.storage import local_devices, stores
 from app.operations.storage.server_disks import ServerDisks, uses_disks
 from app.ports.storage import PreparedDisk
+from app.runtime.mounts import shared_file_systems
 from app.runtime.side_thread import require_writable
 from app.services.cluster.disks import DiskChanges
 from app.services.context import ClockAndIds
@@ -118,5 +119,5 @@ def _enter_disks(settings: StorageOptions, disks: ServerDisks, changes: DiskChan
     changes.register(prepared.values())
     changes.use_waiting()
     if not settings.dev:
-        for one, other in disk_paths.shared_file_systems(map(Path, disks.known())):
+        for one, other in shared_file_systems(map(Path, disks.known())):
             warn(f"{one} and {other} are on the same file system: if that disk fails, both are lost")

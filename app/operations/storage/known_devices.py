@@ -8,9 +8,9 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
-from app.adapters.storage import segments
 from app.adapters.storage.device import IsolatedDevice
 from app.core.errors import Unavailable
+from app.runtime.durable_files import write_shared
 
 FILE: Final = "devices.json"
 REMOVED: Final = ""
@@ -67,7 +67,7 @@ class KnownDevices:
     def write(self, known: Mapping[str, str]) -> None:
         """Replace the file, durably, if something changed. Raises StoreError."""
         if known != self.read():
-            segments.write_file(self._path, json.dumps(known, indent=1).encode())
+            write_shared(self._path, json.dumps(known, indent=1).encode())
 
     def has_changed(self) -> bool:
         """Whether the file was replaced since the last call."""

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from app.adapters.storage import segments
+from app.runtime.durable_files import write_shared
 
 _FILE: Final = "unreadable.json"
 
@@ -15,7 +15,7 @@ def record(data_dir: Path, unreadable: int, now_ms: int) -> None:
     """Store the result of a complete check. Raises OSError."""
     path = data_dir / _FILE
     if unreadable:
-        segments.write_file(path, json.dumps({"objects": unreadable, "checked_ms": now_ms}).encode())
+        write_shared(path, json.dumps({"objects": unreadable, "checked_ms": now_ms}).encode())
     elif path.exists():
         path.unlink()
 

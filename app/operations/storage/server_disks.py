@@ -21,6 +21,7 @@ from app.operations.options import StorageOptions
 from app.operations.storage import disk_paths, local_devices, stores
 from app.operations.storage.known_devices import REMOVED, KnownDevices, follow_moved, relocated
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, DeviceStore, PreparedDisk
+from app.runtime.mounts import nearest_existing
 from app.runtime.side_thread import call_within, require_writable
 from app.runtime.tasks import ThreadPool
 from app.services.placement.former_disk import GrownChunkStore
@@ -88,14 +89,14 @@ class ServerDisks:
 
     def size(self, path: str) -> int:
         """See DiskDirectories."""
-        space = os.statvfs(disk_paths.nearest_existing(Path(path)))
+        space = os.statvfs(nearest_existing(Path(path)))
         return space.f_blocks * space.f_frsize
 
     def candidates(self) -> list[dict[str, Any]]:
         """Directories on mounted file systems that have no disk of this server yet. `why_not`: "" for usable ones."""
         found = []
         for path in disk_paths.candidates([Path(path) for path in self.known()]):
-            space, why_not = os.statvfs(disk_paths.nearest_existing(path)), ""
+            space, why_not = os.statvfs(nearest_existing(path)), ""
             try:
                 self.check_new([str(path)])
             except Conflict as error:

@@ -21,7 +21,7 @@ from app.cli.serve.local_cluster import (
     run_migration,
     write_plan,
 )
-from app.operations.node.data_dir import write_durably
+from app.runtime.durable_files import write_durably
 from app.runtime.process import die_with_parent
 from tests.chaos.upgrade.balancer import Balancer
 from tests.chaos.upgrade.releases import old_settings
@@ -40,7 +40,7 @@ class RollingCluster:
         self._lock = claim_directory(root)
         self.plan = write_plan(root, size, PlanOptions(database, usual_ports=False, ports=own_ports()))
         for member in self.plan.members:
-            write_durably(member.config, old_settings(member.settings), 0o600)
+            write_durably(member.config, old_settings(member.settings))
         self.cluster = LocalCluster(self.plan, zapfs=zapfs)
         self.balancer = Balancer([(one.bind("s3_bind"), one.ready_at) for one in self.plan.of_kind(GATEWAY)])
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize
-from app.operations.node.data_dir import write_durably
+from app.runtime.durable_files import write_durably
 from tests.chaos.upgrade import releases
 from tests.chaos.upgrade.clients import Application, Load, client_of
 from tests.chaos.upgrade.cluster import RollingCluster
@@ -39,7 +39,7 @@ class Rollouts:
             members = list(filter(None, machine))
             for member in members:
                 self._settings[member.node_id] |= settings
-                write_durably(member.config, releases.old_settings(self._settings[member.node_id]), 0o600)
+                write_durably(member.config, releases.old_settings(self._settings[member.node_id]))
                 self._cluster.stop(member.node_id)
             for member in members:
                 self._cluster.start(member.node_id)

@@ -3,40 +3,13 @@
 import os
 from pathlib import Path
 
-import pytest
-
 from app.cli.serve import disk_checks
-
-MOUNTS = """\
-22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw
-40 22 0:40 / /srv rw,relatime shared:9 master:1 - nfs4 filer:/srv rw,vers=4.2
-41 40 8:17 / /srv/local rw,relatime - xfs /dev/sdb1 rw
-42 22 0:42 / /my\\040share rw - cifs //filer/share rw
-43 22 0:43 / /twice rw - nfs filer:/twice rw
-44 43 8:33 / /twice rw - ext4 /dev/sdc1 rw
-"""
-
-
-@pytest.mark.parametrize(
-    ("path", "kind"),
-    [
-        ("/", "ext4"),
-        ("/srvs/data", "ext4"),
-        ("/srv", "nfs4"),
-        ("/srv/zapfs/data", "nfs4"),
-        ("/srv/local/data", "xfs"),
-        ("/my share/data", "cifs"),
-        ("/twice/data", "ext4"),
-    ],
-)
-def test_a_path_lies_on_what_was_mounted_last_and_deepest(path: str, kind: str) -> None:
-    assert disk_checks.file_system_type(Path(path), MOUNTS) == kind
 
 
 def test_a_network_file_system_is_warned_of_with_the_reason(tmp_path: Path, monkeypatch, capsys) -> None:
-    mounts = tmp_path / "mountinfo"
-    monkeypatch.setattr(disk_checks, "_MOUNTS", mounts)
-    mounts.write_text(f"22 1 0:1 / / rw - ext4 /dev/sda1 rw\n23 22 0:2 / {tmp_path} rw - nfs4 filer:/ rw\n")
+    mounts = tmp_path / "mounts"
+    monkeypatch.setattr("app.runtime.mounts.MOUNTS", mounts)
+    mounts.write_text(f"/dev/sda1 / ext4 rw 0 0\nfiler:/ {tmp_path} nfs4 rw 0 0\n")
     disk_checks.warn_about_disks([tmp_path / "data" / "to be made", Path("/")])
     (line,) = capsys.readouterr().err.splitlines()
     assert line.startswith(

@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from app.core.errors import Conflict
-from app.operations.storage.disk_paths import candidates, check_new_disks, mounted_disks, shared_file_systems
+from app.operations.storage.disk_paths import candidates, check_new_disks
+from app.runtime.mounts import mounted_disks, shared_file_systems
 
 TABLE = """\
 # comment /disks/c

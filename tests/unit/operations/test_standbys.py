@@ -302,7 +302,7 @@ def test_damage_to_the_control_state_is_repaired_from_memory_and_not_copied(mach
 
 def test_a_control_state_that_cannot_be_copied_ends_the_standbys_first(machine, monkeypatch):
     with writer_of(machine) as writer:
-        monkeypatch.setattr(files, "_replace", full)
+        monkeypatch.setattr(files, "write_durably", full)
         change(writer, 0)
         assert machine.standbys() == recorded(machine, "c") == []
 

@@ -1,0 +1,86 @@
+"""The machine's mount tables, and which file system a path is on."""
+
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+FSTAB: Final = Path("/etc/fstab")
+MOUNTS: Final = Path("/proc/self/mounts")
+_NETWORK_TYPES: Final = frozenset(
+    {"9p", "afs", "beegfs", "ceph", "cifs", "gfs2", "gpfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
+    | {"fuse.ceph", "fuse.ceph-fuse", "fuse.gcsfuse", "fuse.glusterfs", "fuse.grpcfuse", "fuse.juicefs"}
+    | {"fuse.rclone", "fuse.s3fs", "fuse.sshfs"}
+)
+
+
+class Mount(NamedTuple):
+    """One line of a table in the format of fstab(5)."""
+
+    source: str
+    point: Path
+    type: str
+    options: list[str]
+
+
+def read_mounts(table: Path) -> list[Mount]:
+    """Parse a mount table. It is empty if it cannot be read, as in many containers."""
+    try:
+        lines = [line.split() for line in table.read_bytes().splitlines()]
+    except OSError:
+        return []
+    rows = [[*map(_unescape, fields), "", ""] for fields in lines if len(fields) > 1 and not fields[0].startswith(b"#")]
+    return [Mount(row[0], Path(row[1]), row[2], row[3].split(",")) for row in rows]
+
+
+def _unescape(field: bytes) -> str:
+    return os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda octal: bytes([int(octal[1], 8)]), field))
+
+
+def mount_points(fstab: Path = FSTAB) -> list[Path]:
+    """The mount points that the machine is configured to have, without the root."""
+    return [mount.point for mount in read_mounts(fstab) if mount.point.is_absolute() and mount.point != Path("/")]
+
+
+def mounted_disks(table: Path = MOUNTS) -> list[Path]:
+    """The mount points of writable block devices, without the system's own."""
+    points = [mount.point for mount in read_mounts(table) if mount.source.startswith("/dev/") and "rw" in mount.options]
+    return [point for point in points if point.is_dir() and not point.is_relative_to("/boot") and point != Path("/")]
+
+
+def file_system_type(path: Path) -> str:
+    """The type of the file system of an absolute path without links; "" if unknown. Does not access the path."""
+    types = {mount.point: mount.type for mount in read_mounts(MOUNTS)}  # the last mount at a point covers the others
+    return next((types[point] for point in (path, *path.parents) if point in types), "")
+
+
+def is_network_type(name: str) -> bool:
+    """Whether file systems of this type are known to be shared between machines."""
+    return name in _NETWORK_TYPES
+
+
+def may_be_shared(path: Path) -> bool:
+    """Whether other machines may see the same files at `path`. Any FUSE file system may be a network client."""
+    name = file_system_type(path)
+    return is_network_type(name) or name.startswith("fuse.")
+
+
+def nearest_existing(path: Path) -> Path:
+    """The path itself, or its nearest parent that exists."""
+    return next(one for one in (path, *path.parents) if one.exists())
+
+
+def file_system(path: Path) -> int:
+    """Identify the file system of a directory that may not exist yet. Raises OSError.
+
+    Partitions and subvolumes of one disk have different identities.
+    """
+    return nearest_existing(path).stat().st_dev
+
+
+def shared_file_systems(paths: Iterable[Path]) -> list[tuple[Path, Path]]:
+    """Pairs of existing directories that are on one file system, and would be lost together."""
+    first: dict[int, Path] = {}
+    pairs = [(first.setdefault(file_system(path), path), path) for path in paths if path.exists()]
+    return [(one, other) for one, other in pairs if one != other]
