@@ -1,6 +1,6 @@
 """The ports of chunk storage: chunk stores, devices, read tracking, the repair queue, erasure codecs, compressors.
 
-Rules for every store (tests/contract/test_chunks.py checks them):
+Rules for every store (tests/contract/test_chunk_store.py checks them):
 - `put` returns after the blob is durable (it survives power loss); a failed put leaves nothing visible.
 - Every byte read is verified against the checksum written with it; a mismatch raises Corrupt.
 - An open reader keeps its blob readable, whatever any process deletes, compacts or unlinks. A store over several
