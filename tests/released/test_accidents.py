@@ -1,27 +1,22 @@
-"""Accidents before the first start of this release, when the stored data has neither witnesses nor page checksums."""
+"""Accidents before the first start of this release, on data that may have neither witnesses nor page checksums."""
 
 import sqlite3
-import subprocess
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from app.operations.node.data_dir import InvalidSetting
+from tests.released.stores import RELEASES, unpack
 from tests.support.stopped_server import Machine
 
 pytestmark = pytest.mark.system
 
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/data.tar.xz"))
 DAMAGE = {
     "deleted": lambda path: path.unlink(),
     "emptied": lambda path: path.write_bytes(b""),
     "zeroed": lambda path: path.write_bytes(path.read_bytes()[:8192] + bytes(path.stat().st_size - 8192)),
 }
-
-
-def unpack(archive: Path, root: Path) -> None:
-    subprocess.run(["tar", "-xf", archive, "-C", root, "--no-same-owner"], check=True)
 
 
 def versions(database: Path) -> int:

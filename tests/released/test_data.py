@@ -3,11 +3,8 @@
 import hashlib
 import json
 import re
-import shutil
-import tarfile
 import urllib.request
-from pathlib import Path
-from typing import NamedTuple
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from botocore.exceptions import ClientError
@@ -17,38 +14,18 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.adapters.cluster.state_machine import ControlStateMachine
 from app.core.cluster import Create, User, apply
+from tests.released.stores import METRICS_TOKEN, RELEASES, Stored, all_stored, recorded, serving, unpack
 from tests.support.admin_api import ask
-from tests.support.archive import unpack_archive
+from tests.support.backups import zapfs
 from tests.support.server import Server
 
-METRICS_TOKEN = "a-token-for-the-scraper-0123456789"
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/data.tar.xz"))
-
-
-class Stored(NamedTuple):
-    """An archive of a release. `without_data_dir`: the system disk is lost, and the server fails over."""
-
-    release: Path
-    archive: str
-    without_data_dir: bool = False
-
-    @property
-    def has_disks(self):
-        return self.archive == "disks"
-
-    def expected(self):
-        return told(self.release, "disks-expected.json" if self.has_disks else "expected.json")
-
-    def name(self):
-        return f"{self.release.name}-{self.archive}{'-standby' if self.without_data_dir else ''}"
-
-
-STORED = [Stored(release, "data") for release in RELEASES] + [
-    pytest.param(Stored(release, "disks", lost), marks=pytest.mark.system)
-    for release in RELEASES
-    if (release / "disks.tar.xz").exists()
-    for lost in (False, True)
+STARTS_CLUSTER = True
+JOB_RETENTION = timedelta(days=7)
+STORED = [
+    pytest.param(each, marks=() if each == Stored(each.release, "data") else pytest.mark.system)
+    for each in all_stored()
 ]
+WITH_BACKUPS = [release for release in RELEASES if (release / "backup.tar.xz").exists()]
 
 
 @pytest.fixture(scope="module", params=STORED, ids=Stored.name)
@@ -57,28 +34,39 @@ def stored(request):
 
 
 @pytest.fixture(scope="module")
-def server(stored, tmp_path_factory):
-    root = tmp_path_factory.mktemp(stored.name())
-    with tarfile.open(stored.release / f"{stored.archive}.tar.xz") as archive:
-        # tar, not Python's filter: each disk's index/lock.mdb is an absolute link, which the start has to replace
-        if stored.has_disks and hasattr(tarfile, "tar_filter"):
-            archive.extractall(root, filter="tar")
-        else:
-            unpack_archive(archive, root)
-    data_dir, arguments = root / "data", []
-    if stored.has_disks:
-        data_dir = root / "disks" / "data"
-        arguments = ["--devices", ",".join(str(root / "disks" / f"disk{number}") for number in range(1, 5))]
-    if stored.without_data_dir:
-        shutil.rmtree(data_dir)
-    environment = {"ZAPFS_METRICS_TOKEN": METRICS_TOKEN}
-    with Server(data_dir, workers=1, dev=True, arguments=arguments, environment=environment) as server:
-        yield server
-        server.stop()
+def endpoints(stored, tmp_path_factory):
+    with serving(stored, tmp_path_factory.mktemp(stored.name())) as endpoints:
+        yield endpoints
 
 
-def told(release, name):
-    return json.loads((release / name).read_text())
+@pytest.fixture(scope="module")
+def server(endpoints):
+    return endpoints.gateway
+
+
+def digest(client, bucket, key, **options):
+    return hashlib.sha256(client.get_object(Bucket=bucket, Key=key, **options)["Body"].read()).hexdigest()
+
+
+def digests(client, bucket):
+    listed = client.list_objects_v2(Bucket=bucket).get("Contents", [])
+    return {one["Key"]: digest(client, bucket, one["Key"]) for one in listed}
+
+
+def admin_get(server, path):
+    status, content = ask(server, "GET", path)
+    assert status == 200, content
+    return content
+
+
+def assert_same_fields(found, expected):
+    """Compare two lists of records. A later release may add fields."""
+    assert [{name: one[name] for name in old} for one, old in zip(found, expected, strict=True)] == expected
+
+
+def missing_routes(server, expected):
+    paths = admin_get(server, "/v1/openapi.json")["paths"]
+    return set(expected) - {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
 
 
 def metrics(server):
@@ -89,13 +77,13 @@ def metrics(server):
 
 
 def test_every_object_reads_back(server, stored):
-    client, read = server.client(), {}
-    for bucket in ("plain", "versioned"):
-        for one in client.list_objects_v2(Bucket=bucket).get("Contents", []):
-            body = client.get_object(Bucket=bucket, Key=one["Key"])["Body"].read()
-            read[f"{bucket}/{one['Key']}"] = hashlib.sha256(body).hexdigest()
-    expected = stored.expected()["objects"]
-    assert {name: read.get(name) for name in expected} == expected
+    client, expected = server.client(), stored.expected()
+    objects = expected["objects"] | expected.get("more_objects", {})
+    buckets = {"versioned", *(name.partition("/")[0] for name in objects)}
+    read = {f"{bucket}/{key}": value for bucket in buckets for key, value in digests(client, bucket).items()}
+    assert {name: read.get(name) for name in objects} == objects
+    if part := expected.get("range"):
+        assert digest(client, *part["object"].split("/"), Range=f"bytes={part['bytes']}") == part["sha256"]
 
 
 def test_versions_locks_and_the_open_upload_are_kept(server, stored):
@@ -105,6 +93,39 @@ def test_versions_locks_and_the_open_upload_are_kept(server, stored):
     for one in expected["versions"]:
         client.get_object(Bucket="versioned", Key="v", VersionId=one)["Body"].read()
     assert expected["upload"] in [one["UploadId"] for one in client.list_multipart_uploads(Bucket="plain")["Uploads"]]
+    if part := expected.get("upload_part"):
+        parts = {"Parts": [{"PartNumber": 1, "ETag": part["etag"]}]}
+        client.complete_multipart_upload(
+            Bucket="plain", Key=part["key"], UploadId=expected["upload"], MultipartUpload=parts
+        )
+        assert digest(client, "plain", part["key"]) == part["sha256"]
+
+
+def test_snapshots_keep_their_contents_locks_and_schedules(server, stored):
+    client, expected = server.client(), stored.expected()
+    if "snapshots" not in expected:  # before 0.3.0
+        assert admin_get(server, "/v1/buckets/plain/snapshots")["snapshots"] == []
+        return
+    path = "/v1/buckets/snapped/snapshots"
+    assert_same_fields(admin_get(server, path)["snapshots"], expected["snapshot_list"])
+    for snapshot in expected["snapshot_list"]:
+        if snapshot["locked_until"] and datetime.now(UTC) < datetime.fromisoformat(snapshot["locked_until"]):
+            assert "SnapshotLocked" in str(ask(server, "DELETE", f"{path}/{snapshot['name']}"))
+        for alias in (snapshot["alias"], snapshot["id_alias"]):
+            assert digests(client, alias) == expected["snapshots"][snapshot["name"]]
+    assert_same_fields(admin_get(server, "/v1/buckets/copied/snapshot-schedules")["schedules"], expected["schedules"])
+
+
+def test_finished_job_is_kept_until_it_expires(server, stored):
+    expected = stored.expected().get("job")
+    if expected is None:  # before 0.3.0
+        assert admin_get(server, "/v1/jobs")["jobs"] == []
+        return
+    status, job = ask(server, "GET", f"/v1/jobs/{expected['id']}")
+    if status == 404:
+        assert datetime.now(UTC) >= datetime.fromisoformat(expected["created"]) + JOB_RETENTION
+    else:
+        assert_same_fields([job], [expected])
 
 
 def test_configurations_are_kept(server):
@@ -128,18 +149,17 @@ def test_replication_rule_and_replica_are_kept(server, stored):
         assert response["ReplicationStatus"] == status
 
 
-def test_users_and_their_keys_are_kept(server, stored):
-    answered = json.loads(server.admin("user", "list", "--json"))
-    known = {user["username"]: user for user in answered["users"]}
-    for user in (stored.expected() if stored.has_disks else told(stored.release, "users.json"))["users"]:
+def test_users_and_their_keys_are_kept(endpoints, stored):
+    listed = json.loads(endpoints.manager.admin("user", "list", "--json"))
+    known = {user["username"]: user for user in listed["users"]}
+    for user in stored.expected()["users"]:
         assert {name: known[user["username"]][name] for name in user} == user
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 def test_a_clusters_nodes_and_managers_go_on_from_the_control_state(release, tmp_path):
     """What a node kept of it, and the snapshot in a manager's log, are the same document."""
-    with tarfile.open(release / "data.tar.xz") as archive:
-        unpack_archive(archive, tmp_path)
+    unpack(release / "data.tar.xz", tmp_path)
     directory = tmp_path / "data" / "cluster"
     manager = ControlStateMachine(pytest.fail)
     manager.restore((directory / STATE_FILE).read_bytes())
@@ -148,7 +168,7 @@ def test_a_clusters_nodes_and_managers_go_on_from_the_control_state(release, tmp
     assert kept is not None
     assert kept == manager.state() == StateFileFollower(directory).state()
     names = {name for account in kept.accounts.values() for name in account.users}
-    assert {user["username"] for user in told(release, "users.json")["users"]} <= names
+    assert {user["username"] for user in recorded(release, "users.json")["users"]} <= names
     follower = StateFileFollower(directory)
     account = next(iter(kept.accounts))
     command = Create("c", account, User("new", "AIDANEW", 1))
@@ -161,13 +181,27 @@ def test_a_clusters_nodes_and_managers_go_on_from_the_control_state(release, tmp
     assert follower.state() == changed
 
 
-def test_every_route_and_metric_of_the_release_is_there(server, stored):
-    interface = told(stored.release, "interface.json")
+def test_every_route_and_metric_of_the_release_is_there(server, endpoints, stored):
+    if stored.archive == "cluster":  # its metrics were not recorded
+        assert not missing_routes(endpoints.gateway, stored.expected()["gateway_routes"])
+        assert not missing_routes(endpoints.manager, stored.expected()["manager_routes"])
+        return
+    interface = recorded(stored.release, "interface.json")
     for kind in ("routes", "metrics_seen"):
         interface[kind] += stored.expected().get(kind, [])
-    _, document = ask(server, "GET", "/v1/openapi.json")
-    routes = {f"{method.upper()} {path}" for path, methods in document["paths"].items() for method in methods}
-    assert [route for route in interface["routes"] if route not in routes] == []
+    assert not missing_routes(server, interface["routes"])
     server.client().get_object(Bucket="plain", Key="small")["Body"].read()  # some series begin with a request
-    told_now = {" ".join(line) for line in re.findall(r"^# TYPE (\S+) (\S+)$", metrics(server), re.MULTILINE)}
-    assert [metric for metric in interface["metrics_seen"] if metric not in told_now] == []
+    exported = {" ".join(line) for line in re.findall(r"^# TYPE (\S+) (\S+)$", metrics(server), re.MULTILINE)}
+    assert [metric for metric in interface["metrics_seen"] if metric not in exported] == []
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("release", WITH_BACKUPS, ids=lambda path: path.name)
+def test_older_backups_and_checkpoints_pass_verification(release, tmp_path):
+    for archive in ("data", "backup"):
+        unpack(release / f"{archive}.tar.xz", tmp_path)
+    server, destination = Server(tmp_path / "data", dev=True), tmp_path / "backup/destination"
+    full, incremental = sorted(path.stem for path in destination.glob("backups/*.json"))
+    for name in (full, incremental):
+        assert zapfs(server, "backup", "verify", destination, "--name", name).stdout == f"{name}: intact\n"
+    assert zapfs(server, "checkpoint", "verify").stdout.count("1 of 1 copies intact") == 2

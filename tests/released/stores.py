@@ -1,0 +1,126 @@
+"""The archives of the releases, and the ways to start today's ZapFS on them."""
+
+import json
+import shutil
+import signal
+import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from app.cli.serve.local_cluster import ClusterProcess
+from app.cli.serve.local_database import database_command
+from tests.support.backups import zapfs
+from tests.support.local_cluster import running
+from tests.support.server import Server
+from tests.support.waiting import wait_until
+from tests.support.wire.signer import Credentials
+
+METRICS_TOKEN = "a-token-for-the-scraper-0123456789"
+RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/data.tar.xz"))
+_CLUSTER_SHAPE = ("--managers", "1", "--hosts", "3", "--devices", "1", "--gateways", "1")
+
+
+class Stored(NamedTuple):
+    """An archive of a release. With `recovery`, its database is lost and comes from a "standby" or a "checkpoint"."""
+
+    release: Path
+    archive: str
+    recovery: str = ""
+
+    def expected(self) -> dict[str, Any]:
+        if self.archive in ("disks", "cluster"):
+            return recorded(self.release, f"{self.archive}-expected.json")
+        return recorded(self.release, "expected.json") | recorded(self.release, "users.json")
+
+    def name(self) -> str:
+        return "-".join(filter(None, (self.release.name, self.archive, self.recovery)))
+
+
+class Endpoints(NamedTuple):
+    """The two admin APIs of a cluster. A single server is both."""
+
+    gateway: Server
+    manager: Server
+
+
+def recorded(release: Path, name: str) -> Any:
+    return json.loads((release / name).read_text())
+
+
+def all_stored() -> Iterator[Stored]:
+    for release in RELEASES:
+        archives = sorted(path.name.removesuffix(".tar.xz") for path in release.glob("*.tar.xz"))
+        yield from (Stored(release, archive) for archive in archives)
+        if "disks" in archives:
+            yield Stored(release, "disks", "standby")
+        if "backup" in archives:  # checkpoints and backups came in the same release
+            yield from (Stored(release, archive, "checkpoint") for archive in ("data", "disks"))
+
+
+def unpack(archive: Path, root: Path) -> None:
+    """Unpack with links intact: each disk's index/lock.mdb is an absolute link, which the start has to replace."""
+    with tarfile.open(archive) as files:
+        files.extractall(root, **({"filter": "tar"} if hasattr(tarfile, "tar_filter") else {}))
+
+
+@contextmanager
+def serving(stored: Stored, root: Path) -> Iterator[Endpoints]:
+    """Unpack the archive into `root`, restore it if necessary, and serve it."""
+    unpack(stored.release / f"{stored.archive}.tar.xz", root)
+    if stored.archive == "cluster":
+        with _cluster(root) as endpoints:
+            yield endpoints
+    else:
+        with _prepare_server(stored, root) as server:
+            yield Endpoints(server, server)
+            server.stop()
+
+
+def _prepare_server(stored: Stored, root: Path) -> Server:
+    disks = sorted(root.glob("disks/disk?"))
+    environment = {"ZAPFS_METRICS_TOKEN": METRICS_TOKEN}
+    if disks:
+        environment["ZAPFS_DEVICES"] = ",".join(map(str, disks))
+    server = Server(root / ("disks/data" if disks else "data"), workers=1, dev=True, environment=environment)
+    if stored.recovery:
+        shutil.rmtree(server.data_dir if disks else server.data_dir / "metadata")
+    if stored.recovery == "checkpoint":
+        for disk in disks:
+            shutil.rmtree(disk / "server")
+        assert "objects whose data is gone: 0" in zapfs(server, "checkpoint", "restore").stdout
+    if stored.archive == "backup":
+        zapfs(server, "backup", "restore", root / "backup/destination", "--master-key-file", root / "backup/master.key")
+    return server
+
+
+@contextmanager
+def _cluster(root: Path) -> Iterator[Endpoints]:
+    """The ports are those of the archive, because the managers' log contains them."""
+    plan = recorded(root / "cluster", "cluster.json")
+    _restore_database(root, plan)
+    ports, keys = plan["ports"], Credentials(plan["access_key"], plan["secret_key"])
+    gateway = Server(root, credentials=keys, s3_port=ports["gateway-1.s3_bind"], admin_port=ports["gateway-1.ops_bind"])
+    with running(root / "cluster", shape=_CLUSTER_SHAPE):
+        yield Endpoints(gateway, replace(gateway, admin_port=ports["manager-1.admin_bind"]))
+
+
+def _restore_database(root: Path, plan: dict[str, Any]) -> None:
+    """The archive has a backup in place of MariaDB's files."""
+    port, password = plan["ports"]["database"], plan["database_password"]
+    command = database_command(root / "cluster/mariadb", port, password)
+    database = ClusterProcess("mariadb", command, root / "mariadb.log")
+    settings = {
+        "ZAPFS_METADATA_URL": f"mysql://zapfs:{password}@127.0.0.1:{port}/zapfs",
+        "ZAPFS_IAM_MASTER_KEY": plan["iam_master_key"],
+    }
+    database.start()
+    try:
+        wait_until(lambda: "ready for connections" in database.log.read_text(), describe=database.last_line)
+        operator = Server(root / "restore", dev=True, environment=settings)
+        zapfs(operator, "database", "restore", "--from", root / "database-backup")
+    finally:
+        database.signal(signal.SIGTERM)
+        assert database.wait(60)
