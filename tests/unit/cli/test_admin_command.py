@@ -190,7 +190,8 @@ def test_a_kind_that_has_no_limits_is_refused_with_those_that_do(capsys):
     with pytest.raises(SystemExit) as ended:
         main(["admin", "limit", "delete", "user", "mia"])
     assert ended.value.code == 2
-    assert "choose from 'account', 'bucket', 'all'" in capsys.readouterr().err
+    # Whether argparse quotes the choices depends on the patch release of Python.
+    assert "choose from account, bucket, all" in capsys.readouterr().err.replace("'", "")
 
 
 def test_half_a_key_is_refused_and_a_token_no_header_takes_is_not_shown(monkeypatch, capsys):
