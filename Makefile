@@ -10,6 +10,10 @@ TEST := $(VENV)/.installed-test
 SUITE ?= ../s3-tests
 # Test processes. Tests spend part of their time waiting, so there are more than cores.
 WORKERS ?= $(shell cores=$$(nproc); echo $$((cores > 10 ? 16 : cores + cores / 2)))
+SYSTEM_WORKERS ?= $(WORKERS)
+# System-test processes that may run a cluster. A starting cluster keeps two cores busy.
+CLUSTERS ?= $(shell echo $$((($$(nproc) + 1) / 2)))
+TIMES ?= 10
 DIR ?= cluster
 SEED ?= 1
 SEEDS ?= 1
@@ -26,7 +30,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-system lint bench chaos rollout brokers sources kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench chaos rollout brokers sources kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -51,13 +55,25 @@ test: $(QUICK) ## run the quick tests, with a real server and a small cluster; n
 
 test-system: needs $(TEST) ## run all other tests: MariaDB, browser, applications, faults; needs root, installs Debian packages
 	@echo "make: the tests download MinIO, mc, Helm and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
-	$(BIN)/python -m pytest -n $(WORKERS) --suite system --no-loadscope-reorder --durations=30
+	$(BIN)/python -m pytest -n $(SYSTEM_WORKERS) --clusters $(CLUSTERS) --suite system --no-loadscope-reorder --durations=30
 
-lint: $(TEST) ## run ruff, mypy, the import contracts and ansible-lint
+repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/test_tls.py'
+	$(if $(TESTS),,$(error name the tests: make repeat TESTS=path))
+	$(BIN)/python -m tests.support.repeat $(TIMES) $(TESTS)
+
+# Separate targets, so that `make --keep-going lint` reports the findings of all linters.
+LINTERS := lint-format lint-ruff lint-types lint-imports lint-ansible
+.PHONY: $(LINTERS)
+lint: $(LINTERS) ## run ruff, mypy, the import contracts and ansible-lint
+lint-format: $(TEST)
 	$(BIN)/ruff format --check .
+lint-ruff: $(TEST)
 	$(BIN)/ruff check .
+lint-types: $(TEST)
 	$(BIN)/mypy
+lint-imports: $(TEST)
 	$(BIN)/lint-imports
+lint-ansible: $(TEST)
 	PATH="$$(cd $(BIN) && pwd):$$PATH"; cd ansible && ansible-lint --offline -q
 
 bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and nginx; writes into build/; needs root

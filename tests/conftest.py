@@ -3,7 +3,10 @@
 import gc
 import os
 import re
+import shutil
 import sys
+import tempfile
+from collections.abc import Generator, Iterator
 from importlib.metadata import packages_distributions
 from pathlib import Path
 from typing import Any
@@ -12,9 +15,9 @@ import gevent
 import pytest
 from hypothesis import HealthCheck, settings
 from packaging.utils import canonicalize_name
-from xdist.scheduler import LoadScopeScheduling
 
-from tests.support import environment
+from tests.support import environment, failures, namespaces
+from tests.support.scheduling import BySharing
 
 pytest.register_assert_rewrite("tests.system.http1_cases")
 
@@ -27,18 +30,39 @@ settings.load_profile("seeded")
 _SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console", "system")]
 """Every test in these belongs to `make test-system`, as do the tests that are marked `system`."""
 
-_ONE_BY_ONE = ("tests/chaos/", "tests/console/", "tests/unit/operations/", "tests/unit/roles/")
-"""Slow tests that share nothing within a module, except those of tests/chaos/test_cluster.py."""
+_OWN_FILE_SYSTEM = pytest.StashKey[Path]()
+_ON_DISK = pytest.StashKey[Path]()
+_STARTED = pytest.StashKey[float]()
+_EARLIER_LOG_SECONDS = 60  # a shared server may have failed before the test began
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=["quick", "system"], help="run only the tests of `make test` or `test-system`")
+    parser.addoption("--clusters", type=int, default=1, help="the number of test processes that may run a cluster")
 
 
+@pytest.hookimpl(tryfirst=True)  # before pytest reads `basetemp`
 def pytest_configure(config: pytest.Config) -> None:
     environment.isolate()
     if config.getoption("suite") == "quick":
         _hide_packages_of_other_suites()
+    runs_tests = hasattr(config, "workerinput") or not config.getoption("numprocesses")
+    if config.getoption("suite") == "system" and runs_tests:
+        namespaces.isolate_network()
+        config.stash[_OWN_FILE_SYSTEM] = namespaces.isolate_temporary_files()
+        config.option.basetemp = config.stash[_OWN_FILE_SYSTEM] / "pytest"
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
+    """Outside the process's own file system for `real_disk` tests: tmpfs has neither direct I/O nor writeback."""
+    own_file_system = request.config.stash.get(_OWN_FILE_SYSTEM, None)
+    if own_file_system and request.node.get_closest_marker("real_disk"):
+        with tempfile.TemporaryDirectory(prefix="zapfs-", dir=own_file_system.parent) as directory:
+            request.node.stash[_ON_DISK] = Path(directory)
+            yield Path(directory)
+    else:
+        yield tmp_path
 
 
 def _hide_packages_of_other_suites() -> None:
@@ -68,22 +92,8 @@ def _suite_of(item: pytest.Item) -> str:
     return "system" if in_folder or item.get_closest_marker("system") else "quick"
 
 
-class BySharing(LoadScopeScheduling):
-    """Runs tests that share expensive fixtures in one process: usually those of one module."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        module = nodeid.partition("::")[0]
-        if module.startswith(_ONE_BY_ONE) and module != "tests/chaos/test_cluster.py":
-            return nodeid
-        if module.startswith(("tests/integration/", "tests/tidy/")):  # one server; one parsed source tree
-            return module.split("/")[1]
-        if module.startswith("tests/contract/") and ("mysql" in nodeid or "mariadb" in nodeid):
-            return "database server"
-        return module
-
-
 @pytest.hookimpl
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> LoadScopeScheduling:
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> BySharing:
     """xdist's own groups do not work with this version of pytest."""
     return BySharing(config, log)
 
@@ -93,10 +103,38 @@ def pytest_runtest_call() -> None:
     gevent.get_hub().loop.update_now()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Keep the evidence of a failure, and then free the memory that the test's files use."""
+    report = yield
+    config: Any = item.config
+    since = item.stash.setdefault(_STARTED, report.start) - _EARLIER_LOG_SECONDS
+    own_file_system = config.stash.get(_OWN_FILE_SYSTEM, None)
+    if report.failed:
+        parameters = item.callspec.params if hasattr(item, "callspec") else {}
+        try:
+            temporary = item.stash.get(_ON_DISK, own_file_system) or config._tmp_path_factory.getbasetemp()
+            kept = str(failures.keep(report, parameters, temporary, since, config.rootpath / "build/failures"))
+        except Exception as error:  # noqa: BLE001 -- the test's patches still apply, and raising would end the run
+            kept = f"not kept: {error!r}"
+        report.sections.append(("Logs and seeds", kept))
+    directory = item.funcargs.get("tmp_path")
+    if report.when == "teardown" and own_file_system and directory and _ON_DISK not in item.stash:
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(exist_ok=True)  # or pytest would give the same path to another test
+    return report
+
+
+def pytest_collectstart() -> None:
+    """Collection creates millions of objects and little garbage."""
+    gc.disable()
+
+
 def pytest_collection_finish() -> None:
     """Exempt the collected tests from garbage collection: there are thousands, and they live until the end."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 @pytest.hookimpl(trylast=True)

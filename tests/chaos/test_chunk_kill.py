@@ -16,6 +16,8 @@ from tests.chaos.chunk_processes import started
 from tests.chaos.chunk_worker import length_of
 from tests.support.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
 
+pytestmark = pytest.mark.real_disk
+
 ROUND = 10**7
 
 

@@ -21,6 +21,8 @@ from tests.chaos.chunk_processes import started
 from tests.chaos.chunk_worker import length_of
 from tests.support.chunk_stores import device_at, name_of, opened, payload_of, read_all, recovered_blobs, segment_files
 
+pytestmark = pytest.mark.real_disk
+
 SMALL = 4 * MIB
 
 

@@ -34,6 +34,8 @@ from tests.support.chunk_stores import (
     segment_files,
 )
 
+pytestmark = pytest.mark.real_disk
+
 PAGE = segments.PAGE
 LENGTHS = [100, BLOCK_BYTES + 1, 5000, 3 * BLOCK_BYTES, 1]
 

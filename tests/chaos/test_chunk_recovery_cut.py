@@ -13,6 +13,8 @@ from app.adapters.storage.recovery import recover
 from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles, OpenSegment
 from tests.support.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
 
+pytestmark = pytest.mark.real_disk
+
 CHANGES = ("fsync", "fdatasync", "unlink", "rename", "replace", "mkdir", "rmdir", "ftruncate", "pwritev", "write")
 CUT, WHOLE, BROKEN = 11, 12, 13
 

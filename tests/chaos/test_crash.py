@@ -7,6 +7,8 @@ import pytest
 from tests.chaos.crash import Crash
 from tests.chaos.ledger import ABSENT, Model
 
+pytestmark = pytest.mark.real_disk
+
 
 @pytest.mark.parametrize("seed", [20261122, 7])
 def test_what_was_acknowledged_survives_killing_every_process(tmp_path: Path, seed: int) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from deploy.needs import cache_directory
 from tests.support.environment import user_proxies
+from tests.support.namespaces import outer_network
 
 
 @contextmanager
@@ -18,7 +19,7 @@ def fetched_once(name: str) -> Iterator[tuple[Path, bool]]:
     place.mkdir(parents=True, exist_ok=True)
     with (place / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # other processes of the tests want it too
-        with user_proxies():
+        with user_proxies(), outer_network():
             yield place, (place / "complete").exists()
         (place / "complete").touch()
 
