@@ -21,6 +21,7 @@ from app.core.s3.inheritance import RENAME, Write
 from app.core.s3.notifications import EVENT_BRIDGE_TARGET, EventOrigin, QueuedEvent, is_event_bridge
 from app.ports.metadata import EVENT_QUEUE, Announce, MetadataStore
 from app.services.context import ClockAndIds, RequestContext
+from app.services.leases import Lease
 
 LEASE: Final = "notifications"
 LEASE_MS: Final = 120_000
@@ -213,16 +214,17 @@ class EventDelivery:
         """Attempt every due record once. Returns the number delivered. Targets that take longer than
         DELIVERY_WAIT_SECONDS continue in the background; their results are collected by the next calls."""
         delivered = self._collect_outcomes()
+        lease = Lease(self._store, LEASE, holder, self._sources.now_ms, LEASE_MS)
         for _ in range(limits.DELIVERY_PAGES_MAX):
             now_ms = self._sources.now_ms()
             if now_ms < self._left_ms + _LEFT_MS:
                 break
             due = self._store.tasks_due(EVENT_QUEUE, now_ms, limits.DELIVERY_PAGE)
-            if not due or not self._store.lease_take(LEASE, holder, now_ms, LEASE_MS):
+            if not due or not lease.take():
                 break
             delivered += self._deliver(due, now_ms)
             if self._met_unknown and now_ms >= self._left_ms + _UNKNOWN_TARGET_MS:
-                self._store.lease_take(LEASE, holder, now_ms, 0)
+                lease.release()
                 self._left_ms = now_ms
         return delivered
 

@@ -7,7 +7,7 @@ Encrypted objects are checked without their keys: length and hash of the encrypt
 See docs/internals/storage.md.
 """
 
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 
 from app.core import limits
@@ -15,7 +15,7 @@ from app.core.checksums import hasher
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
 from app.core.errors import Corrupt, Missing, Unavailable
-from app.core.model import BlobId, Bucket, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
+from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
 from app.core.placement.cluster_map import chunk_id_for, profile_number_of
 from app.core.s3.versions import version_ref_of, version_text
 from app.core.snapshot_model import Holder, HolderCursor
@@ -23,6 +23,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.fragment_check import FragmentCheck
 from app.services.context import ClockAndIds
+from app.services.lookups import all_buckets
 from app.services.tiering.check import TierCheck
 
 _USAGE_TRIES = 3  # for a bucket that is written to meanwhile
@@ -178,7 +179,7 @@ class ConsistencyCheck:
     def _check_usage(self) -> None:
         """Compare the counted usage of each bucket with the sum of its versions. Writes on a running server may
         change one between the two reads, so each bucket has several tries."""
-        for bucket in self._buckets():
+        for bucket in all_buckets(self._store):
             if not any(self._usage_fits(bucket.bucket_id) for _ in range(_USAGE_TRIES)):
                 self._add_finding(
                     "inconsistent", f"bucket {bucket.name}", "its recorded usage differs from the sum of its versions"
@@ -207,15 +208,9 @@ class ConsistencyCheck:
         version, place = holder.version, "bucket" if holder.is_live else "a snapshot of bucket"
         if version.bucket_id not in self._bucket_names:
             self._bucket_names = {version.bucket_id: version.bucket_id.hex(), **self._bucket_names}
-            self._bucket_names |= {bucket.bucket_id: bucket.name for bucket in self._buckets()}
+            self._bucket_names |= {bucket.bucket_id: bucket.name for bucket in all_buckets(self._store)}
         key = version.key.decode("utf-8", "backslashreplace")
         return f"object {key!r} in {place} {self._bucket_names[version.bucket_id]}, version {version_text(version)}"
-
-    def _buckets(self) -> Iterator[Bucket]:
-        after = ""
-        while page := self._store.buckets_scan("", "", after, limits.SWEEP_ROWS):
-            yield from page
-            after = page[-1].name
 
     def _is_gone(self, version: Version) -> bool:
         """Whether a version was released or appended to since its row was read, as on a running server."""

@@ -25,7 +25,6 @@ from app.api.s3.replicas import ReplicationHandlers
 from app.api.s3.request import Handler
 from app.config.settings import Settings
 from app.core.errors import Missing
-from app.core.limits import BUCKETS_PAGE
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials
 from app.ports.cluster import Cluster
@@ -37,6 +36,7 @@ from app.services.auth.authorization import Authorizer
 from app.services.auth.principals import PrincipalTranslator
 from app.services.iam.iam import Accounts, DryRunCluster, Iam
 from app.services.limits import BucketSummaries, LimitSettings
+from app.services.lookups import all_buckets
 from app.services.replication.config import ReplicationSettings
 from app.services.s3.buckets import BucketConfigs, Buckets
 from app.services.s3.rehearsed_buckets import RehearsedBuckets
@@ -127,7 +127,4 @@ def _owner_of(store: MetadataStore, name: str) -> str | None:
 
 
 def _bucket_names(store: MetadataStore, owner: str) -> Iterator[str]:
-    after = ""
-    while page := store.buckets_scan(owner, "", after, BUCKETS_PAGE):
-        yield from (bucket.name for bucket in page)
-        after = page[-1].name
+    return (bucket.name for bucket in all_buckets(store, owner))

@@ -27,7 +27,7 @@ from app.core.backup.destination import Destination, parse_destination
 from app.core.backup.manifests import copy_name
 from app.core.backup.retention import Retention
 from app.core.cluster.database import DatabaseMark, wrong_database_reason
-from app.core.errors import Conflict, Missing, StoreError, Unavailable, WrongDatabase
+from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import Pause
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.clock import now_ms
@@ -37,6 +37,8 @@ from app.ports.remotes import Remotes
 from app.runtime.mounts import may_be_shared
 from app.runtime.telemetry.log import Log
 from app.services.background.pauses import read_pause
+from app.services.leases import Lease
+from app.services.lookups import read_note
 from migrations import run as migrations
 
 OWNER_PREFIX: Final = "database "
@@ -64,29 +66,28 @@ class DatabaseBackups:
     def __init__(self, settings: DatabaseBackupOptions, deps: DatabaseBackupDeps) -> None:
         self._settings = settings
         self._deps = deps
+        self._lease = Lease(deps.store, _LEASE, deps.holder, now_ms, limits.BACKUP_LOCK_SECONDS * 1000)
         self._access = DestinationAccess(settings, deps.remotes)
 
     def record(self) -> BackupRecord:
         """The state of the scheduled destination."""
-        try:
-            return BackupRecord.decode(self._deps.store.note_get(record_note(self._settings.database_backup_to)))
-        except Missing:
-            return BackupRecord()
+        name = record_note(self._settings.database_backup_to)
+        return read_note(self._deps.store, name, BackupRecord.decode, BackupRecord())
 
     @contextmanager
     def leased(self, wait_s: float = 0, on_wait: Callable[[], object] = bool) -> Iterator[None]:
         """For the two methods below. Raises BackupRunning if another process still has the lease after `wait_s`."""
         deadline_s = time.monotonic() + wait_s
-        if wait_s and not self._take_lease():
+        if wait_s and not self._lease.take():
             on_wait()
-            while time.monotonic() < deadline_s and not self._take_lease():
+            while time.monotonic() < deadline_s and not self._lease.take():
                 gevent.sleep(min(wait_s, 1))
         self._renew_lease()
         try:
             yield
         finally:
             with suppress(StoreError):  # the lease expires
-                self._deps.store.lease_take(_LEASE, self._deps.holder, now_ms(), 0)
+                self._lease.release()
 
     def back_up(self, destination: Destination) -> DatabaseManifest:
         """Write and verify a backup. At the scheduled destination, also record the result and apply the retention."""
@@ -170,11 +171,8 @@ class DatabaseBackups:
     def _archive(self, repository: Repository, on_part: Callable[[], object] = bool) -> DatabaseArchive:
         return DatabaseArchive(repository.files, self._deps.sealer, self._deps.run, on_part)
 
-    def _take_lease(self) -> bool:
-        return self._deps.store.lease_take(_LEASE, self._deps.holder, now_ms(), limits.BACKUP_LOCK_SECONDS * 1000)
-
     def _renew_lease(self) -> None:
-        if not self._take_lease():
+        if not self._lease.take():
             raise BackupRunning("another process is backing up the database; try again when it has finished")
 
     def _record_of(self, manifest: DatabaseManifest, destination: Destination) -> BackupRecord:

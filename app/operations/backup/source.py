@@ -13,7 +13,7 @@ from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import DatabaseSummary
 from app.core.cluster import ClusterState
-from app.core.errors import Conflict, Corrupt, Missing, StoreError
+from app.core.errors import Conflict, Corrupt, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
@@ -23,6 +23,7 @@ from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.log import Log
 from app.services.backup.jobs import Job
+from app.services.lookups import read_note
 
 
 class MetadataCopy(NamedTuple):
@@ -60,10 +61,7 @@ class MetadataSource:
 
     def note(self, name: str) -> bytes:
         """A note of the live database, b"" if it does not exist. Raises StoreError."""
-        try:
-            return self.store.note_get(name)
-        except Missing:
-            return b""
+        return read_note(self.store, name, bytes, b"")
 
     @contextmanager
     def workspace(self, name: str) -> Iterator[tuple[Path, ThreadPool]]:

@@ -24,6 +24,7 @@ from app.services.background.counting import RowCounter
 from app.services.background.pauses import add_pause, end_pause, read_pause
 from app.services.background.quarantine import Quarantine, Warn
 from app.services.context import ClockAndIds
+from app.services.leases import Lease
 
 LEASE = "gc"
 
@@ -129,7 +130,7 @@ class GarbageCollector:
         self._chunks = chunks
         self._reads = reads
         self._sources = sources
-        self._holder = settings.holder
+        self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, ttl_ms=60_000)
         self._grace_ms = settings.grace_ms
         self._settings = settings
         self.counting = RowCounter(store)
@@ -150,7 +151,7 @@ class GarbageCollector:
         now_ms = self._sources.now_ms()
         safety = self.safety()
         self._log_pauses(safety)
-        if not self._store.lease_take(LEASE, self._holder, now_ms, ttl_ms=60_000):
+        if not self._lease.take():
             return GcReport(paused=safety.paused)
         report, failure = GcReport(ran=True, paused=safety.paused), None
         if not safety.paused:

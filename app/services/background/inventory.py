@@ -24,6 +24,8 @@ from app.ports.metadata import MetadataStore
 from app.services.background.access_logs import BytesBody
 from app.services.backoff import Backoff
 from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
+from app.services.leases import Lease
+from app.services.lookups import all_buckets
 from app.services.s3.objects import Objects
 
 CONFIG_KIND: Final = "inventory"
@@ -60,24 +62,19 @@ class InventoryWriter:
         self._store = store
         self._objects = objects
         self._sources = sources
-        self._holder = holder
+        self._lease = Lease(store, LEASE, holder, sources.now_ms, LEASE_MS)
         self._clock = clock
         self._failed = failed
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
 
     def run(self) -> int:
         """Take one step of each inventory that is due; returns the number of steps."""
-        steps, after = 0, ""
-        while page := self._store.buckets_scan("", "", after, limits.BUCKETS_PAGE):
-            for bucket in page:
-                steps += self._run_bucket(bucket)
-            after = page[-1].name
-        return steps
+        return sum(map(self._run_bucket, all_buckets(self._store)))
 
     def _run_bucket(self, bucket: Bucket) -> int:
         steps = 0
         for name, document in self._store.configs_scan(bucket.bucket_id, CONFIG_KIND, "", limits.NAMED_CONFIGS_MAX):
-            if not self._store.lease_take(LEASE, self._holder, self._sources.now_ms(), LEASE_MS):
+            if not self._lease.take():
                 return steps
             item = bucket.bucket_id, name, document
             if self._backoff.is_waiting(item):

@@ -49,6 +49,8 @@ from app.ports.metadata import (
 from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
+from app.services.leases import Lease
+from app.services.lookups import all_buckets
 from app.services.replication.resync import awaits_replication
 from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
 
@@ -408,7 +410,7 @@ class LifecycleSweeper:
         self._actions = actions
         self._settings = settings
         self._after = ""
-        self._held_until_ms = 0
+        self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, LEASE_MS)
         self.outcomes: dict[str, int] = {}
         self._has_more = False
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
@@ -432,14 +434,14 @@ class LifecycleSweeper:
             more: bool | None = True
             while more and bucket is not None:
                 self._has_more = steps >= steps_max
-                if self._has_more or not self._hold_lease():
+                if self._has_more or not self._lease.hold():
                     return steps
                 more = self._try_step(bucket)
                 steps += more is not None
                 bucket = self._reload(ruled)
             self._after = ruled.name
         self._after = ""
-        if not started_at and self._hold_lease():
+        if not started_at and self._lease.hold():
             self._forget_stale_notes(seen)
         return steps
 
@@ -509,12 +511,7 @@ class LifecycleSweeper:
 
     def _buckets_with_rules(self, after: str) -> Iterator[Bucket]:
         """Buckets with lifecycle rules, ordered by name, from the first after `after`."""
-        while True:
-            page = self._store.buckets_scan("", "", after, limits.BUCKETS_PAGE)
-            yield from (bucket for bucket in page if _is_ruled(bucket))
-            if len(page) < limits.BUCKETS_PAGE:
-                return
-            after = page[-1].name
+        return filter(_is_ruled, all_buckets(self._store, after=after))
 
     def _reload(self, ruled: Bucket) -> Bucket | None:
         """The newest state of a bucket; None when it or its rules were deleted, which ends its pass."""
@@ -527,16 +524,6 @@ class LifecycleSweeper:
     def _is_paused(self) -> bool:
         pause = read_pause(self._store)
         return bool(self._settings.clock_jump_ms()) or (pause is not None and pause.lifecycle)
-
-    def _hold_lease(self) -> bool:
-        """Whether this process has the lease. Each renewal is a commit, so the lease is renewed only when half of its
-        time is over."""
-        now_ms = self._sources.now_ms()
-        if now_ms + LEASE_MS // 2 < self._held_until_ms:
-            return True
-        held = self._store.lease_take(LEASE, self._settings.holder, now_ms, LEASE_MS)
-        self._held_until_ms = now_ms + LEASE_MS if held else 0
-        return held
 
     def _evaluator(self, bucket: Bucket) -> LifecycleEvaluator:
         rules = lifecycle.enabled_rules(bucket.configs[CONFIG_KIND])

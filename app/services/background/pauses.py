@@ -6,16 +6,14 @@ from typing import Final
 from app.core.errors import Missing
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.ports.metadata import MetadataStore
+from app.services.lookups import read_note
 
 _ENDED_NOTE: Final = "gc/ended-pause"
 
 
 def read_pause(store: MetadataStore) -> Pause | None:
     """The pause in force. Raises StoreError."""
-    try:
-        return Pause.decode(store.note_get(PAUSE_NOTE))
-    except Missing:
-        return None
+    return read_note(store, PAUSE_NOTE, Pause.decode, None)
 
 
 def add_pause(store: MetadataStore, pause: Pause) -> None:

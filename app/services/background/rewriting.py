@@ -17,6 +17,7 @@ from app.ports.metadata import ChunkMove, MetadataStore
 from app.ports.storage import BlobName, ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
 from app.services.context import ClockAndIds
+from app.services.lookups import all_buckets
 from app.services.storage.reader import ChunkOpener
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import CHUNK_ID_ALGORITHM
@@ -173,7 +174,7 @@ class FormerDiskEmptier:
     def _step(self) -> bool:
         if self._uploads is None:
             self._has_left_some = False
-            self._buckets = {bucket.bucket_id: bucket for bucket in self._all_buckets()}
+            self._buckets = {bucket.bucket_id: bucket for bucket in all_buckets(self._store)}
             self._uploads = self._all_uploads()
         has_uploads = False
         for upload in islice(self._uploads, _PAGE_VERSIONS):
@@ -206,9 +207,3 @@ class FormerDiskEmptier:
             while page := self._store.uploads_scan(bucket_id, key, upload_id, None, _PAGE_VERSIONS):
                 yield from page
                 key, upload_id = page[-1].key, page[-1].upload_id
-
-    def _all_buckets(self) -> Iterator[Bucket]:
-        after = ""
-        while page := self._store.buckets_scan("", "", after, limits.SWEEP_ROWS):
-            yield from page
-            after = page[-1].name

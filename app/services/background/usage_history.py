@@ -9,11 +9,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from app.core.limits import BUCKETS_PAGE, USAGE_BUCKETS_MAX, USAGE_FILES_MAX, USAGE_STEPS
+from app.core.limits import USAGE_BUCKETS_MAX, USAGE_FILES_MAX, USAGE_STEPS
 from app.core.model import BucketId
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.history import History, Step
+from app.services.lookups import all_buckets
 
 _NAMES: Final = ("objects", "bytes")
 ALL_BUCKETS: Final = BucketId(b"")
@@ -61,12 +62,9 @@ class UsageHistory:
         return History(self._directory / (bucket_id.hex() or "all"), USAGE_STEPS, (), _NAMES)
 
     def _sizes(self) -> Iterator[_BucketSize]:
-        after = ""
-        while page := self._store.buckets_scan("", "", after, BUCKETS_PAGE):
-            for bucket in page:
-                usage = self._store.bucket_usage(bucket.bucket_id)
-                yield _BucketSize(usage.total_bytes, usage.objects, bucket.bucket_id)
-            after = page[-1].name
+        for bucket in all_buckets(self._store):
+            usage = self._store.bucket_usage(bucket.bucket_id)
+            yield _BucketSize(usage.total_bytes, usage.objects, bucket.bucket_id)
             self._pause()
 
     def _write(self, sizes: Sequence[_BucketSize]) -> None:

@@ -9,9 +9,10 @@ from functools import partial
 from typing import Any, Final
 
 from app.core.cluster.remotes import Remote
-from app.core.errors import Missing, Unavailable
+from app.core.errors import Unavailable
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, Remotes, RemoteStore
+from app.services.lookups import has_note
 
 ISOLATION_NOTE: Final = "backup/isolated"
 """Its document is the name of the backup that was restored, or the directory of the server that was copied."""
@@ -27,11 +28,7 @@ _READS: Final = ("get_", "head_", "list_", "restore_object")
 
 def is_isolated(store: MetadataStore) -> bool:
     """Raises StoreError."""
-    try:
-        store.note_get(ISOLATION_NOTE)
-    except Missing:
-        return False
-    return True
+    return has_note(store, ISOLATION_NOTE)
 
 
 class IsolatedRemotes:

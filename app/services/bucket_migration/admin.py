@@ -39,6 +39,8 @@ from app.services.bucket_migration.source import SourceBucket, SourceFault
 from app.services.bucket_migration.verify import BucketComparer, BucketComparison
 from app.services.bucket_migration.worker import read_progress
 from app.services.context import ClockAndIds
+from app.services.leases import Lease
+from app.services.lookups import has_note
 
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?")
 _REPORTS: Final = "migration-report/"
@@ -289,9 +291,7 @@ class Migrations:
 
     def _unmigrated(self, migration: Migration) -> list[str]:
         """For a migration of all buckets, those that were created at the source since, and that no other one has."""
-        try:
-            self._store.note_get(_ALL_BUCKETS + migration.name)
-        except Missing:
+        if not has_note(self._store, _ALL_BUCKETS + migration.name):
             return []
         others = [view.migration for view in self.list_migrations() if view.migration.remote == migration.remote]
         migrated = {name for other in others if other.state != "cancelled" for name in other.buckets}
@@ -316,7 +316,7 @@ class Migrations:
         """Compare everything with the source, and return the report; one that is not complete yet goes on. If another
         node compares already, its report is returned."""
         migration = self._read(name)
-        if not self._is_comparing(name) and self._take_lease(name):
+        if not self._is_comparing(name) and self._lease(name).take():
             self._comparisons[name] = gevent.spawn(self._compare, migration)
         for _ in range(_ANSWER_SECONDS):
             if self._is_comparing(name):
@@ -331,9 +331,9 @@ class Migrations:
         """Whether this node does."""
         return name in self._comparisons and not self._comparisons[name].ready()
 
-    def _take_lease(self, name: str, ttl_ms: int = _LEASE_MS) -> bool:
-        """Whether no other node compares. `ttl_ms`: 0 gives the lease up."""
-        return self._store.lease_take(_REPORTS + name, self._parts.holder, self._parts.sources.now_ms(), ttl_ms)
+    def _lease(self, name: str) -> Lease:
+        """The lease of the node that verifies a migration."""
+        return Lease(self._store, _REPORTS + name, self._parts.holder, self._parts.sources.now_ms, _LEASE_MS)
 
     def report(self, name: str) -> Mapping[str, Any]:
         """The last comparison. Raises NoSuchEntity without one."""
@@ -343,7 +343,7 @@ class Migrations:
             raise CommandRefused(
                 "NoSuchEntity", f"{name} has not been verified. Run: zapfs admin migrate verify"
             ) from None
-        if not found["ended_ms"] and not self._is_comparing(name) and self._take_lease(name, 0):
+        if not found["ended_ms"] and not self._is_comparing(name) and self._lease(name).release():
             found["ended_ms"] = self._parts.sources.now_ms()
             found["problem"] = f"the node that ran the comparison was stopped. Run: zapfs admin migrate verify {name}"
             self._store.note_put(_REPORTS + name, json.dumps(found).encode())
@@ -365,7 +365,7 @@ class Migrations:
             self._store.note_put(_REPORTS + migration.name, json.dumps(note).encode())
 
         def go_on() -> None:
-            while not compared.wait(_SAVE_SECONDS) and self._take_lease(migration.name):
+            while not compared.wait(_SAVE_SECONDS) and self._lease(migration.name).take():
                 save()
 
         save()
@@ -386,7 +386,7 @@ class Migrations:
             compared.set()
             saving.join()
         save(self._parts.sources.now_ms())
-        self._take_lease(migration.name, 0)
+        self._lease(migration.name).release()
 
     def _compare_bucket(self, migration: Migration, found: BucketComparison) -> None:
         remote, bucket = self._parts.remotes.get(migration.remote), self._store.bucket_get(found.bucket)

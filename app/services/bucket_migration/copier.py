@@ -49,6 +49,7 @@ from app.services.bucket_migration.source import (
 )
 from app.services.context import SYSTEM, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
 from app.services.events import write_tasks
+from app.services.lookups import has_note
 from app.services.s3.multipart import MultipartUploads, UploadTarget
 from app.services.s3.objects import NewObjectBuilder, Objects, removal_check
 
@@ -132,11 +133,7 @@ class VersionCopier:
 
     def has_note(self, name: str) -> bool:
         """Whether a note exists."""
-        try:
-            self._store.note_get(name)
-        except Missing:
-            return False
-        return True
+        return has_note(self._store, name)
 
     def _copy(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int) -> int:
         """Copy a version, and remove it again if a client removed it for good meanwhile. Returns its size."""

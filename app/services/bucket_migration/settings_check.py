@@ -11,7 +11,6 @@ from xml.etree.ElementTree import Element
 
 from defusedxml.ElementTree import fromstring
 
-from app.core.errors import Missing
 from app.core.model import Bucket, Versioning
 from app.core.s3.acl import POLICY_CONFIG
 from app.core.s3.encryption import ENCRYPTION_CONFIG, default_encryption
@@ -28,6 +27,7 @@ from app.services.bucket_migration.bucket_setup import (
     read_versioning,
 )
 from app.services.bucket_migration.source import SourceBucket
+from app.services.lookups import read_note
 
 
 class SettingsComparison(NamedTuple):
@@ -48,9 +48,7 @@ def compare_settings(
 ) -> SettingsComparison:
     """Every setting of the source must apply locally. One that cannot be translated counts as different until an
     operator has configured it. Settings that were only ever configured locally are not differences."""
-    recorded: Mapping[str, str] = {}
-    with suppress(Missing):
-        recorded = json.loads(store.note_get(settings_note(migration, bucket.name)))
+    recorded: Mapping[str, str] = read_note(store, settings_note(migration, bucket.name), json.loads, {})
     different = []
     moving = moving_bucket(bucket)
     versioning = Versioning.OFF if moving is not None and moving.unversioned else bucket.versioning

@@ -34,6 +34,7 @@ from app.services.bucket_migration.settings_check import follow_source
 from app.services.bucket_migration.source import SourceBucket, SourceFault, SourceUnreachable
 from app.services.bucket_migration.verify import BucketComparer, BucketComparison
 from app.services.context import ClockAndIds
+from app.services.leases import Lease
 
 _LEASE_MS: Final = 60_000
 _BUCKETS_AT_ONCE: Final = 4
@@ -88,7 +89,7 @@ class MigrationJob:
                 continue
             try:
                 migration = Migration.parse(document)
-                if migration.is_active and not self._is_left(migration) and self._hold_lease(migration.name):
+                if migration.is_active and not self._is_left(migration) and self._lease(migration.name).take():
                     self._begin(migration)
                 self._backoff.succeed(note)
             except Exception as error:  # noqa: BLE001 -- one migration must not stop the others
@@ -99,8 +100,8 @@ class MigrationJob:
         """End the work. What is under way is copied again later."""
         gevent.killall([work for _, work in self._work.values()])
 
-    def _hold_lease(self, name: str) -> bool:
-        return self._store.lease_take(MIGRATION_NOTES + name, self._holder, self._sources.now_ms(), _LEASE_MS)
+    def _lease(self, name: str) -> Lease:
+        return Lease(self._store, MIGRATION_NOTES + name, self._holder, self._sources.now_ms, _LEASE_MS)
 
     def _is_left(self, migration: Migration) -> bool:
         """Whether this node reaches the source for none of the open buckets, and waits."""
@@ -178,7 +179,7 @@ class MigrationJob:
         if count == _UNREACHABLE_MAX:
             self._backoff.fail(note)
         if self._is_left(migration) or self._backoff.is_waiting(note):
-            self._store.lease_take(note, self._holder, self._sources.now_ms(), 0)
+            self._lease(migration.name).release()
 
     def _pass(self, migration: Migration, name: str, progress: BucketProgress, requests: Pool) -> None:
         found = self._find(migration, name)
@@ -253,7 +254,7 @@ class MigrationJob:
 
     def _save(self, migration: Migration, name: str, progress: BucketProgress) -> None:
         """Raises MigrationStopped when another node works on the migration: how far that is must stay."""
-        if not self._hold_lease(migration.name):
+        if not self._lease(migration.name).take():
             raise MigrationStopped
         self._store.note_put(progress_note(migration.name, name), progress.document())
 

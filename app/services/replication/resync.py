@@ -20,6 +20,7 @@ from app.core.s3.replication import (
 from app.ports.metadata import MetadataStore
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
+from app.services.leases import Lease
 from app.services.replication.config import RESYNCS, Resync, Route, resync_note
 from app.services.replication.routes import routes
 
@@ -49,14 +50,14 @@ class Resyncing:
     ) -> None:
         self._store = store
         self._sources = sources
-        self._holder = holder
+        self._lease = Lease(store, RESYNCS, holder, sources.now_ms, _LEASE_MS)
         self._failed = failed
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.REPLICATION_REST_MS_MAX)
 
     def step(self) -> None:
         """Continue with every bucket that has fewer than REPLICATION_RESYNC_AHEAD versions queued."""
         notes = self._store.notes_scan(RESYNCS, "", limits.BUCKETS_PAGE)
-        if not notes or not self._store.lease_take(RESYNCS, self._holder, self._sources.now_ms(), _LEASE_MS):
+        if not notes or not self._lease.take():
             return
         for name, document in notes:
             if self._backoff.is_waiting(name):

@@ -24,6 +24,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteStore
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
+from app.services.leases import Lease
 from app.services.replication.config import Route
 from app.services.replication.resync import Resyncing
 from app.services.replication.routes import Standings, routes
@@ -117,7 +118,7 @@ class _Lane:
         self._strikes = Counter[Route]()
         self._lone_failures = Counter[_Key]()
         self._failed_since_success: dict[Route, set[_Key]] = {}
-        self._leased_ms = 0
+        self._lease = Lease(deps.store, f"replication {remote}", deps.holder, deps.sources.now_ms, LEASE_MS)
         self.counts = ReplicationCounts()
 
     def serve(self, own: list[Route]) -> None:
@@ -140,7 +141,7 @@ class _Lane:
         if self._backoff.is_waiting(self):
             return
         try:
-            if any(self._due_tasks(route, 1) for route in self._awake_routes()) and self._holds_lease():
+            if any(self._due_tasks(route, 1) for route in self._awake_routes()) and self._lease.hold():
                 self._standings.reset()
                 self._send_due(self._deps.remote(self._remote))
             self._backoff.succeed(self)
@@ -151,12 +152,12 @@ class _Lane:
                 for route in self._routes:
                     self._standings.set_error(route, describe_error(error))
                 self._standings.write(now=True)
-                self._leave_to_others()
+                self._lease.release()  # another node may reach the remote
 
     def _send_due(self, remote: RemoteStore) -> None:
         pool, before = Pool(remote.remote.requests), self.counts
         try:
-            while self._holds_lease():
+            while self._lease.hold():
                 self._finished.clear()
                 if not self._start(pool, remote, self._due_loads()):
                     if not self._busy and not self._finished.is_set():
@@ -167,10 +168,10 @@ class _Lane:
         finally:
             pool.kill()
             self._busy.clear()
-        if self._holds_lease():
+        if self._lease.hold():
             self._standings.write(now=True)
             if self.counts == before and len(self._awake_routes()) < len(self._routes):
-                self._leave_to_others()
+                self._lease.release()  # another node may reach the remote
 
     def _start(self, pool: Pool, remote: RemoteStore, loads: list[_Load]) -> bool:
         """Whether any load was started. A route that failed gets one request at a time until one succeeds."""
@@ -179,28 +180,13 @@ class _Lane:
             route = load.key[0]
             pool.wait_available()
             is_probing = self._backoff.failures(route) and any(key[0] == route for key in self._busy)
-            if not self._holds_lease():
+            if not self._lease.hold():
                 break
             if not is_probing and not self._backoff.is_waiting(route):
                 self._busy.add(load.key)
                 pool.spawn(self._bring, remote, load)
                 started = True
         return started
-
-    def _holds_lease(self) -> bool:
-        """Whether this node serves the remote, for LEASE_MS / 2 more at least."""
-        deps, now_ms = self._deps, self._deps.sources.now_ms()
-        if now_ms < self._leased_ms + LEASE_MS // 2:
-            return True
-        if not deps.store.lease_take(f"replication {self._remote}", deps.holder, now_ms, LEASE_MS):
-            return False
-        self._leased_ms = now_ms
-        return True
-
-    def _leave_to_others(self) -> None:
-        """Give up the lease: another node may reach the remote."""
-        self._deps.store.lease_take(f"replication {self._remote}", self._deps.holder, self._deps.sources.now_ms(), 0)
-        self._leased_ms = 0
 
     def _awake_routes(self) -> list[Route]:
         return [route for route in self._routes if not self._backoff.is_waiting(route)]

@@ -54,6 +54,7 @@ from app.runtime.tasks import take_turn
 from app.services.auth.acls import ACL_HINT, AclResolver, BucketRef, amend_bucket
 from app.services.auth.authorization import Authorizer, ignores_acl
 from app.services.context import ClockAndIds, RequestContext
+from app.services.lookups import all_buckets
 
 _REVEAL_BUCKET: Final = ("s3:ListBucket", "s3:GetBucketLocation")
 
@@ -127,12 +128,9 @@ class Buckets:
     def _usable(self, call: RequestContext, prefix: str, after: str) -> Iterator[Bucket]:
         """The account's buckets whose top level the caller may list, or whose location it may read."""
         listing = call._replace(facts=call.facts._replace(parameters={"prefix": "", "delimiter": "/"}))
-        while page := self._store.buckets_scan(call.caller.canonical_id, prefix, after, limits.BUCKETS_PAGE):
-            take_turn(len(page))
-            for bucket in page:
-                if any(self._guard.is_allowed(listing, bucket, action) for action in _REVEAL_BUCKET):
-                    yield bucket
-            after = page[-1].name
+        for bucket in all_buckets(self._store, call.caller.canonical_id, prefix, after):
+            if any(self._guard.is_allowed(listing, bucket, action) for action in _REVEAL_BUCKET):
+                yield bucket
 
     def authorize_create(self, call: RequestContext, name: str) -> None:
         """Check permission to create a bucket before the request body is read. Raises AccessDenied."""

@@ -7,14 +7,14 @@ Names derive from the due time, so it is harmless if two nodes do.
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from app.core import limits
 from app.core.durations import duration_text
 from app.core.errors import CommandRefused, Missing, S3Error, StoreError, describe_error
 from app.core.model import Bucket
 from app.core.snapshot_model import ORIGIN_SCHEDULE, Snapshot, SnapshotLocked
 from app.core.snapshot_rules import OVERDUE_MS, SCHEDULES_CONFIG, Schedule
 from app.ports.metadata import MetadataStore
-from app.runtime.tasks import take_turn
+from app.services.leases import Lease
+from app.services.lookups import all_buckets
 from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.schedules import schedules_of
 
@@ -51,6 +51,7 @@ class SnapshotWorker:
         self._store = store
         self._snapshots = snapshots
         self._settings = settings
+        self._lease = Lease(store, LEASE, settings.holder, settings.now_ms, LEASE_MS)
         self._next: list[_Next] = []
         self.taken = 0
         self.expired = 0
@@ -84,7 +85,7 @@ class SnapshotWorker:
         """Delete some expired snapshots; returns whether more may be waiting. Raises StoreError."""
         settings, now_ms = self._settings, self._settings.now_ms()
         found = self._store.snapshots_expired(now_ms, _EXPIRED_PER_STEP)
-        if not found or settings.is_paused() or settings.jump_ms() or not self._has_lease():
+        if not found or settings.is_paused() or settings.jump_ms() or not self._lease.take():
             return False
         for snapshot in found:
             try:
@@ -96,11 +97,7 @@ class SnapshotWorker:
         return len(found) == _EXPIRED_PER_STEP
 
     def _scheduled_buckets(self) -> Iterator[Bucket]:
-        after = ""
-        while page := self._store.buckets_scan("", "", after, limits.BUCKETS_PAGE):
-            take_turn(len(page))
-            yield from (bucket for bucket in page if SCHEDULES_CONFIG in bucket.configs)
-            after = page[-1].name
+        return (bucket for bucket in all_buckets(self._store) if SCHEDULES_CONFIG in bucket.configs)
 
     def _run_bucket(self, bucket: Bucket) -> list[_Next]:
         try:
@@ -132,7 +129,7 @@ class SnapshotWorker:
         """Why it failed; "" if it was taken, or is left to another node."""
         if self._settings.jump_ms():  # before the lease, which would be dated by the wrong clock
             return _CLOCK_JUMPED
-        if not self._has_lease():
+        if not self._lease.take():
             return ""
         lock_ms = schedule.keep_ms if schedule.locked else 0
         try:
@@ -144,6 +141,3 @@ class SnapshotWorker:
         self.taken += 1
         self._settings.done("scheduled snapshot taken", snapshot)
         return ""
-
-    def _has_lease(self) -> bool:
-        return self._store.lease_take(LEASE, self._settings.holder, self._settings.now_ms(), LEASE_MS)

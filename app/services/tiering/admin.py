@@ -15,6 +15,7 @@ from app.core.s3.tiers import EMPTYING_NOTE, ERROR_NOTE, MOVE_QUEUE, NEEDED, OBJ
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
 from app.services.context import CommandSubmitter, ValueRule, value_rules
+from app.services.lookups import read_note
 from app.services.remotes import require_formats
 from app.services.tiering.remote_objects import BUCKET_FIELD
 from app.services.tiering.trial import TrialFailed, try_bucket
@@ -131,10 +132,7 @@ class TierSettings:
         unused = len(store.tasks_due(OBJECT_QUEUE + name, NEEDED - 1, most))
         objects = max(0, store.tasks_count(OBJECT_QUEUE + name, most + unused) - unused)
         emptying = EMPTYING_NOTE + name in dict(store.notes_scan(EMPTYING_NOTE + name, "", 1))
-        try:
-            error_ms, error = json.loads(store.note_get(ERROR_NOTE + name))
-        except Missing:
-            error_ms, error = 0, ""
+        error_ms, error = read_note(store, ERROR_NOTE + name, json.loads, (0, ""))
         return TierUse(tier, objects, store.tasks_count(MOVE_QUEUE + name, most), emptying, unused, error, error_ms)
 
 

@@ -15,6 +15,7 @@ from app.core.model import Version
 from app.core.s3.tiers import NEEDED, OBJECT_QUEUE, SentObject
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
+from app.services.lookups import all_buckets
 from app.services.storage.remote_ranges import RemoteRange, call_at
 from app.services.tiering.remote_objects import BUCKET_FIELD, object_id_of
 
@@ -118,10 +119,7 @@ class TierCheck:
         if BUCKET_FIELD not in tier.bucket:
             yield tier.bucket
             return
-        after = ""
-        while page := self._store.buckets_scan("", "", after, limits.BUCKETS_PAGE):
-            yield from (tier.bucket.replace(BUCKET_FIELD, bucket.name) for bucket in page)
-            after = page[-1].name
+        yield from (tier.bucket.replace(BUCKET_FIELD, bucket.name) for bucket in all_buckets(self._store))
 
     def _is_damaged(self, remote: RemoteStore, tier: Tier, sent: SentObject, add: AddFinding) -> bool:
         place = sent.place

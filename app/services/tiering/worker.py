@@ -48,6 +48,8 @@ from app.services.background.lifecycle import AnnouncementMaker, StorageClassTra
 from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
 from app.services.context import SYSTEM, ClockAndIds, RequestContext, RequestTrace
+from app.services.leases import Lease
+from app.services.lookups import all_buckets
 from app.services.replication.resync import awaits_replication
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.outgoing import SourceUnavailable
@@ -126,7 +128,7 @@ class TierWorker:
         self._noted_ms: dict[str, int] = {}
         self._buckets: dict[BucketId, str] = {}
         self._classes: set[str] = set()
-        self._held_until_ms = 0
+        self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, LEASE_MS)
         self.counts = TierCounts()
 
     def step(self) -> None:
@@ -137,14 +139,14 @@ class TierWorker:
         due = [name for name in sorted(self._classes - self._lanes.keys()) if self._due(name, 1)]
         if not (due or self._lanes):
             self._leave_to_others()
-        elif self._hold_lease():
+        elif self._lease.hold():
             self._lanes |= {name: gevent.spawn(self._serve, name) for name in due}
 
     def _serve(self, storage_class: str) -> None:
         """Work on a tier's tasks until none is due. Restores that are queued meanwhile come first on the next page."""
         pool, finished = Pool(limits.TIER_TASKS_AT_ONCE), Event()
         try:
-            while self._hold_lease():
+            while self._lease.hold():
                 finished.clear()
                 started = False
                 # Running tasks are left out now: once they end, their entries in this page are outdated.
@@ -170,7 +172,7 @@ class TierWorker:
     def empty(self) -> bool:
         """Queue the next versions of a tier that is being emptied; whether there is one."""
         for name, document in self._store.notes_scan(EMPTYING_NOTE, "", 1):
-            if not self._hold_lease():
+            if not self._lease.hold():
                 return False
             page = self._store.holders_walk(_read_cursor(document), limits.TIER_PAGE)
             for version, _ in page:
@@ -210,21 +212,11 @@ class TierWorker:
             for task in self._store.tasks_due(kind + storage_class, now_ms, limit)
         ]
 
-    def _hold_lease(self) -> bool:
-        """Whether this process has the lease. It is renewed when half of its time is over."""
-        now_ms = self._now_ms()
-        if now_ms + LEASE_MS // 2 < self._held_until_ms:
-            return True
-        held = self._store.lease_take(LEASE, self._settings.holder, now_ms, LEASE_MS)
-        self._held_until_ms = now_ms + LEASE_MS if held else 0
-        return held
-
     def _leave_to_others(self) -> None:
         """Give up the lease while a remote does not answer: another process may reach it."""
         now_ms = self._now_ms()
-        if self._held_until_ms > now_ms and any(until_ms > now_ms for until_ms in self._away_until_ms.values()):
-            self._store.lease_take(LEASE, self._settings.holder, now_ms, 0)
-            self._held_until_ms = 0
+        if self._lease.is_held and any(until_ms > now_ms for until_ms in self._away_until_ms.values()):
+            self._lease.release()
 
     def _do(self, storage_class: str, queue: str, task: Task, work: _Work) -> None:
         """Do a task, and remove it from its queue unless it has to wait."""
@@ -329,7 +321,7 @@ class TierWorker:
 
         def remember(sent: SentObject) -> None:
             nonlocal begun
-            if not self._hold_lease():
+            if not self._lease.hold():
                 raise _NotNowError
             begun = sent
             self._store.tasks_put(queue, [sent.queued(self._now_ms() + limits.TIER_ATTEMPT_MS_MAX)])
@@ -463,12 +455,7 @@ class TierWorker:
     def _bucket(self, version: Version) -> Bucket:
         """Raises Missing."""
         if version.bucket_id not in self._buckets:
-            names: dict[BucketId, str] = {}  # other greenlets use the old names until these are complete
-            after = ""
-            while page := self._store.buckets_scan("", "", after, limits.BUCKETS_PAGE):
-                names |= {bucket.bucket_id: bucket.name for bucket in page}
-                after = page[-1].name
-            self._buckets = names
+            self._buckets = {bucket.bucket_id: bucket.name for bucket in all_buckets(self._store)}
         name = self._buckets.get(version.bucket_id)
         if name is None:
             raise Missing("the bucket was deleted")
