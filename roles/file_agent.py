@@ -1,24 +1,29 @@
 """Builds the agent process of a file host: registers the host and its devices, sends heartbeats, and repairs data."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.storage.device import IsolatedDevice
-from app.api.admin.probes import MetricsAccess, ProbeApplication, Probes
+from app.api.admin.probes import MetricsAccess, ProbeApplication
 from app.config.values import Bind
 from app.core import limits
 from app.core.cluster.commands import RegisterNode
 from app.core.errors import StoreError, Unavailable
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import DEVICES
 from app.core.placement.cluster_map import NodeReport, Placement
 from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
+from app.services.cluster.conditions import disk_down
 from app.services.healing.redundancy import ClusterDeps
-from roles.admin import node_metrics
-from roles.control.cluster_client import follow_managers
+from roles.admin import node_health
+from roles.control.cluster_client import connection_conditions, follow_managers
+from roles.node.components import Component
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores
@@ -35,7 +40,8 @@ def build(config: InheritedConfig) -> Application:
     cluster = follow_managers(running)
     host = FileHost(running, cluster)
     running.run_every("join", _JOIN_SECONDS, host.join)
-    probes = Probes(host.unready, node_metrics.exposition(running, host.unready, host.devices.gauges))
+    components = [Component(DEVICES, gauges=host.devices.gauges, conditions=host.conditions)]
+    probes = node_health.publish(running, node_health.registry(running, host.readiness), components)
     access = MetricsAccess(config.settings.metrics_token, config.settings.dev)
     report = partial(running.log.failure, "operations request failed")
     return Application(ProbeApplication(probes, access, report), running)
@@ -56,7 +62,7 @@ class FileHost:
 
     def join(self) -> None:
         """Open the devices once the cluster is known, and register them whenever they changed. Raises StoreError while
-        they cannot be opened; `unready` says why the managers refuse the host."""
+        they cannot be opened; `readiness` reports why the managers refuse the host."""
         cluster_id = self._cluster.state().cluster_id
         if not cluster_id:
             return
@@ -72,13 +78,23 @@ class FileHost:
             except StoreError as error:
                 self._refused = str(error)
 
-    def unready(self) -> str:
-        """Why this host is not ready; "" when it is."""
+    def readiness(self) -> Iterator[Condition]:
+        """Report why this host is not ready."""
         if not self._cluster.state().cluster_id:
-            return "no manager has responded yet"
-        if not self._registered:
-            return next((why for one in self._opened.values() if (why := one.health().why)), self._refused)
-        return "" if self.devices.is_any_up() else "none of its devices is up"
+            yield codes.NOT_JOINED("no manager has responded yet")
+        elif not self._registered:
+            yield codes.NOT_JOINED(
+                next((why for one in self._opened.values() if (why := one.health().why)), self._refused)
+            )
+        elif not self.devices.is_any_up():
+            yield codes.NO_WORKING_DEVICE()
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report a lost connection to the managers, and the devices that do not work."""
+        yield from connection_conditions(self._cluster)
+        for device in list(self._opened.values()):
+            if not is_up(device):
+                yield disk_down(str(device.root), device.health().status, device.health().why)
 
     # --- within
 

@@ -3,6 +3,7 @@
 It is a client of the manager cores. Without a leader it still answers reads from what it knows, and writes with 503.
 """
 
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from time import monotonic
@@ -14,11 +15,13 @@ from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
-from app.api.admin.probes import Probes
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core import limits
 from app.core.errors import Unavailable
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import DEVICES
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.operations.remotes import remote_clients
@@ -30,13 +33,14 @@ from app.services.cluster.rehearsal import Rehearsal
 from app.services.cluster.rollout import Rollout
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
-from roles.admin import admin_api, console, live, node_metrics
+from roles.admin import admin_api, console, live, node_health
 from roles.admin.console import ConsoleDeps
 from roles.admin.nodes import nodes_of_cluster
 from roles.control import cluster_client
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer
+from roles.node.components import Component, endpoints_of
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import redundancy_file
@@ -76,19 +80,24 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     raft = _RaftStatusPoller(settings)
     running.at_end(raft.core.close)
     running.run_every("managers", limits.HEARTBEAT_SECONDS, raft.poll)
-    not_ready = partial(unready, cluster)
-    parts = partial(cluster_client.control_state_gauges, cluster), backups.gauges, status.gauges, raft.gauges
-    exposed = node_metrics.exposition(running, not_ready, *parts)
+    health = node_health.registry(running, partial(_readiness, cluster))
+    status.verdict = health.verdict
+    components = [
+        Component("control state", gauges=partial(cluster_client.control_state_gauges, cluster)),
+        Component("managers", manager_endpoints(membership), raft.gauges),
+        Component(
+            DEVICES, cluster_endpoints(status, changes, Rehearsal(submitter, cluster)), status.gauges, status.conditions
+        ),
+        backups,
+    ]
     return AdminApi(
-        Probes(not_ready, exposed, lambda: "; ".join((*status.metadata().problems, *status.warnings()))),
+        node_health.publish(running, health, components),
         [
             *account_endpoints(accounts, iam),
             *identity_endpoints(iam, accounts),
             *permissions.permission_endpoints(iam),
             *system.kms_endpoints(kms_keys),
-            *manager_endpoints(membership),
-            *cluster_endpoints(status, changes, Rehearsal(submitter, cluster)),
-            *backups.endpoints,
+            *endpoints_of(components),
             *admin_api.principal_simulation_endpoints(cluster),
             admin_api.key_use_endpoint(running, cluster),
             *admin_api.command_endpoints(submitter, sealer, remote_clients(cluster, sealer)),
@@ -142,8 +151,8 @@ def own_grpc_address(settings: Settings) -> str:
     return str(Bind(settings.grpc_bind.local_host, settings.grpc_bind.port))
 
 
-def unready(cluster: RemoteCluster) -> str:
-    """Why this manager is not ready; "" when it is."""
+def _readiness(cluster: RemoteCluster) -> Iterator[Condition]:
     if not cluster.is_current():
-        return "no manager with a leader is reachable; reads work, but changes are rejected"
-    return "" if cluster.state().cluster_id else "the cluster is not bootstrapped yet"
+        yield codes.NO_LEADER()
+    elif not cluster.state().cluster_id:
+        yield codes.NOT_JOINED("the cluster is not bootstrapped yet")

@@ -3,7 +3,7 @@
 Gateways share one database. Leases in it let one gateway at a time do each kind of background work.
 """
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -13,35 +13,34 @@ from app.adapters.metadata.store import SqlStore
 from app.adapters.shared_counters import FileReadTracker
 from app.api.admin import buckets
 from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
-from app.api.admin.cluster_database import cluster_database_endpoints
-from app.api.admin.garbage_collection import garbage_collection_endpoints
-from app.api.admin.probes import Probes
-from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import DEVICES
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.database import gateway_database
 from app.operations.node.data_dir import DataDir
 from app.ports.storage import ChunkStore
-from app.runtime.telemetry.metrics import Readings
 from app.services.background.garbage_collection import (
     ClusterReadTracker,
-    GarbageCollector,
-    GcReport,
 )
 from app.services.cluster.admin import ClusterStatus
+from app.services.cluster.availability import quorum_conditions
+from app.services.cluster.database_binding import DatabaseBinding
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
-from roles.admin import admin_api, live, node_metrics
-from roles.admin.admin_api import Readiness
+from roles.admin import admin_api, live, node_health
+from roles.admin.readiness import Readiness
 from roles.control import cluster_client, control_plane, rate_limits
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
-from roles.jobs import background, declared_endpoints, snapshots
+from roles.jobs import agent_components, declared_endpoints
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
+from roles.node.components import Component, endpoints_of
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
@@ -64,45 +63,33 @@ def build(config: InheritedConfig) -> Application:
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)
     opened = cluster_stores.open_cluster_stores(running, lambda: cluster.state().placement, cluster.health)
-    gc = _garbage_collector(running, store, opened.chunks)
     database = start_binding(running, verified, cluster)
-
-    def collect(hurry: bool = False) -> GcReport:
-        database.require_bound()
-        return gc.run(hurry=hurry)
-
-    running.run_every_until_idle("gc", settings.gc_interval_s, lambda: collect().more)
-    running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     rate_limits.count_gateways(running, cluster)
     sealer = build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
-    work = snapshots.start_beside(background.start(running, deps), running, deps, sealer)
     _start_database_backups(running, deps, sealer, heartbeat)
-
-    unready = _readiness(running, deps, sealer, database.unbound_reason).reason
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
-    heartbeat.watch(unready)
+    health = node_health.registry(running, _readiness(running, deps, sealer, database).conditions)
     meter = savings.start(running, store, opened.chunks)
-    preparations = cluster.read_barrier, database.require_bound
-    heartbeat.savings, heartbeat.snapshot_warning = lambda: meter.last, work.snapshot_warning
-    parts: list[Callable[[], Readings]] = [*_gauges(gc, cluster), work.gauges, partial(savings.gauges, meter)]
-    view = lambda: ClusterView(cluster.state().placement, frozenset(), cluster.health())  # noqa: E731 -- asked each time
-    api = AdminApi(
-        Probes(unready, node_metrics.exposition(running, unready, *parts), _readiness_warnings(cluster, gc)),
-        [
-            *garbage_collection_endpoints(gc, collect),
-            *cluster_database_endpoints(database),
-            *work.endpoints,
-            savings_endpoint(meter.current),
-            *admin_api.diagnostic_endpoints(running, cluster, store),
-            *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),
-            *buckets.redundancy_endpoints(BucketRedundancyChecker(store, opened.hosts.device, view)),
-            *admin_api.bucket_summary_endpoints(store, cluster, work.sweep),
-            *declared_endpoints.build(settings, deps, sealer, authenticator, *preparations),
-            *admin_api.settings_endpoints(settings),
-            *live.s3_node_endpoints(running, cluster, store, opened.chunks, *parts),
-        ],
-    )
+
+    def view() -> ClusterView:
+        return ClusterView(cluster.state().placement, frozenset(), cluster.health())
+
+    components = [
+        _control_state(cluster),
+        agent_components.start_collection(running, deps, _track_reads(running, store), database),
+        *agent_components.start(running, deps, sealer, meter, is_muted=lambda: False),
+    ]
+    endpoints = [
+        *endpoints_of(components),
+        *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),
+        *buckets.redundancy_endpoints(BucketRedundancyChecker(store, opened.hosts.device, view)),
+        *declared_endpoints.build(settings, deps, sealer, authenticator, cluster.read_barrier, database.require_bound),
+        *live.s3_node_endpoints(running, cluster, store, opened.chunks, *(one.gauges for one in components)),
+    ]
+    api = AdminApi(node_health.publish(running, health, components), endpoints)
+    heartbeat.savings = lambda: meter.last
+    heartbeat.watch(health.verdict)
     return _application(running, cluster, authenticator, sealer, api)
 
 
@@ -115,13 +102,26 @@ def _background_deps(
     return BackgroundDeps(store, chunks, cluster, encryption, *others, profiles)
 
 
-def _readiness(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, unbound: Callable[[], str]) -> Readiness:
+def _readiness(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, database: DatabaseBinding) -> Readiness:
     uncreated = declared_buckets.start(running, deps.store, deps.cluster)
 
-    def reason() -> str:
-        return _not_ready_reason(deps.cluster.state(), sealer) or unbound() or uncreated()
+    def preconditions() -> Iterator[Condition]:
+        yield from _membership_conditions(deps.cluster.state(), sealer)
+        yield from codes.DATABASE_UNAVAILABLE.each([database.unbound_reason()])
+        yield from codes.BUCKET_NOT_CREATED.each([uncreated()])
 
-    return Readiness(running.config, deps.store, reason)
+    return Readiness(running.config, deps.store, preconditions)
+
+
+def _control_state(cluster: RemoteCluster) -> Component:
+    status = ClusterStatus(cluster, cluster, now_ms)
+
+    def conditions() -> Iterator[Condition]:
+        yield from cluster_client.connection_conditions(cluster)
+        yield from status.layout_conditions()
+        yield from quorum_conditions(cluster.state().placement, cluster_client.current_health(cluster), is_cluster=True)
+
+    return Component(DEVICES, (), partial(cluster_client.control_state_gauges, cluster), conditions)
 
 
 def _start_database_backups(
@@ -158,45 +158,33 @@ def _application(
         from roles.admin.minio import cluster_devices, serve_availability  # most gateways do not need it
 
         def devices() -> "Availability":
-            # Without managers the last heartbeats say nothing about the present.
-            health = {} if cluster_client.cut_off_warning(cluster) else cluster.health()
-            return cluster_devices(cluster.state().placement, health, settings.node_id)
+            return cluster_devices(cluster.state().placement, cluster_client.current_health(cluster), settings.node_id)
 
-        serve_availability(flask, sealer, api.probed.unready, devices)
+        serve_availability(flask, sealer, api.probed.verdict, devices)
     return Application(flask.wsgi_app, running, viewer_seal(sealer))
 
 
-def _gauges(gc: GarbageCollector, cluster: RemoteCluster) -> tuple[Callable[[], Readings], ...]:
-    """What the metrics tell of garbage collection and the control state."""
-    return partial(background.garbage_collection_gauges, gc), partial(cluster_client.control_state_gauges, cluster)
-
-
-def _garbage_collector(running: WorkerProcess, store: SqlStore, chunks: ChunkStore) -> GarbageCollector:
+def _track_reads(running: WorkerProcess, store: SqlStore) -> ClusterReadTracker:
     """Each gateway publishes its oldest running read; nothing that any gateway may still read is collected."""
     settings = running.config.settings
     reads = ClusterReadTracker(
         store, FileReadTracker(DataDir(settings.data_dir).reads), settings.node_id, CLOCK_AND_IDS
     )
     running.run_every("reads", limits.SHARED_READS_SECONDS, reads.publish_to_gateways)
-    return background.garbage_collector(running, store, chunks, reads)
+    return reads
 
 
-def _readiness_warnings(cluster: RemoteCluster, gc: GarbageCollector) -> Callable[[], str]:
-    """Warnings about a gateway that is ready."""
-    status = ClusterStatus(cluster, cluster, now_ms)
-    return lambda: "; ".join(filter(None, (cluster_client.cut_off_warning(cluster), *status.warnings(), gc.warning())))
-
-
-def _not_ready_reason(state: ClusterState, sealer: Sealer) -> str:
-    """Why this gateway is not ready; "" when it is. The control state of an earlier run is enough without managers."""
+def _membership_conditions(state: ClusterState, sealer: Sealer) -> Iterator[Condition]:
+    """Report why this gateway cannot serve with a control state. That of an earlier run is enough without managers."""
     if not state.cluster_id:
-        return "the control state is not known yet: no manager has responded"
+        yield codes.NOT_JOINED("the control state is not known yet: no manager has responded")
     root = next((account for account in state.accounts.values() if account.root), None)
     try:
         for key in root.keys if root else ():
             sealer.unseal(key.access_key, key.sealed_secret)
     except Corrupt:
-        return "iam_master_key differs from the managers' key, so signatures cannot be verified"
+        yield codes.MASTER_KEY_MISMATCH()
     if not state.placement.profiles:
-        return "no device has been added to the cluster yet (zapfs admin cluster add-devices --waiting)"
-    return ""
+        yield codes.NOT_JOINED(
+            "no device has been added to the cluster yet (zapfs admin cluster add-devices --waiting)"
+        )

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TextIO
 
 from app.config import values
+from app.core.health.verdict import Verdict, line_of
 from app.core.limits import TIB
 from app.services.cluster.redundancy_history import has_stalled
 
@@ -160,7 +161,7 @@ def format_status(answer: Row) -> list[str]:
         f"healed      {healed}",
         *_redundancy_of_cluster(answer.get("redundancy")),
         *_metadata(answer.get("metadata"), 12, problems=False),
-        *(f"warning     {line}" for line in answer.get("warnings", ())),
+        *_health(answer, 12),
         f"nodes       {_nodes(nodes)}",
         f"releases    {_releases(answer.get('releases', {}))}",
         *_node_tls(answer.get("node_tls")),
@@ -172,6 +173,19 @@ def format_status(answer: Row) -> list[str]:
     profiles = [_of(one, _PROFILE_COLUMNS) for one in answer["profiles"]]
     work = [_of(one, _WORK_COLUMNS) | _pace(one) for one in answer["work"]]
     return [*lines, *format_table(profiles), "", *format_table(work)]
+
+
+def _health(status: Row, width: int) -> list[str]:
+    """The verdict, and each problem with its next step. Releases before 0.4.0 send only warnings."""
+    if "health" not in status:
+        return ["warning".ljust(width) + line for line in status.get("warnings", ())]
+    verdict = Verdict.from_json(status["health"])
+    lines = ["health".ljust(width) + verdict.state + (f" ({', '.join(verdict.codes)})" if verdict.codes else "")]
+    for problem in verdict.problems:
+        lines.append("warning".ljust(width) + line_of(problem))
+        if problem.remedy not in lines[-1]:
+            lines.append("  next step".ljust(width) + problem.remedy)
+    return lines
 
 
 def _savings(answer: Row, width: int) -> list[str]:
@@ -325,12 +339,11 @@ def format_disks(answer: Row) -> list[str]:
     heads = [f"redundancy    {_redundancy(answer)}", f"next failure  {_next_failure(answer)}"]
     if answer.get("unready"):
         heads.insert(0, f"serving       no: {answer['unready']}")
-    warnings = [f"warning       {line}" for line in answer.get("warnings", ())]
     return [
         *heads,
-        *_metadata(answer.get("metadata"), 14),
+        *_metadata(answer.get("metadata"), 14, problems="health" not in answer),
         *_savings(answer, 14),
-        *warnings,
+        *_health(answer, 14),
         "",
         *format_table(rows),
         *reasons,

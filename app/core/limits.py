@@ -371,6 +371,7 @@ LONG_PAGE_ENTRIES: Final = 100  # longer listings yield to other requests (half 
 SWITCH_SECONDS: Final = 0.001  # the interpreter's switch interval between native threads
 READY_CACHE_SECONDS: Final = 1.0  # /ready needs no authentication, so its answer is cached
 PROBE_SECONDS_MAX: Final = 2.0
+HEALTH_GRACE_SECONDS: Final = 0.05  # for an overdue health check, whose process may only have been stalled
 METRICS_FLUSH_SECONDS: Final = 0.5
 READ_TRACKER_SECONDS: Final = 1.0  # between two publications of a process's oldest read
 
@@ -564,6 +565,8 @@ DATABASE_OBSERVATION_SECONDS_MAX: Final = 20.0  # an older observation is not re
 DATABASE_MEMBERS_MAX: Final = 16  # in a heartbeat; a replication group has at most 9
 FORMATS_SETTLE_SECONDS: Final = 15.0  # above HEARTBEAT_SECONDS_MAX: a new leader has heard every node that is up
 CONTROL_NODES_MAX: Final = 4_096  # nodes whose heartbeats a leader keeps
+NODE_CONDITIONS_MAX: Final = 8  # in one heartbeat, worst first; every node receives all heartbeats
+CONDITION_CHARS_MAX: Final = 400  # of each text of a condition in a heartbeat
 CONTROL_WORKS_MAX: Final = 16  # kinds of healing in one heartbeat; there are three
 COMMAND_SOCKET_CONNECTIONS_MAX: Final = 32  # concurrent commands of a node's workers; others wait
 COMMAND_SOCKET_SECONDS_MAX: Final = 15.0  # one exchange; longer than a call to the managers

@@ -10,6 +10,7 @@ from importlib.metadata import version
 from typing import Any, Final
 
 from app.core.cluster.state import FORMATS
+from app.core.health.conditions import Condition
 from app.core.limits import CONTROL_PROTOCOL
 from app.core.placement.cluster_map import (
     DeviceReport,
@@ -93,9 +94,14 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         message.database_replicas,
         node_tls=message.node_tls,
         snapshot_warning=message.snapshot_warning,
+        conditions=tuple(map(_condition_value, message.conditions)),
         database_report=_database_value(message.database_report) if message.HasField("database_report") else None,
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
     )
+
+
+def _condition_value(message: pb.Condition) -> Condition:
+    return Condition(message.code, message.severity, message.subject, message.message, message.remedy)
 
 
 def _savings_value(message: pb.Savings) -> Savings:

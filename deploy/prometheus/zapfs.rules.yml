@@ -1,12 +1,15 @@
 # Alerts for ZapFS. They select jobs whose names contain "zapfs". Use one job per cluster or standalone server.
 # docs/monitoring.md explains how to use this file and how to respond to each alert.
+# Each health condition (docs/health.md) raises one alert. The other terms of those alerts cover nodes before 0.4.0.
 groups:
   - name: zapfs
     rules:
       # --- clients are affected
 
       - alert: ZapfsNotServing
-        expr: group by (job) (up{job=~".*zapfs.*"}) unless on (job) zapfs_ready{role=~"server|metadata"} == 1
+        expr: >-
+          group by (job) (up{job=~".*zapfs.*"}) unless on (job) zapfs_ready{role=~"server|metadata"} == 1
+          or max by (job) (zapfs_condition{code=~"no_devices|no_gateway"})
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -31,12 +34,25 @@ groups:
             to find the error code and reason of each.
           runbook_url: docs/monitoring.md#clients-are-affected
 
+      - alert: ZapfsWritesUnavailable
+        expr: >-
+          max by (job, code)
+          (zapfs_condition{code=~"writes_unavailable|database_disk_full"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} cannot store new objects"
+          description: >-
+            Disks are full or down. Run `zapfs admin status` or `zapfs admin cluster status` to see which.
+          runbook_url: docs/monitoring.md#clients-are-affected
+
       # --- objects are at risk
 
       - alert: ZapfsObjectsLost
         expr: >-
           max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="lost"})) > 0
           or max by (job) (zapfs_redundancy{level="lost"}) > 0
+          or max by (job) (zapfs_condition{code=~"objects_lost|objects_unreadable|reads_unavailable"})
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -50,6 +66,7 @@ groups:
         expr: >-
           max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="critical"})) > 0
           or max by (job) (zapfs_redundancy{level="critical"}) > 0
+          or max by (job) (zapfs_condition{code="redundancy_critical"})
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -60,7 +77,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsRedundancyReduced
-        expr: max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="reduced"})) > 0
+        expr: >-
+          max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="reduced"})) > 0
+          or max by (job) (zapfs_condition{code="redundancy_reduced"})
         for: 6h
         labels: {severity: warning}
         annotations:
@@ -71,7 +90,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseNotCopied
-        expr: zapfs_database_copied == 0
+        expr: >-
+          zapfs_database_copied == 0
+          or on (job) max by (job, instance) (zapfs_condition{code="no_standby"})
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -82,7 +103,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsMetadataProblem
-        expr: max by (job) (zapfs_metadata_problems) > 0
+        expr: >-
+          max by (job) (zapfs_metadata_problems) > 0
+          or max by (job) (zapfs_condition{code=~"database_problem|gateway_unready"})
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -115,7 +138,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseMemberDown
-        expr: max by (job) (zapfs_database_members{state!~"synced|unknown"}) > 0
+        expr: >-
+          max by (job) (zapfs_database_members{state!~"synced|unknown"}) > 0
+          or max by (job) (zapfs_condition{code="database_member_down"})
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -147,7 +172,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseBackupFailing
-        expr: max by (job) (zapfs_database_backup_failed) > 0
+        expr: >-
+          max by (job) (zapfs_database_backup_failed) > 0
+          or max by (job) (zapfs_condition{code="database_backup_failed"})
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -172,6 +199,7 @@ groups:
           zapfs_server_backup_failed > 0
           or (zapfs_server_backup_age_seconds > 2 * zapfs_server_backup_interval_seconds
           and zapfs_server_backup_interval_seconds > 0)
+          or on (job) max by (job, instance) (zapfs_condition{code="server_backup_failed"})
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -194,6 +222,7 @@ groups:
       - alert: ZapfsIntegrityCheckFailed
         expr: >-
           zapfs_database_integrity_failed > 0
+          or on (job) max by (job, instance) (zapfs_condition{code="integrity_check_failed"})
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -205,6 +234,7 @@ groups:
       - alert: ZapfsServerIsolated
         expr: >-
           zapfs_server_isolated > 0
+          or on (job) max by (job, instance) (zapfs_condition{code="server_isolated"})
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -214,7 +244,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseSuspect
-        expr: max by (job) (zapfs_gc_too_many_orphans) > 0 or max by (job) (zapfs_gc_references_without_owner) > 0
+        expr: >-
+          max by (job) (zapfs_gc_too_many_orphans) > 0 or max by (job) (zapfs_gc_references_without_owner) > 0
+          or max by (job) (zapfs_condition{code="too_many_orphans"})
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -225,7 +257,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsClockJumped
-        expr: zapfs_clock_jump_seconds > 0
+        expr: >-
+          zapfs_clock_jump_seconds > 0
+          or on (job) max by (job, instance) (zapfs_condition{code="clock_jumped"})
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -235,7 +269,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsSnapshotOverdue
-        expr: max by (job) (zapfs_snapshot_schedules_overdue) > 0
+        expr: >-
+          max by (job) (zapfs_snapshot_schedules_overdue) > 0
+          or max by (job) (zapfs_condition{code="snapshots_overdue"})
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -245,7 +281,9 @@ groups:
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsCollectionPaused
-        expr: max by (job) (zapfs_gc_paused) > 0
+        expr: >-
+          max by (job) (zapfs_gc_paused) > 0
+          or max by (job) (zapfs_condition{code="gc_paused"})
         for: 6h
         labels: {severity: warning}
         annotations:
@@ -257,21 +295,29 @@ groups:
       # --- a machine needs attention
 
       - alert: ZapfsNodeDown
-        expr: up{job=~".*zapfs.*"} == 0 or zapfs_ready == 0
+        expr: >-
+          up{job=~".*zapfs.*"} == 0 or zapfs_ready == 0
+          or on (job, instance)
+          zapfs_condition{code=~"not_joined|no_leader|master_key_mismatch|database_unavailable"}
+          or on (job, instance)
+          zapfs_condition{code=~"bucket_not_created|workers_unavailable|no_working_device|not_responding"}
+          or on (job) max by (job, subject) (zapfs_condition{code=~"host_down|manager_down"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} is down"
+          summary: "{{ or $labels.instance $labels.subject }} of {{ $labels.job }} is down"
           description: >-
             Prometheus cannot scrape the node, or the node is not ready. Check its /ready for the reason.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsDiskFails
-        expr: zapfs_device_up == 0 or delta(zapfs_device_faults[6h]) > 0
+        expr: >-
+          zapfs_device_up == 0 or delta(zapfs_device_faults[6h]) > 0
+          or on (job) max by (job, subject) (zapfs_condition{code="disk_down"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk at {{ $labels.path }} on {{ $labels.instance }} is failing"
+          summary: "The disk at {{ or $labels.path $labels.subject }} on {{ or $labels.instance $labels.job }} is failing"
           description: >-
             The disk is down, or it had I/O errors or returned damaged data in the last 6 hours. Its data is rebuilt
             from the other disks. Check the mount, the cable and smartctl, and replace the disk.
@@ -330,17 +376,46 @@ groups:
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsWarning
-        expr: max by (job) (zapfs_cluster_warnings) > 0
+        expr: >-
+          max by (job) (zapfs_cluster_warnings) > 0
+          or max by (job) (
+          zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
+          or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|gateway_down"})
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "The status of {{ $labels.job }} shows a warning"
           description: >-
-            Run `zapfs admin cluster status` to see it. Common causes are reduced redundancy for new objects and nodes
-            that run different releases.
+            Run `zapfs admin status` or `zapfs admin cluster status` to see it. Common causes are reduced redundancy
+            for new objects and nodes that run different releases.
+          runbook_url: docs/monitoring.md#a-machine-needs-attention
+
+      - alert: ZapfsHealthUnknown
+        expr: >-
+          max by (job, code)
+          (zapfs_condition{code=~"check_failed|managers_unreachable"}
+          or zapfs_condition{code=~"database_unknown|reads_unconfirmed|writes_unconfirmed"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The health of {{ $labels.job }} cannot be checked: {{ $labels.code }}"
+          description: >-
+            Run `zapfs admin status` or `zapfs admin cluster status`, and check /ready on each node.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       # --- background work
+
+      - alert: ZapfsDataStillMoving
+        expr: >-
+          max by (job, code)
+          (zapfs_condition{code=~"redundancy_unknown|converting"})
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has been comparing or moving data for a day"
+          description: >-
+            Run `zapfs admin status` or `zapfs admin cluster status` to see the progress.
+          runbook_url: docs/monitoring.md#background-work
 
       - alert: ZapfsTaskUnfinished
         expr: >-

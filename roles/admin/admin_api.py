@@ -1,12 +1,9 @@
-"""Builds what the admin APIs of all roles have in common: authentication, backups, readiness, limits, diagnostics."""
+"""Builds what the admin APIs of all roles have in common: authentication, backups, limits, diagnostics."""
 
-import http.client
-import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from time import monotonic
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import gevent
 
@@ -18,10 +15,10 @@ from app.api.admin.endpoints import Endpoint
 from app.api.admin.identity_import import import_endpoints
 from app.api.admin.probes import MetricsAccess
 from app.api.admin.remotes import remote_endpoints
-from app.api.wsgi import PROBE_AGENT
 from app.config.settings import OLD_NAMES, SETTINGS, Settings
 from app.core import limits
-from app.core.errors import StoreError, Unavailable
+from app.core.errors import Unavailable
+from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_LOOK_SECONDS
 from app.core.model import iso_time_or_empty
 from app.operations.clock import CLOCK_AND_IDS, now_ms
@@ -29,7 +26,6 @@ from app.operations.node.data_dir import DataDir
 from app.ports.cluster import BackupTarget, Cluster, ManagerRegistry
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
-from app.runtime.local_http import connect_locally
 from app.runtime.telemetry import traces
 from app.runtime.telemetry.key_use import read_key_use
 from app.services.auth.access_preview import AccessPreviewer
@@ -46,8 +42,7 @@ from app.services.tiering.admin import try_changed_remote
 from roles.admin import key_use
 from roles.admin.auditing import AuditLog
 from roles.control import control_plane
-from roles.node import tls
-from roles.node.inherited_config import InheritedConfig
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 _MASKED = "********"
@@ -97,20 +92,13 @@ _INTERVAL: Final = "zapfs_backup_interval_seconds"
 _FAILURES: Final = "zapfs_backup_failures_total"
 
 
-class BackupParts(NamedTuple):
-    """`gauges`: name -> (help, value); empty without scheduled backups."""
-
-    endpoints: list[Endpoint]
-    gauges: Callable[[], dict[str, tuple[str, float]]]
-
-
 def start_backups(
     running: WorkerProcess,
     submitter: CommandSubmitter,
     sealer: Sealer,
     leads: Callable[[], bool] = lambda: True,
     owns: Callable[[str], bool] = lambda _: False,
-) -> BackupParts:
+) -> Component:
     """Start scheduled backups, and build the endpoints. `leads`: whether this process makes the scheduled backups.
     `owns`: see Backups."""
     settings = running.config.settings
@@ -139,10 +127,13 @@ def start_backups(
             _FAILURES: ("Scheduled backups that failed.", sum(failed for _, failed in values)),
         }
 
+    def conditions() -> list[Condition]:
+        return [condition for one in scheduled for condition in one.conditions()]
+
     endpoints = system.backup_endpoints(
         backups, lambda: [one.status() for one in scheduled], settings.backup_interval_s
     )
-    return BackupParts([*endpoints, *system.master_key_endpoints(key)], gauges)
+    return Component("control state backups", [*endpoints, *system.master_key_endpoints(key)], gauges, conditions)
 
 
 def backup_targets(settings: Settings) -> list[BackupTarget]:
@@ -215,65 +206,6 @@ def key_use_endpoint(running: WorkerProcess, cluster: Cluster) -> Endpoint:
 def principal_simulation_endpoints(cluster: Cluster) -> list[Endpoint]:
     """For managers of a cluster: simulation without bucket policies, which they do not have."""
     return system.simulation_endpoints(PolicySimulator(cluster, CLOCK_AND_IDS, None))
-
-
-# --- readiness
-
-
-class Readiness:
-    """Whether a node can serve: its S3 workers answer, and its metadata store takes a durable write.
-
-    `besides` gives one more reason why not, "" for none."""
-
-    def __init__(self, config: InheritedConfig, store: MetadataStore, besides: Callable[[], str] = str) -> None:
-        self._encrypted = tls.is_encrypted(config.settings, tls.S3)
-        self._s3 = config.settings.s3_bind.local_host, config.s3_port
-        self._store = store
-        self._holder = config.settings.node_id or "manager"
-        self._besides = besides
-        self._directory = None if config.settings.metadata_url else config.settings.data_dir.absolute()
-        self._asked = -limits.READY_CACHE_SECONDS
-        self._reason = ""
-
-    def reason(self) -> str:
-        """Why the node is not ready; "" when it is. Cached for READY_CACHE_SECONDS."""
-        if monotonic() - self._asked >= limits.READY_CACHE_SECONDS:
-            self._reason = self._besides() or self._unwritable() or self._unreachable()
-            self._asked = monotonic()
-        return self._reason
-
-    def _unwritable(self) -> str:
-        try:
-            self._store.lease_take(f"ready/{self._holder}", self._holder, now_ms(), 1_000)
-        except StoreError as error:
-            return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
-        return ""
-
-    def _cause(self, error: StoreError) -> str:
-        """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""
-        if self._directory is None:
-            return ""
-        # SQLite reports some writes to a full disk as I/O errors.
-        return f" ({self.space_warning() or f'in {self._directory}: {error}'})"
-
-    def space_warning(self) -> str:
-        """Empty unless the disk of an SQLite database is full. The small write of `reason` may succeed even then."""
-        with suppress(OSError):
-            space = None if self._directory is None else os.statvfs(self._directory)
-            if space and (space.f_bavail * space.f_frsize < limits.MIB or (space.f_files and not space.f_favail)):
-                return f"the disk of {self._directory} is full, so writes can fail: free some space on it"
-        return ""
-
-    def _unreachable(self) -> str:
-        connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)
-        try:
-            connection.request("GET", "/", headers={"User-Agent": PROBE_AGENT})
-            status = connection.getresponse().status
-        except (OSError, http.client.HTTPException) as error:
-            return f"the S3 workers do not respond: {type(error).__name__}"
-        finally:
-            connection.close()
-        return f"the S3 workers return HTTP {status}" if status >= 500 else ""
 
 
 # --- limits

@@ -21,14 +21,17 @@ from app.adapters.kms.local import PurposeSealer, Sealer
 from app.api.minio.app import AdminApi, MinioApplication
 from app.core import limits
 from app.core.errors import Corrupt, Unavailable
+from app.core.health.verdict import Verdict
 from app.core.placement.cluster_map import NodeHealth, Placement
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.ports.metadata import MetadataStore
-from app.ports.storage import DEVICE_UP
 from app.runtime.local_http import connect_locally
 from app.services.auth.authentication import Authenticator, CredentialStore
-from app.services.cluster.availability import Availability, Drive, device_availability
+from app.services.cluster.availability import (
+    Availability,
+    device_details,
+)
 from roles.node import tls
 from roles.node.inherited_config import GATEWAY, InheritedConfig
 from roles.node.process import WorkerProcess
@@ -47,31 +50,25 @@ _CACHE_SECONDS: Final = 0.2  # of a worker; health checks need no authentication
 # --- the agent
 
 
-def server_devices(
-    placement: Placement, health: Mapping[str, NodeHealth], summary: Mapping[str, Any], reserve_bytes: int
-) -> Availability:
-    """The devices of a single server. `summary`: of its only disk, as `zapfs admin status` shows it; empty for a server
-    with devices, whose `health` is empty until their first report."""
-    if not summary:
-        return device_availability(placement, health, is_cluster=False)
-    (disk,) = summary["disks"]
-    free = max(0, disk["bytes_free"] - reserve_bytes)
-    drive = Drive(disk["path"], disk["status"] == DEVICE_UP, disk["bytes_total"], free)
-    return Availability(writable=drive.takes_data, readable=drive.up, drives=(drive,))
-
-
 def cluster_devices(placement: Placement, health: Mapping[str, NodeHealth], node_id: str) -> Availability:
     """The devices and nodes of a cluster, as the gateway `node_id` sees them."""
     gateways = (node.report for node in health.values() if node.up and node.node_id != node_id)
     return replace(
-        device_availability(placement, health, is_cluster=True),
+        device_details(placement, health),
         replaceable=any(report and report.role == GATEWAY and not report.unready for report in gateways),
         nodes={**dict.fromkeys(placement.nodes, False), **{name: node.up for name, node in health.items()}},
     )
 
 
+def with_verdict(details: Availability, verdict: Verdict) -> Availability:
+    """Add the fields that decide the status of MinIO's probes."""
+    return replace(
+        details, ready=verdict.ready, writable=verdict.writable, readable=verdict.readable, state=verdict.state
+    )
+
+
 def serve_availability(
-    flask: "Flask", sealer: Sealer, unready: Callable[[], str], devices: Callable[[], Availability]
+    flask: "Flask", sealer: Sealer, verdict: Callable[[], Verdict], devices: Callable[[], Availability]
 ) -> None:
     """Add the route for workers. Like /ready it is public; the details need a token sealed with the master key."""
     from flask import request
@@ -79,11 +76,11 @@ def serve_availability(
     started, box = monotonic(), sealer.box(_TOKEN_PURPOSE)
 
     def availability() -> dict[str, Any]:
-        found = replace(devices(), ready=not unready())
+        found = with_verdict(devices(), verdict())
         if _is_valid(box, request.headers.get(_TOKEN_HEADER, "")):
             found = replace(found, uptime_s=int(monotonic() - started), version=_version())
         else:
-            found = Availability(found.ready, found.writable, found.readable, found.replaceable)
+            found = Availability(found.ready, found.writable, found.readable, found.replaceable, found.state)
         return dict(to_json(found))
 
     flask.add_url_rule(_PATH, view_func=availability)

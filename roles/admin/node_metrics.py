@@ -6,6 +6,7 @@ from importlib.metadata import version
 from typing import Final
 
 from app.core.errors import StoreError
+from app.core.health.verdict import STATES, Verdict
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.metrics import Labels, Readings
 from roles.node import inherited_config, tls
@@ -21,14 +22,14 @@ _ROLES: Final = {
 
 
 def exposition(
-    running: WorkerProcess, unready: Callable[[], str], *parts: Callable[[], Readings]
+    running: WorkerProcess, verdict: Callable[[], Verdict], *parts: Callable[[], Readings]
 ) -> Callable[[], tuple[bytes, str]]:
-    """For app.api.admin.probes.Probes. `unready`: why the node cannot serve, "" when it can.
+    """Build the source of /metrics.
 
-    A part whose store is away is left out: the others are needed most then."""
+    A part whose store is unreachable is left out: the others are needed most then."""
 
     def read() -> Readings:
-        found = dict(_own_readings(running, unready))
+        found = dict(_own_readings(running, verdict()))
         for part in (*parts, *running.readings):
             try:
                 found |= part()
@@ -40,13 +41,26 @@ def exposition(
     return lambda: (metrics.exposition(gauges), metrics.CONTENT_TYPE)
 
 
-def _own_readings(running: WorkerProcess, unready: Callable[[], str]) -> Readings:
+def health_gauges(verdict: Verdict) -> Readings:
+    """The verdict and its conditions as metrics."""
+    states: dict[Labels, float] = {(("state", state),): float(state == verdict.state) for state in STATES}
+    conditions: dict[Labels, float] = {
+        (("code", one.code), ("severity", one.severity), ("subject", one.subject)): 1.0 for one in verdict.conditions
+    }
+    return {
+        "zapfs_health": ("1 for the verdict of this node: critical, unknown, warning, healthy.", states),
+        "zapfs_condition": ("1 for each current health condition.", conditions),
+    }
+
+
+def _own_readings(running: WorkerProcess, verdict: Verdict) -> Readings:
     settings = running.config.settings
     labels = ("role", _ROLES[running.config.role]), ("release", version("zapfs"))
     space = running.offload.call(os.statvfs, settings.data_dir)
     tasks: dict[Labels, float] = {(("task", name),): seconds for name, seconds in running.unfinished_tasks().items()}
     return {
-        "zapfs_ready": ("1 while /ready reports that this node is ready.", {labels: float(not unready())}),
+        "zapfs_ready": ("1 while /ready reports that this node is ready.", {labels: float(verdict.ready)}),
+        **health_gauges(verdict),
         "zapfs_data_dir_size_bytes": (
             "Size of the file system that contains the data directory.",
             float(space.f_blocks * space.f_frsize),

@@ -1,11 +1,14 @@
 """Follows the managers in one process of a node, and writes the control state to disk for the other processes."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from time import monotonic
 
 from app.adapters.cluster.client import ManagerAccess, RemoteCluster
 from app.adapters.cluster.local import StateFileMirror
 from app.config.settings import Settings
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.placement.cluster_map import NodeHealth
 from app.operations.node.data_dir import DataDir
 from roles.node import state_files
 from roles.node.process import WorkerProcess
@@ -22,12 +25,17 @@ def control_state_gauges(cluster: RemoteCluster) -> dict[str, tuple[str, float]]
     }
 
 
-def cut_off_warning(cluster: RemoteCluster) -> str:
-    """A warning while the control state may be old; "" otherwise."""
-    silent_s = int(cluster.unconfirmed_s())
-    return (
-        f"no connection to the managers for {silent_s} s; serving with the last known control state" if silent_s else ""
-    )
+def connection_conditions(cluster: RemoteCluster) -> Iterator[Condition]:
+    """Report that the control state of this node may be out of date."""
+    if silent_s := int(cluster.unconfirmed_s()):
+        yield codes.MANAGERS_UNREACHABLE(
+            f"no connection to the managers for {silent_s} s; serving with the last known control state"
+        )
+
+
+def current_health(cluster: RemoteCluster) -> Mapping[str, NodeHealth]:
+    """The last heartbeats of all nodes; none without a manager, because they are then out of date."""
+    return {} if int(cluster.unconfirmed_s()) else cluster.health()
 
 
 def manager_access(settings: Settings, addresses: Iterable[str], cluster_id: str = "") -> ManagerAccess:

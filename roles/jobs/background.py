@@ -1,9 +1,9 @@
 """Starts background work: lifecycle rules, notifications and inventories; access logs in each S3 worker."""
 
 import time
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 import gevent
 
@@ -47,47 +47,39 @@ from app.services.storage.storage_classes import ProfileSelector, TransitionClas
 from roles.jobs.extensions import minio_extensions
 from roles.jobs.notification_targets import event_targets
 from roles.jobs.transfers import BackgroundDeps, build_transfers
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
     from app.api.admin.endpoints import Endpoint
     from app.services.snapshots.admin import Snapshots
 
-Gauges = Callable[[], Readings]
 _DELIVERY_SECONDS: Final = 0.5
 _DEBUG_TURNS: Final = 4  # checks per shortened day (lifecycle_day_s)
 
 
-@dataclass(frozen=True, slots=True)
-class BackgroundWork:
-    """The running work, for the metrics and the admin API, which has its `endpoints`."""
+def lifecycle_gauges(sweep: LifecycleSweeper) -> Readings:
+    """The counters of lifecycle actions."""
+    texts = {
+        "zapfs_lifecycle_acted": "Versions and uploads on which lifecycle rules acted.",
+        "zapfs_lifecycle_kept": "Lifecycle actions skipped because of a lock or a change.",
+        "zapfs_lifecycle_failed": "Lifecycle actions that failed.",
+    }
+    return metrics.counters(
+        {name: (text, sweep.outcomes.get(name.rpartition("_")[2], 0)) for name, text in texts.items()}
+    )
 
-    sweep: LifecycleSweeper
-    deliveries: EventDelivery
-    endpoints: Sequence["Endpoint"]
-    more_gauges: Sequence[Gauges] = ()
-    snapshot_warning: Callable[[], str] = str
 
-    def gauges(self) -> Readings:
-        """Name -> (help, value)."""
-        counts = self.deliveries.counts
-        found: dict[str, Any] = {name: value for each in self.more_gauges for name, value in each().items()}
-        return found | metrics.counters(
-            {
-                "zapfs_lifecycle_acted": (
-                    "Versions and uploads on which lifecycle rules acted.",
-                    self.sweep.outcomes.get("acted", 0),
-                ),
-                "zapfs_lifecycle_kept": (
-                    "Lifecycle actions skipped because of a lock or a change.",
-                    self.sweep.outcomes.get("kept", 0),
-                ),
-                "zapfs_lifecycle_failed": ("Lifecycle actions that failed.", self.sweep.outcomes.get("failed", 0)),
-                "zapfs_notifications_delivered": ("Events that targets accepted.", counts.delivered),
-                "zapfs_notifications_failed": ("Deliveries of events that failed and are retried.", counts.failed),
-                "zapfs_notifications_dropped": ("Events that were dropped.", counts.dropped),
-            }
-        )
+def notification_gauges(deliveries: EventDelivery) -> Readings:
+    """The counters of event deliveries."""
+    counts = deliveries.counts
+    return metrics.counters(
+        {
+            "zapfs_notifications_delivered": ("Events that targets accepted.", counts.delivered),
+            "zapfs_notifications_failed": ("Deliveries of events that failed and are retried.", counts.failed),
+            "zapfs_notifications_dropped": ("Events that were dropped.", counts.dropped),
+        }
+    )
 
 
 def lease_holder(settings: Settings) -> str:
@@ -95,10 +87,11 @@ def lease_holder(settings: Settings) -> str:
     return settings.node_id or "manager"
 
 
-def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool] = bool) -> BackgroundWork:
+def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool]) -> list[Component]:
     """Start lifecycle rules, notifications, inventories, replication, tiers, migrations and jobs. Notifications stay
     queued while `is_muted()`."""
     from app.api.admin.buckets import lifecycle_endpoints  # here, because S3 workers need this module without them
+    from roles.admin.admin_api import bucket_summary_endpoints
     from roles.jobs import bucket_migration as migration
     from roles.jobs import replication, tiers
     from roles.jobs.durable_jobs import DurableJobs
@@ -110,20 +103,6 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     if settings.lifecycle_day_s:
         every_s = min(every_s, settings.lifecycle_day_s / _DEBUG_TURNS)
     running.run_every_until_idle("lifecycle", every_s, lifecycle.turn)
-    deliveries = EventDelivery(
-        store,
-        CLOCK_AND_IDS,
-        DeliverySettings(
-            event_targets(settings),
-            settings.region,
-            settings.notification_retention_days * DAY_MS,
-            settings.minio_compatibility,
-        ),
-        EventSender().send,
-        lambda reason: running.log.write("warning", "event dropped", reason=reason),
-        running.failure_reporter("notifications", "events wait for their target"),
-    )
-    running.run_job("notifications", _DELIVERY_SECONDS, lambda: is_muted() or deliveries.run(lease_holder(settings)))
     transfers = build_transfers(running, deps)
     inventories = InventoryWriter(
         store,
@@ -139,10 +118,36 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings))
     moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)])
     jobs = DurableJobs(running, deps, transfers, snapshot_service(settings, deps), lease_holder(settings))
-    parts = replicating, tiering, moving, jobs
-    endpoints = [*lifecycle_endpoints(LifecycleStatus(store, lifecycle)), *_search_endpoints(deps)]
-    endpoints += [one for part in parts for one in part.endpoints]
-    return BackgroundWork(lifecycle, deliveries, endpoints, [part.gauges for part in parts])
+    return [
+        Component(
+            "lifecycle", lifecycle_endpoints(LifecycleStatus(store, lifecycle)), partial(lifecycle_gauges, lifecycle)
+        ),
+        Component("buckets", [*bucket_summary_endpoints(store, deps.cluster, lifecycle), *_search_endpoints(deps)]),
+        Component("jobs", jobs.endpoints, jobs.gauges),
+        _start_notifications(running, store, is_muted),
+        replicating,
+        tiering,
+        moving,
+    ]
+
+
+def _start_notifications(running: WorkerProcess, store: MetadataStore, is_muted: Callable[[], bool]) -> Component:
+    settings = running.config.settings
+    deliveries = EventDelivery(
+        store,
+        CLOCK_AND_IDS,
+        DeliverySettings(
+            event_targets(settings),
+            settings.region,
+            settings.notification_retention_days * DAY_MS,
+            settings.minio_compatibility,
+        ),
+        EventSender().send,
+        lambda reason: running.log.write("warning", "event dropped", reason=reason),
+        running.failure_reporter("notifications", "events wait for their target"),
+    )
+    running.run_job("notifications", _DELIVERY_SECONDS, lambda: is_muted() or deliveries.run(lease_holder(settings)))
+    return Component("notifications", gauges=partial(notification_gauges, deliveries))
 
 
 def _search_endpoints(deps: BackgroundDeps) -> list["Endpoint"]:

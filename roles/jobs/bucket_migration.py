@@ -1,12 +1,11 @@
 """Builds the background worker and the admin operations of bucket migration."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import gevent
 
-from app.api.admin.endpoints import Endpoint
 from app.api.admin.migrations import migration_endpoints
 from app.core.s3.migration import Obstacle
 from app.operations.clock import CLOCK_AND_IDS
@@ -21,19 +20,13 @@ from app.services.s3.buckets import BucketDefaults
 from roles.jobs.extensions import minio_extensions
 from roles.jobs.read_through import CopierDeps, build_copier
 from roles.jobs.transfers import BackgroundDeps
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 _TURN_SECONDS: Final = 2.0
 
 
-class MigrationWork(NamedTuple):
-    """What a node offers operators."""
-
-    endpoints: Sequence[Endpoint]
-    gauges: Callable[[], Readings]
-
-
-def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Sequence[str]) -> MigrationWork:
+def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Sequence[str]) -> Component:
     """Start to copy. `holder`: this node's name in leases. `arns`: of notification targets."""
     settings, cluster = running.config.settings, deps.cluster
     copier = build_copier(
@@ -61,7 +54,7 @@ def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Seque
         deps.store, cluster.state, deps.remotes, BucketAdopter(rules), comparer, CLOCK_AND_IDS, holder
     )
     migrations = Migrations(parts)
-    return MigrationWork(migration_endpoints(migrations), partial(_gauges, migrations))
+    return Component("migrations", migration_endpoints(migrations), partial(_gauges, migrations))
 
 
 def _gauges(migrations: Migrations) -> Readings:

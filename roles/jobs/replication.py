@@ -1,14 +1,13 @@
 """Builds replication in the process that does background work."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from app.adapters.kms.local import Sealer, SessionTokens
 from app.adapters.node_http import KeptConnections
 from app.adapters.remotes import RemoteClient
 from app.adapters.s3_client import S3Clients
-from app.api.admin.endpoints import Endpoint
 from app.api.admin.replication import replication_endpoints
 from app.core import limits
 from app.core.cluster.remotes import Remote
@@ -25,6 +24,7 @@ from app.services.replication.sender import ReplicaSender
 from app.services.replication.worker import ReplicationDeps, Replicator
 from roles.admin.nodes import nodes_of_server
 from roles.jobs.transfers import BackgroundDeps, Transfers
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 _OWN: Final = "this server"
@@ -68,14 +68,7 @@ def remotes_and_own_store(
     return remote_clients(cluster, sealer), OwnStore(running, cluster, sealer).get
 
 
-class Replication(NamedTuple):
-    """`gauges`: name -> (help, value)."""
-
-    endpoints: Sequence[Endpoint]
-    gauges: Callable[[], Mapping[str, tuple[str, float]]]
-
-
-def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, holder: str) -> Replication:
+def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, holder: str) -> Component:
     """Replicate what buckets queue."""
     replicator = Replicator(
         ReplicationDeps(
@@ -105,4 +98,4 @@ def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, ho
             "zapfs_replication_failed_total": ("Versions that a destination rejected.", counts.failed),
         }
 
-    return Replication(replication_endpoints(status), gauges)
+    return Component("replication", replication_endpoints(status), gauges)

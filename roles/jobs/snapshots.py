@@ -1,8 +1,6 @@
 """Builds the worker of snapshot schedules, and the admin operations of snapshots."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -29,15 +27,15 @@ from app.services.snapshots.gate import forget_gateway, require_upgraded
 from app.services.snapshots.schedules import Schedules
 from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
 from roles.jobs import background
-from roles.jobs.background import BackgroundWork
 from roles.jobs.transfers import BackgroundDeps
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 _SECONDS: Final = 20.0  # well below the shortest interval of a schedule
 
 
-def start_beside(work: BackgroundWork, running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer) -> BackgroundWork:
-    """Start taking scheduled snapshots and deleting expired ones. Returns `work` with their endpoints and metrics."""
+def start(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer) -> Component:
+    """Start taking scheduled snapshots and deleting expired ones."""
     store, snapshots = deps.store, background.snapshot_service(running.config.settings, deps)
     worker = _worker(running, deps, snapshots)
     taking = running.run_job("snapshot schedules", _SECONDS, worker.take_due)
@@ -46,15 +44,13 @@ def start_beside(work: BackgroundWork, running: WorkerProcess, deps: BackgroundD
     diff = SnapshotDiff(store, Authorizer(store, AccountDirectory(deps.cluster)))
     schedules = Schedules(store, lambda: require_upgraded(store, deps.cluster.state()))
     endpoints = [
-        *work.endpoints,
         *snapshot_endpoints(snapshots, buckets),
         diff_endpoint(snapshots, diff, buckets, _cursors(sealer)),
         *schedule_endpoints(schedules, buckets, taking.run_now),
         *status_endpoints(store.snapshot_latest, worker),
         *older_gateway_endpoints(partial(forget_gateway, store)),
     ]
-    gauges: list[Callable[[], Readings]] = [*work.more_gauges, partial(_gauges, worker)]
-    return replace(work, endpoints=endpoints, more_gauges=gauges, snapshot_warning=worker.warning)
+    return Component("snapshots", endpoints, partial(_gauges, worker), worker.conditions)
 
 
 def _worker(running: WorkerProcess, deps: BackgroundDeps, snapshots: Snapshots) -> SnapshotWorker:

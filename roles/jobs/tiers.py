@@ -1,12 +1,11 @@
 """Builds the worker that moves versions to and from tiers, and the admin operations of tiers."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import gevent
 
-from app.api.admin.endpoints import Endpoint
 from app.api.admin.tiers import tier_endpoints
 from app.core.s3.lifecycle import LifecycleClock
 from app.operations.clock import CLOCK_AND_IDS
@@ -18,17 +17,11 @@ from app.services.tiering.remote_objects import TierObjects
 from app.services.tiering.worker import TierSettings as WorkerSettings
 from app.services.tiering.worker import TierStores, TierWorker
 from roles.jobs.transfers import BackgroundDeps, Transfers
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 _SECONDS: Final = 1.0
 _COUNT_SECONDS: Final = 15.0
-
-
-class Tiering(NamedTuple):
-    """The running work, for the metrics and the admin API."""
-
-    endpoints: Sequence[Endpoint]
-    gauges: Callable[[], Mapping[str, tuple[str, float]]]
 
 
 def start(
@@ -37,7 +30,7 @@ def start(
     transfers: Transfers,
     transitions: StorageClassTransitions,
     holder: str,
-) -> Tiering:
+) -> Component:
     """Start moving, restoring and deleting."""
     objects = TierObjects(transfers.reader, transfers.remotes, CLOCK_AND_IDS.new_id, gevent.sleep)
     worker = TierWorker(
@@ -57,7 +50,7 @@ def start(
     running.run_every("tier counts", _COUNT_SECONDS, worker.count)
     submitter = credentials.command_submitter(deps.cluster, CLOCK_AND_IDS)
     settings = TierSettings(submitter, deps.store, transfers.remotes)
-    return Tiering(tier_endpoints(settings), partial(_gauges, worker))
+    return Component("tiers", tier_endpoints(settings), partial(_gauges, worker))
 
 
 def _gauges(worker: TierWorker) -> Mapping[str, tuple[str, float]]:

@@ -8,10 +8,13 @@ from app.adapters.cluster.client import RemoteCluster
 from app.config.settings import Settings
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord
+from app.core.health import codes
+from app.core.health.verdict import Verdict, joined, judge, kind_of
 from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.savings import Savings
 from app.operations.clock import now_ms
+from app.services.cluster.conditions import for_heartbeat
 from roles.node.gateway_urls import OwnUrls
 from roles.node.process import WorkerProcess
 
@@ -23,24 +26,20 @@ class GatewayHeartbeat:
         self._running = running
         self._cluster = cluster
         self._urls = OwnUrls(running.config)
-        self._unready = "it is starting"
-        self._checking_since: float | None = None
+        self._verdict = judge([codes.NOT_JOINED("it is starting")])
         self._database = ""
         self._replicas = 0
         self._observed = DatabaseReport()
         self._observed_s = float("-inf")
         self._backup = _configured_backup(running.config.settings)
         self.savings: Callable[[], Savings | None] = lambda: None
-        self.snapshot_warning: Callable[[], str] = str
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
 
-    def watch(self, unready: Callable[[], str]) -> None:
-        """Report the database from now on, and `unready()`: the reason of /ready, "" while the gateway is ready."""
+    def watch(self, verdict: Callable[[], Verdict]) -> None:
+        """Report the database and the gateway's health from now on."""
 
         def check() -> None:
-            self._checking_since = monotonic()
-            self._unready = unready()
-            self._checking_since = None
+            self._verdict = verdict()
 
         self._running.run_every("readiness", limits.HEARTBEAT_SECONDS, check).run_now()
         self._running.run_every("replicas", limits.DATABASE_OBSERVE_SECONDS, self._observe_database).run_now()
@@ -73,9 +72,8 @@ class GatewayHeartbeat:
         self._observed, self._observed_s = DatabaseReport(replication, members), began_s
 
     def _beat(self) -> None:
-        settings, unready = self._running.config.settings, self._unready
-        if self._checking_since is not None and monotonic() - self._checking_since > limits.HEARTBEAT_SECONDS_MAX:
-            unready = "the database does not respond"
+        settings, verdict = self._running.config.settings, self._verdict
+        overdue = joined(each for each in verdict.conditions if kind_of(each) is codes.SNAPSHOTS_OVERDUE)
         is_recent = monotonic() - self._observed_s <= limits.DATABASE_OBSERVATION_SECONDS_MAX
         observed = replace(self._observed if is_recent else DatabaseReport(), backup=self._backup)
         epoch, address = self._cluster.state().placement.current.epoch, settings.advertise or str(settings.s3_bind)
@@ -85,12 +83,13 @@ class GatewayHeartbeat:
                 report,
                 directory=bool(settings.ldap_url),
                 node_tls=settings.node_tls,
-                unready=unready[: limits.NODE_NAME_CHARS_MAX],
+                unready=verdict.unready[: limits.NODE_NAME_CHARS_MAX],
                 database=self._database[: limits.NODE_NAME_CHARS_MAX],
                 database_replicas=self._replicas if is_recent else 0,
                 database_report=observed,
                 savings=self.savings(),
-                snapshot_warning=self.snapshot_warning()[: limits.NODE_NAME_CHARS_MAX],
+                snapshot_warning=overdue[: limits.NODE_NAME_CHARS_MAX],  # for managers before 0.4.0
+                conditions=for_heartbeat(verdict, settings.node_id),
             )
         )
 

@@ -1,7 +1,7 @@
 """Builds disk repair, disk monitoring and the admin API for disks in the manager process of `zapfs server`."""
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,10 +16,11 @@ from app.adapters.storage.only_device import OnlyDevice
 from app.api.admin import buckets
 from app.api.admin.cluster import cluster_endpoints
 from app.api.admin.disks import ChangedDisks, disk_endpoints
-from app.api.admin.endpoints import Endpoint
 from app.config.settings import Settings
 from app.core import limits
 from app.core.cluster.state import FORMATS
+from app.core.health.conditions import Condition
+from app.core.health.verdict import DEVICES, Verdict
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
     DRAINING,
@@ -31,6 +32,7 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.local_disks import NODE_ID
+from app.core.placement.savings import Savings, status_field
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import server_places
 from app.operations.node.data_dir import DataDir
@@ -44,7 +46,17 @@ from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
 from app.services.cluster.admin import ClusterChanges, ClusterStatus, safety_gauges
-from app.services.cluster.disk_status import DiskStatus, readiness_warning, single_disk_summary
+from app.services.cluster.availability import (
+    Availability,
+    device_details,
+)
+from app.services.cluster.disk_status import (
+    DiskStatus,
+    server_status,
+    single_disk_conditions,
+    single_disk_summary,
+    single_drive,
+)
 from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.metadata_status import metadata_of_server
 from app.services.cluster.rehearsal import Rehearsal
@@ -53,10 +65,10 @@ from app.services.healing.census import ChunkCensus, FindAbsent, absent_blobs
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterDeps, ClusterView
 from app.services.placement.former_disk import FormerChunks, GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 from roles.storage import redundancy_file
 from roles.storage.node_devices import NodeDevices
-from roles.storage.server_notices import ServerNotices
 from roles.storage.server_storage import ServerStorage
 
 _WATCH_SECONDS = 1.0
@@ -66,15 +78,15 @@ _EMPTY_SECONDS = 10.0
 _RESERVE_SECONDS = 5.0
 
 
-class DiskParts(NamedTuple):
-    """`warning`: a line for /ready, "" for none. `health`: of a server with devices; `only_disk`: the summary of one
-    without."""
+class StatusSources(NamedTuple):
+    """The parts of `zapfs admin status` that do not come from the disks."""
 
-    endpoints: list[Endpoint]
-    gauges: Callable[[], Readings] = dict
-    warning: Callable[[], str] = str
-    health: Callable[[], Mapping[str, NodeHealth]] = dict
-    only_disk: Callable[[], Mapping[str, Any]] = dict
+    verdict: Callable[[], Verdict]
+    savings: Callable[[], Savings | None]
+
+    def added_to(self, summary: Callable[[], Mapping[str, Any]]) -> Callable[[], Mapping[str, Any]]:
+        """Extend a summary of the disks to the whole status."""
+        return lambda: server_status(self.verdict(), {"savings": status_field(self.savings()), **summary()})
 
 
 def start(
@@ -82,13 +94,13 @@ def start(
     commands: CommandSubmitter,
     store: MetadataStore,
     storage: ServerStorage,
-    notices: ServerNotices,
-) -> DiskParts:
-    """Start the work on the disks; without any there is only one line to show."""
+    sources: StatusSources,
+) -> tuple[Component, Callable[[], Availability]]:
+    """Start the work on the disks. Also returns the source of their details for MinIO's APIs."""
     running.run_every("log reserve", _RESERVE_SECONDS, partial(_reserve_log, running.config.settings)).run_now()
     if storage.disks is None:
         assert storage.only is not None
-        return _only_disk(running, store, storage.only, notices)
+        return _only_disk(running, store, storage.only, sources)
     cluster, disks, compression = commands.cluster, storage.disks, running.config.settings.compression
 
     def placement() -> Placement:
@@ -97,9 +109,33 @@ def start(
     census = _start_census(running, store, partial(_absent_from_disks, storage, placement))
     own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census)
     running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
+    _start_healing(running, commands, disks, own)
+    disks.after_change = server_places.copied_files(running.config.settings, ROOT)
+    copies = partial(metadata_copies, running.config.settings)
+    changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression)
+    _watch(running, commands, disks, changes.finish_removals, own)
+    status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
+    status.is_converting = _empty_former_disk(running, placement, store, storage.chunks)
+    status.verdict = sources.verdict
+    shown = DiskStatus(status, disks)
+    running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
+    rehearsal = Rehearsal(commands, own, wide=False)
+    rehearse = partial(rehearsal.disks, disks, copies=copies, compression=compression)
+    endpoints = [
+        *disk_endpoints(sources.added_to(shown.summary), ChangedDisks(changes, rehearse, disks.candidates)),
+        *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
+        *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
+        *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
+    ]
+    gauges = partial(_gauges, own, status, shown)
+    return Component(DEVICES, endpoints, gauges, shown.conditions), lambda: device_details(placement(), own.health())
+
+
+def _start_healing(running: WorkerProcess, commands: CommandSubmitter, disks: ServerDisks, own: "_OwnNode") -> None:
+    cluster = commands.cluster
     own.devices.start_healing(
         ClusterDeps(
-            placement=placement,
+            placement=lambda: cluster.state().placement,
             own=own.devices.numbers,
             health=own.health,
             is_placement_confirmed=lambda: True,
@@ -108,24 +144,6 @@ def start(
         ),
         disks.device,
     )
-    disks.after_change = server_places.copied_files(running.config.settings, ROOT)
-    copies = partial(metadata_copies, running.config.settings)
-    changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression)
-    _watch(running, commands, disks, changes.finish_removals, own)
-    status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
-    status.is_converting = _empty_former_disk(running, placement, store, storage.chunks)
-    shown = DiskStatus(status, disks)
-    running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
-    rehearsal = Rehearsal(commands, own, wide=False)
-    rehearse = partial(rehearsal.disks, disks, copies=copies, compression=compression)
-    endpoints = [
-        *disk_endpoints(notices.added_to(shown.summary), ChangedDisks(changes, rehearse, disks.candidates)),
-        *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
-        *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
-        *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
-    ]
-    gauges = partial(_gauges, own, status, shown)
-    return DiskParts(endpoints, gauges, lambda: readiness_warning(shown.summary()), own.health)
 
 
 def _gauges(own: "_OwnNode", status: ClusterStatus, shown: DiskStatus) -> Readings:
@@ -241,8 +259,11 @@ def _absent_from_disks(
     return absent_blobs(now, disks.device, serving, blob_ids)
 
 
-def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice, notices: ServerNotices) -> DiskParts:
+def _only_disk(
+    running: WorkerProcess, store: MetadataStore, device: OnlyDevice, sources: StatusSources
+) -> tuple[Component, Callable[[], Availability]]:
     settings = running.config.settings
+    reserve_bytes = settings.disk_reserve_bytes
     census = _start_census(running, store, partial(_absent_from, device))
 
     def summary() -> Mapping[str, Any]:
@@ -256,6 +277,8 @@ def _only_disk(running: WorkerProcess, store: MetadataStore, device: OnlyDevice,
         told = summary()
         return safety_gauges(told["redundancy"], told["metadata"])
 
-    return DiskParts(
-        disk_endpoints(notices.added_to(summary), None), gauges, lambda: readiness_warning(summary()), only_disk=summary
-    )
+    def conditions() -> Iterator[Condition]:
+        return single_disk_conditions(summary(), metadata_of_server(metadata_copies(settings)), reserve_bytes)
+
+    component = Component(DEVICES, disk_endpoints(sources.added_to(summary), None), gauges, conditions)
+    return component, lambda: Availability(drives=(single_drive(summary(), reserve_bytes),))

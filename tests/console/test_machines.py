@@ -54,7 +54,7 @@ def test_the_overview_names_a_single_database_and_one_that_is_down(tmp_path: Pat
     cluster.add_all()
     cluster.gateway(replicas=0)
     assert "the metadata has a single point of failure. A host failure can cause data loss" in read("")
-    assert "db:3306/zapfs The database has no synchronous replica" in read("")
+    assert re.search("The database has no synchronous replica.*Database db:3306/zapfs", read(""))
     cluster.gateway(replicas=0, unready="the database does not respond")
     assert "No gateway can serve requests." in read("")
     assert "Gateway-1 cannot serve: the database does not respond." in read("")

@@ -9,11 +9,13 @@ from gevent.event import Event
 from playwright.sync_api import Page, expect
 
 from app.api.admin.console.health import Banner
-from app.api.admin.console.machines import Verdict
+from app.api.admin.console.machines import headline
 from app.api.admin.console.operations.backups import with_attempts
 from app.api.admin.console.operations.replication import routes_of
 from app.config.values import console_url
 from app.core.errors import Unavailable
+from app.core.health import codes
+from app.core.health.verdict import judge
 from tests.console.browsing import sign_in
 from tests.support.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT, Server
@@ -120,9 +122,14 @@ class Operator(SimpleNamespace):
         self.parts = SimpleNamespace(now_ms=lambda: self.now_ms)
 
 
-@pytest.mark.parametrize(("level", "shown"), [("single", False), ("reduced", True), ("warnings", True)])
-def test_the_banner_shows_problems_to_operators_only(level, shown):
-    banner, visit = Banner(lambda _: Verdict("warn", "", "", level)), Operator()
+@pytest.mark.parametrize(
+    ("kind", "shown"),
+    [(codes.SINGLE_POINT_OF_FAILURE, False), (codes.REDUNDANCY_REDUCED, True), (codes.GC_PAUSED, True)],
+)
+def test_the_banner_shows_problems_to_operators_only(kind, shown):
+    margins = {"disks_may_fail": 0, "data_disks_may_fail": 0, "may_fail_known": True}
+    found = headline(judge([kind()]).as_json(), margins, "disks", is_cluster=False)
+    banner, visit = Banner(lambda _: found), Operator()
     assert (banner.problem(visit) is not None) == shown
     visit.operator = False
     assert banner.problem(visit) is None

@@ -381,8 +381,8 @@ def _add_probe_routes(blueprint: Blueprint, authenticator: AdminAuthenticator, p
 
     @blueprint.get("/ready")
     def ready() -> Response:
-        status, text = probes.readiness()
-        return Response(text, status, content_type="text/plain")
+        status, text, headers = probes.readiness()
+        return Response(text, status, headers, content_type="text/plain")
 
     @blueprint.get("/metrics")
     def metrics() -> Response:

@@ -1,12 +1,14 @@
 """Endpoints of server backups and metadata checkpoints. Both run in the background; their status has the result."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, ExtraPermission, Shape, build_endpoints
 from app.core.backup.destination import Destination
 from app.core.errors import CommandRefused, Conflict
+from app.core.health.conditions import Condition
+from app.core.health.verdict import joined
 from app.core.limits import BACKUP_CANCEL_SECONDS
 from app.services.backup.jobs import Job, Jobs
 
@@ -64,7 +66,8 @@ class Schedule(Protocol):
     def status(self) -> tuple[str, int, int]:
         """`destination`, `interval_s` and `last_ms` of ScheduleShape."""
 
-    def warning(self) -> str: ...
+    def conditions(self) -> Iterable[Condition]:
+        """Report failures, for the health model."""
 
 
 class ServerBackupActions(Schedule, Protocol):
@@ -147,7 +150,11 @@ def _schedule_shape(schedule: Schedule) -> ScheduleShape:
     destination, interval_s, last_ms = schedule.status()
     jobs = [_job_shape(job) for job in schedule.jobs.recent]
     return ScheduleShape(
-        destination=destination, interval_s=interval_s, last_ms=last_ms, warning=schedule.warning(), jobs=jobs
+        destination=destination,
+        interval_s=interval_s,
+        last_ms=last_ms,
+        warning=joined(schedule.conditions()),
+        jobs=jobs,
     )
 
 

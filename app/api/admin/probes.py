@@ -5,11 +5,13 @@ A file host has no admin API. Must not import Flask or pydantic, which would add
 
 import hmac
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
+from urllib.parse import quote
 
 from app.core.errors import S3Error, StoreError
+from app.core.health.verdict import HEALTH_HEADER, Verdict, kind_of, line_of
 
 _TEXT: Final = "text/plain"
 _UNAUTHORIZED: Final = "A file host cannot verify signatures. Send the setting metrics_token as a bearer token."
@@ -28,27 +30,25 @@ class MetricsAccess(NamedTuple):
 
 
 class Probes(NamedTuple):
-    """What /ready and /metrics answer with.
+    """The sources of /ready and /metrics. `exposition()` returns the text of the metrics and its content type."""
 
-    `unready()`: why the server cannot serve, "" when it can. `exposition()`: the metrics' text and content type.
-    `remark()`: a warning to show although the server is ready, or "".
-    """
-
-    unready: Callable[[], str]
+    verdict: Callable[[], Verdict]
     exposition: Callable[[], tuple[bytes, str]]
-    remark: Callable[[], str] = str
 
-    def readiness(self) -> tuple[int, str]:
-        """Status and body of /ready."""
-        reason = self.unready()
-        text = reason or "; ".join(filter(None, ("ready", self.remark())))
-        return 503 if reason else 200, f"{text}\n"
+    def readiness(self) -> tuple[int, str, list[tuple[str, str]]]:
+        """Status, body and headers of /ready."""
+        verdict = self.verdict()
+        lines = (kind_of(each).summary if kind_of(each).is_private else line_of(each) for each in verdict.problems)
+        text = verdict.unready or "; ".join(["ready", *dict.fromkeys(lines)])
+        headers = [(HEALTH_HEADER, verdict.state), ("X-Zapfs-Conditions", ", ".join(map(quote, verdict.codes)))]
+        return 200 if verdict.ready else 503, f"{text}\n", headers
 
 
 class _Response(NamedTuple):
     status: int
     content: bytes
     content_type: str
+    headers: Sequence[tuple[str, str]] = ()
 
 
 class ProbeApplication:
@@ -70,6 +70,7 @@ class ProbeApplication:
             self._report(error)
             response = _error(500, "InternalError", "Internal error. The server log has the traceback.")
         headers = [("Content-Type", response.content_type), ("Content-Length", str(len(response.content)))]
+        headers += response.headers
         if response.status == 401:  # RFC 6750, 3.1
             headers.append(("WWW-Authenticate", 'Bearer error="invalid_token"'))
         start_response(f"{response.status} {HTTPStatus(response.status).phrase}", headers)
@@ -82,8 +83,8 @@ class ProbeApplication:
             return _error(405, "MethodNotAllowed", "This path does not support this method.")
         if path == "/metrics":
             return self._metrics(authorization)
-        status, text = self._probes.readiness() if path == "/ready" else (200, "up\n")
-        return _Response(status, text.encode(), _TEXT)
+        status, text, headers = self._probes.readiness() if path == "/ready" else (200, "up\n", [])
+        return _Response(status, text.encode(), _TEXT, headers)
 
     def _metrics(self, authorization: str) -> _Response:
         if self._access.allows(authorization):

@@ -17,6 +17,7 @@ from app.api.admin.endpoints import (
 )
 from app.core.durations import duration_text, parse_duration
 from app.core.errors import CommandRefused
+from app.core.health.verdict import joined
 from app.core.limits import LIST_KEYS_MAX
 from app.core.model import Bucket, Version, iso_time, iso_time_or_empty
 from app.core.snapshot_model import DiffEntry, Snapshot
@@ -287,7 +288,10 @@ def status_endpoints(latest: Callable[[], Snapshot | None], worker: SnapshotWork
         if last is not None:
             newest = LatestSnapshotShape(bucket=last.bucket, name=last.name, created=iso_time(last.created_ms))
         return SnapshotStatusShape(
-            latest=newest, schedules=worker.schedule_count, overdue=worker.overdue_count(), warning=worker.warning()
+            latest=newest,
+            schedules=worker.schedule_count,
+            overdue=worker.overdue_count(),
+            warning=joined(worker.conditions()),
         )
 
     summary = "Get the newest snapshot of all buckets, and the number of overdue schedules."

@@ -1,6 +1,7 @@
 """What the S3 port serves under /minio/: the health checks, and the admin API, which is loaded on first use."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from typing import Protocol
 from urllib.parse import parse_qs
@@ -9,6 +10,8 @@ from app.api.iam.app import QueryOutcome
 from app.api.minio.paths import health_check_of
 from app.api.wsgi import Request, Response
 from app.core.errors import Unavailable
+from app.core.health.conditions import UNKNOWN
+from app.core.health.verdict import HEALTH_HEADER
 from app.services.cluster.availability import Availability
 from app.services.context import RequestContext
 
@@ -31,16 +34,20 @@ class MinioApplication:
         check = health_check_of(request.target)
         if not check or request.method not in ("GET", "HEAD"):
             return None
-        status, text = (200, "") if check == "live" else self._check(check, request.target.partition("?")[2])
-        body = f"{text}\n".encode() if text else b""
         headers = [("Content-Type", "text/plain"), ("Cache-Control", "no-store"), ("Server", "ZapFS")]
+        status, text = 200, ""
+        if check != "live":
+            found = None
+            with suppress(Unavailable):
+                found = self._availability()
+            status, text = self._check(found, check, request.target.partition("?")[2])
+            headers.append((HEALTH_HEADER, found.state if found else UNKNOWN))
+        body = f"{text}\n".encode() if text else b""
         return Response(status, headers, (body,) if body and request.method == "GET" else (), len(body))
 
-    def _check(self, check: str, query: str) -> tuple[int, str]:
+    def _check(self, found: Availability | None, check: str, query: str) -> tuple[int, str]:
         """The texts are fixed: the reasons name paths and hosts, and this port may be public."""
-        try:
-            found = self._availability()
-        except Unavailable:
+        if found is None:
             return 503, "not ready: the process that runs the checks does not respond"
         if not found.ready:
             return 503, "not ready: /ready on the admin or operations port has the reason"

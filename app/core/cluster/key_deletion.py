@@ -4,7 +4,7 @@ Releases before 0.3.0 set PendingDeletion and never deleted a key. That state th
 PendingDestruction leads to the destruction of key material. See docs/internals/encryption.md.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -21,6 +21,8 @@ from app.core.cluster.state import (
     with_entry,
     without_entries,
 )
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.limits import KMS_DELETION_OVERDUE_MS
 
 
@@ -72,8 +74,8 @@ def with_unconfirmed_deletions(state: ClusterState) -> ClusterState:
     return replace(state, kms_keys=keys)
 
 
-def key_deletion_warning(state: ClusterState, now_ms: int) -> str:
-    """Which deletions wait for an operator; "" for none."""
+def key_deletion_conditions(state: ClusterState, now_ms: int) -> Iterator[Condition]:
+    """Report the deletions that wait for an operator."""
     keys = sorted(state.kms_keys.items())
     unconfirmed = ", ".join(key_id for key_id, key in keys if key.state == PENDING_DELETION)
     overdue = ", ".join(
@@ -81,15 +83,13 @@ def key_deletion_warning(state: ClusterState, now_ms: int) -> str:
         for key_id, key in keys
         if key.state == PENDING_DESTRUCTION and now_ms > key.deletion_ms + KMS_DELETION_OVERDUE_MS
     )
-    lines = []
     if unconfirmed:
-        lines.append(
-            f"the deletion of KMS keys awaits confirmation ({unconfirmed}): "
-            "confirm it with `zapfs admin kms delete KEY`, or cancel it with `zapfs admin kms disable KEY`"
+        yield codes.KEY_DELETION_WAITING(
+            f"the deletion of KMS keys awaits confirmation ({unconfirmed})",
+            remedy="confirm it with `zapfs admin kms delete KEY`, or cancel it with `zapfs admin kms disable KEY`",
         )
     if overdue:
-        lines.append(
-            f"the deletion of KMS keys is overdue after downtime or a clock jump ({overdue}): if the date is correct, "
-            "run `zapfs admin gc resume --clock`"
+        yield codes.KEY_DELETION_WAITING(
+            f"the deletion of KMS keys is overdue after downtime or a clock jump ({overdue})",
+            remedy="if the date is correct, run `zapfs admin gc resume --clock`",
         )
-    return "; ".join(lines)

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from app.core.health.conditions import Condition
 from app.core.model import BlobId, ChunkId
 from app.core.placement.database_report import DatabaseReport
 from app.core.placement.savings import Savings
@@ -309,7 +310,7 @@ class NodeReport:
     Gateways of release 0.2.0 and earlier send none of the following. `unready`: why the gateway cannot serve, "" if it
     can. `database`: the address of its database. `database_replicas`: other hosts that have every acknowledged change.
     `database_report`: its members and backups. `savings`: of the whole cluster, as the gateway last measured them.
-    `snapshot_warning`: about overdue snapshots, "" if there are none.
+    `snapshot_warning`: about overdue snapshots, "" if there are none. `conditions`: of a gateway, since 0.4.0.
 
     `node_tls`: the setting with which the node runs; "" for release 0.2.0 and earlier.
     """
@@ -333,6 +334,7 @@ class NodeReport:
     database_report: DatabaseReport | None = None
     savings: Savings | None = None
     snapshot_warning: str = ""
+    conditions: tuple[Condition, ...] = ()
 
 
 class NodeRelease(NamedTuple):

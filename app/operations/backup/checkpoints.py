@@ -2,7 +2,7 @@
 
 import math
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -14,6 +14,8 @@ from app.core import limits
 from app.core.backup.manifests import CheckpointManifest, copy_name
 from app.core.backup.retention import Retention
 from app.core.errors import Full, StoreError, Unavailable
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import IN, STANDARD
 from app.operations.backup import master_keys
 from app.operations.backup.source import MetadataCopy, MetadataSource
@@ -63,10 +65,12 @@ class Checkpoints:
         """See Schedule."""
         return "", self._settings.checkpoint_interval_s, self._last_ms()
 
-    def warning(self) -> str:
+    def conditions(self) -> Iterator[Condition]:
         """See Schedule."""
-        error = next((job.error for job in self.jobs.recent if job.finished_ms), "")
-        return self._source.damage or (f"the last checkpoint failed: {error}" if error else "")
+        if self._source.damage:
+            yield codes.INTEGRITY_CHECK_FAILED(self._source.damage)
+        elif error := next((job.error for job in self.jobs.recent if job.finished_ms), ""):
+            yield codes.CHECKPOINT_FAILED(f"the last checkpoint failed: {error}")
 
     def gauges(self) -> Readings:
         """Name -> (help, value)."""

@@ -1,11 +1,14 @@
 """Tracks failures of scheduled server backups across restarts, and when the next backup is due."""
 
 import json
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
 from app.core import limits
 from app.core.errors import Missing
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.ports.metadata import MetadataStore
 
 _NOTE: Final = "backup/problem"
@@ -31,14 +34,14 @@ class ScheduleState:
             return not 0 <= now_ms - self._failed_ms < min(interval_s, limits.BACKUP_RETRY_SECONDS) * 1000
         return self.is_damaged or not 0 <= now_ms - complete_ms < interval_s * 1000
 
-    def warnings(self) -> list[str]:
-        """Lines for /ready."""
-        lines = [f"the last server backup failed: {self._error}"] if self._error else []
+    def conditions(self) -> Iterator[Condition]:
+        """Report the last failure, and damage at the destination."""
+        if self._error:
+            yield codes.SERVER_BACKUP_FAILED(f"the last server backup failed: {self._error}")
         if self.is_damaged:
-            lines.append(
+            yield codes.SERVER_BACKUP_FAILED(
                 f"`zapfs backup verify` found damage at {self._destination}, and no backup has succeeded since"
             )
-        return lines
 
     def record_success(self) -> None:
         """A complete backup ends all warnings."""
@@ -63,7 +66,7 @@ class ScheduleState:
     def save(self) -> None:
         """Write the note if it has changed."""
         fields = {"error": self._error, "failed_ms": self._failed_ms, "damaged": self.is_damaged}
-        document = json.dumps({"destination": self._destination, **fields}).encode() if self.warnings() else None
+        document = json.dumps({"destination": self._destination, **fields}).encode() if any(self.conditions()) else None
         if document != self._saved:
             self._store.note_put(_NOTE, document)
             self._saved = document

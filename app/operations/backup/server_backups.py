@@ -24,6 +24,8 @@ from app.core.backup.destination import Destination, parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.operations.backup import master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
@@ -133,18 +135,19 @@ class ServerBackups:
             return "", 0, 0
         return name, self._settings.server_backup_interval_s, self._history(name).get("complete_ms", 0)
 
-    def warning(self) -> str:
+    def conditions(self) -> Iterator[Condition]:
         """See Schedule."""
         with suppress(StoreError):  # readiness reports a database that cannot be read
             if is_isolated(self._source.store):
-                return ISOLATED
-        lines, job = self._state.warnings(), self.jobs.running
+                yield codes.SERVER_ISOLATED(ISOLATED)
+                return
+        yield from self._state.conditions()
+        job = self.jobs.running
         if job is not None and job.idle_s >= limits.BACKUP_STALL_SECONDS:
-            lines.append(
-                f"the server {job.kind} to {job.destination} has made no progress for {job.idle_s:.0f} s: check the "
-                "destination, or run `zapfs backup cancel`"
+            yield codes.SERVER_BACKUP_FAILED(
+                f"the server {job.kind} to {job.destination} has made no progress for {job.idle_s:.0f} s",
+                remedy="check the destination, or run `zapfs backup cancel`",
             )
-        return "; ".join(lines)
 
     def gauges(self) -> Readings:
         """Name -> (help, value). Raises StoreError."""
@@ -160,7 +163,7 @@ class ServerBackups:
             ),
             "zapfs_server_backup_failed": (
                 "1 if the last backup to server_backup_to failed, or damage was found there since.",
-                int(bool(self._state.warnings())),
+                int(any(self._state.conditions())),
             ),
             "zapfs_server_backup_failures_total": ("Server backups and prunes that failed.", self._failures),
             "zapfs_server_backup_running": ("1 during a server backup or prune.", int(self.jobs.running is not None)),

@@ -6,6 +6,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.runtime.durable_files import write_shared
 
 _FILE: Final = "unreadable.json"
@@ -20,13 +22,14 @@ def record(data_dir: Path, unreadable: int, now_ms: int) -> None:
         path.unlink()
 
 
-def warning(data_dir: Path) -> str:
-    """A line for the status; "" unless the last check found unreadable objects."""
+def conditions(data_dir: Path) -> list[Condition]:
+    """Report the unreadable objects that the last check found."""
     path, found = data_dir / _FILE, "unreadable objects"
     if not path.exists():
-        return ""
+        return []
     with suppress(OSError, ValueError, TypeError, KeyError, OverflowError):  # the file's presence is the finding
         result = json.loads(path.read_bytes())
         checked = datetime.fromtimestamp(result["checked_ms"] / 1000, UTC)
         found = f"{int(result['objects'])} {found} at {checked:%Y-%m-%d %H:%M} UTC"
-    return f"the last `zapfs fsck` found {found}: run it again with all disks online, and recover those that it lists"
+    remedy = "run it again with all disks online, and recover those that it lists"
+    return [codes.OBJECTS_UNREADABLE(f"the last `zapfs fsck` found {found}", remedy=remedy)]

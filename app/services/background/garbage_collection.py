@@ -16,6 +16,9 @@ from app.core import limits
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, StoreError
 from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX, Pause
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import joined, line_of
 from app.core.model import BlobId, ChunkId, FoundBlob, GcCounts, RefId, id_time_ms
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore, ChunkStoreStats, ReadTracker
@@ -79,22 +82,23 @@ class GcSafety:
     quarantined_bytes: int
     references_without_owner: int
 
-    def warnings(self) -> list[str]:
-        """A line for each pause, with the command that ends it."""
-        lines = []
+    def conditions(self) -> Iterator[Condition]:
+        """Report each pause, with the command that ends it."""
         if self.paused:
-            lines.append(f"garbage collection is paused ({self.pause_reason}): to resume it, run zapfs admin gc resume")
+            yield codes.GC_PAUSED(
+                f"garbage collection is paused ({self.pause_reason})", remedy="to resume it, run zapfs admin gc resume"
+            )
         if self.too_many_orphans:
-            lines.append(
-                f"{self.quarantined_blobs} stored blobs are missing from the database and are not deleted: restore "
-                "the right database, or if this is the right one, run zapfs admin gc resume --orphans"
+            yield codes.TOO_MANY_ORPHANS(
+                f"{self.quarantined_blobs} stored blobs are missing from the database and are not deleted",
+                remedy="restore the right database, or if this is the right one, run zapfs admin gc resume --orphans",
             )
         if self.clock_jump_s:
-            lines.append(
-                f"the clock jumped {self.clock_jump_s // 86400} days ahead, so lifecycle rules and quarantine are "
-                "paused: correct the clock, or if it is correct, run zapfs admin gc resume --clock"
+            days = self.clock_jump_s // 86400
+            yield codes.CLOCK_JUMPED(
+                f"the clock jumped {days} days ahead, so lifecycle rules and quarantine are paused",
+                remedy="correct the clock, or if it is correct, run zapfs admin gc resume --clock",
             )
-        return lines
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +180,9 @@ class GarbageCollector:
     def status(self) -> GcStatus:
         """The status; takes the same time however much is stored."""
         safety = self.safety()
-        return GcStatus(self.counting.rows(), self._last, self._chunks.stats(), safety, safety.warnings())
+        return GcStatus(
+            self.counting.rows(), self._last, self._chunks.stats(), safety, [*map(line_of, safety.conditions())]
+        )
 
     def safety(self) -> GcSafety:
         """The pauses in force, and the size of the quarantine. Raises StoreError."""
@@ -194,12 +200,9 @@ class GarbageCollector:
             references_without_owner=max(self._scrub.ownerless, self._scrub.ownerless_before),
         )
 
-    def warning(self) -> str:
-        """A line for /ready; "" without a pause. A database that fails is left to the readiness check."""
-        try:
-            return "; ".join(self.safety().warnings())
-        except StoreError:
-            return ""
+    def conditions(self) -> Iterator[Condition]:
+        """Report the pauses. Raises StoreError."""
+        return self.safety().conditions()
 
     def pause(self, reason: str, *, lifecycle: bool = False) -> None:
         """Pause on all nodes. A step that has begun, of at most SWEEP_ROWS blobs, is finished. Raises StoreError."""
@@ -217,18 +220,17 @@ class GarbageCollector:
         if orphans and not self._settings.clock.jump_ms():  # a wrong date would confirm future orphans too
             self._quarantine.confirm(self._sources.now_ms())
         end_pause(self._store)
-        remaining = self.safety().warnings()
+        remaining = joined(self.conditions())
         if remaining:
-            raise CommandRefused("StillPaused", "; ".join(remaining))
+            raise CommandRefused("StillPaused", remaining)
 
     def _log_pauses(self, safety: GcSafety) -> None:
         """Log when a pause begins, and after a restart."""
-        kinds = {"pause": safety.paused, "orphans": safety.too_many_orphans, "clock": safety.clock_jump_s}
-        active = [kind for kind, is_active in kinds.items() if is_active]
-        for kind, line in zip(active, safety.warnings(), strict=True):
-            if kind not in self._warned:
-                self._settings.warn("garbage collection paused", 1, line)
-        self._warned = active
+        active = list(safety.conditions())
+        for condition in active:
+            if condition.code not in self._warned:
+                self._settings.warn("garbage collection paused", 1, line_of(condition))
+        self._warned = [condition.code for condition in active]
 
     def _release(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
         """Release the references of deleted snapshots, expired intents and deleted versions."""

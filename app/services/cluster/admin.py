@@ -7,12 +7,15 @@ reported as healed only when there is no reason against it; the reasons are list
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
-from typing import Any, Final
+from typing import Any
 
 from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, ReplaceDevices, SetDeviceState
-from app.core.cluster.key_deletion import key_deletion_warning
+from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.cluster.state import DEVICE_REPLACEMENT
 from app.core.errors import CommandRefused
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import Verdict, judge
 from app.core.limits import HEARTBEAT_SECONDS_MAX, INLINE_BYTES_MAX, SCRUB_DAYS_MAX, TIB
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
@@ -42,12 +45,20 @@ from app.core.placement.group_assignment import (
 from app.core.placement.margins import Margin, smallest
 from app.core.placement.savings import status_field
 from app.ports.cluster import Cluster, HeartbeatClient
+from app.services.cluster.availability import quorum_conditions
+from app.services.cluster.conditions import disk_down, node_conditions, redundancy_conditions, repair_conditions
 from app.services.cluster.database_gauges import database_gauges
-from app.services.cluster.metadata_status import MetadataStatus, metadata_of_cluster, metadata_of_server
-from app.services.cluster.node_encryption import node_tls_status, node_tls_warning
+from app.services.cluster.metadata_status import (
+    MetadataStatus,
+    cluster_metadata_conditions,
+    metadata_of_cluster,
+    metadata_of_server,
+    server_metadata_conditions,
+)
+from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
-    Conditions,
+    DeviceFacts,
     Redundancy,
     has_unreachable_group,
     redundancy_of,
@@ -64,11 +75,8 @@ _EVERYTHING = "all"  # the subject of the history that stands for all profiles
 _REDUNDANCY = ("full", "reduced", "critical", "lost", "unswept")
 
 
-CONVERTING: Final = "objects are still being moved from the data directory to the devices"
-
-
 class ClusterStatus:
-    """The status of the cluster, as values for JSON and as metrics. Nothing here blocks."""
+    """The status of the cluster, as values for JSON and as metrics. Only `verdict` can block."""
 
     def __init__(
         self,
@@ -88,23 +96,27 @@ class ClusterStatus:
         self._copies = copies
         self.is_converting: Callable[[], bool] = bool
         """Whether a server's objects from before it had devices may still be only in its data directory."""
+        self.verdict: Callable[[], Verdict] = lambda: judge(self.conditions())
+        """The verdict that the summary shows. A process replaces it with that of its health registry."""
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
         self._seen = (0, 0, 0)  # an epoch, when its status was first read here, and the groups pending then
-        self._warned: tuple[Placement | None, list[str]] = None, []
+        self._warned: tuple[Placement | None, list[Condition]] = None, []
         self._unheard: dict[str, int] = {}  # file host -> since when the managers' leader has not heard of it
         self._survived: tuple[Placement | None, dict[int, tuple[int, int]]] = None, {}
 
     def summary(self) -> JsonObject:
         """An overview of everything. `healed`: every placement group was compared and is full, on devices that are
         up, and no transition is in flight."""
+        verdict = self.verdict()
         state, health = self._cluster.state(), self._heartbeats.health()
         placement = state.placement
-        reasons = [*_reasons_not_healed(placement, health), *([CONVERTING] if self.is_converting() else [])]
+        reasons = [
+            *_reasons_not_healed(placement, health),
+            *([codes.CONVERTING.summary] if self.is_converting() else []),
+        ]
         releases = node_releases(placement, health, self._managers())
-        mixed, metadata = describe_mixed(releases), self.metadata()
-        deletions = "" if self._copies else key_deletion_warning(state, self._now_ms())  # a server adds it itself
-        paused = "" if self._copies else paused_repair_warning(placement)  # likewise
+        metadata = self.metadata()
         node_tls = node_tls_status(placement, health)
         return {
             "cluster_id": state.cluster_id,
@@ -112,12 +124,8 @@ class ClusterStatus:
             "epoch": placement.current.epoch,
             "healed": not reasons,
             "not_healed_because": reasons,
-            "warnings": [
-                *metadata.problems,
-                *metadata.warnings,
-                *self.warnings(),
-                *filter(None, (mixed, deletions, paused, node_tls_warning(node_tls), _snapshot_warning(health))),
-            ],
+            "health": verdict.as_json(),
+            "warnings": list(dict.fromkeys([*metadata.problems, *verdict.warnings])),
             "metadata": metadata.as_json(),
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
             "formats": state.written_formats,
@@ -171,8 +179,8 @@ class ClusterStatus:
     def _levels(self) -> dict[str, Redundancy]:
         """By profile number, and for everything."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()
-        conditions, healed = self._conditions(placement, health), self.is_healed()
-        down, found = {device.number for device in conditions.down}, {}
+        facts, healed = self._device_facts(placement, health), self.is_healed()
+        down, found = {device.number for device in facts.down}, {}
         for number, layout in self._losses_survived(placement).items():
             counts = _sum_ledgers(placement, health, number)
             if number not in placement.classes.values() and not any(getattr(counts, name) for name in _REDUNDANCY):
@@ -184,8 +192,8 @@ class ClusterStatus:
             is_exceeded = number in self._stored and len(down) > layout[1]
             if is_exceeded and has_unreachable_group(placement, placement.profiles[number], down):
                 counts = replace(counts, unreadable=max(1, counts.unreadable))
-            settled = healed or (conditions.reported and not (counts.unswept or placement.previous))
-            found[str(number)] = redundancy_of(counts, Margin(*layout), conditions, settled=settled)
+            settled = healed or (facts.reported and not (counts.unswept or placement.previous))
+            found[str(number)] = redundancy_of(counts, Margin(*layout), facts, settled=settled)
         level = min((one.level for one in found.values()), key=LEVELS.index, default=UNKNOWN)
         margins = [Margin(0, 0)] if self.is_converting() else [one.margin for one in found.values()]
         margin = smallest(margins) if None not in margins or (0, 0) in margins else None
@@ -193,13 +201,13 @@ class ClusterStatus:
         level = UNKNOWN if level == FULL and not healed else level
         return {**found, _EVERYTHING: Redundancy(level, 0 if level == LOST else waiting, margin)}
 
-    def _conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Conditions:
+    def _device_facts(self, placement: Placement, health: Mapping[str, NodeHealth]) -> DeviceFacts:
         silent = {one for one, since_ms in self._unheard.items() if self._now_ms() - since_ms > _UNHEARD_MS_MAX}
         down = _down_devices(placement, health, silent - health.keys())
         inside = [device for device in placement.devices.values() if device.state == IN]
         current = [one for one in _up_reports(placement, health) if one.epoch == placement.current.epoch]
         heard = {device.number for device in down} | {each.number for one in current for each in one.devices}
-        return Conditions(
+        return DeviceFacts(
             down,
             reported=all(device.number in heard for device in inside),
             by_hosts=len({device.node_id for device in inside}) > 1,
@@ -217,11 +225,41 @@ class ClusterStatus:
             self._survived = placement, found
         return self._survived[1]
 
-    def warnings(self) -> list[str]:
-        """Warnings about the redundancy of new objects, a line each. Cheap while the placement does not change."""
+    def conditions(self) -> Iterator[Condition]:
+        """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes."""
+        placement, health = self._cluster.state().placement, self._heartbeats.health()
+        level, _, margin = self._levels()[_EVERYTHING]
+        disks_may_fail = margin.disks if margin else 0
+        if not placement.current.epoch:
+            yield codes.NO_DEVICES()
+        yield from redundancy_conditions(level, disks_may_fail)
+        yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
+        yield from self.layout_conditions()
+        yield from repair_conditions(placement)
+        if self.is_converting():
+            yield codes.CONVERTING()
+        if self._copies is None:
+            yield from self._cluster_conditions(placement, health)
+        else:
+            yield from server_metadata_conditions(self.metadata(), needs_standby=disks_may_fail > 0)
+
+    def _cluster_conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[Condition]:
+        now_ms, managers = self._now_ms(), self._managers()
+        yield from cluster_metadata_conditions(self.metadata(), now_ms)
+        yield from node_conditions(placement, health, managers, now_ms)
+        yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])
+        yield from node_tls_conditions(node_tls_status(placement, health))
+        yield from key_deletion_conditions(self._cluster.state(), now_ms)
+        reports = _device_reports(placement, health)
+        for device in _down_devices(placement, health, set()):
+            if health[device.node_id].up:
+                yield disk_down(f"{device.node_id}/device-{device.number}", reports[device.number].status)
+
+    def layout_conditions(self) -> list[Condition]:
+        """Report reduced redundancy of new objects. Cheap while the placement does not change."""
         placement = self._cluster.state().placement
         if self._warned[0] is not placement:
-            self._warned = placement, list(_warnings(placement))
+            self._warned = placement, codes.LAYOUT_DEGRADED.each(_layout_shortfalls(placement))
         return self._warned[1]
 
     def gauges(self) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
@@ -396,14 +434,7 @@ def _hosts(count: int) -> str:
     return f"{count or 'no'} host{'' if count <= 1 else 's'}"
 
 
-def paused_repair_warning(placement: Placement) -> str:
-    """While repair is paused, reports of damage wait in the repair queue and are not counted; "" otherwise."""
-    if not placement.heal_settings(REPAIR).paused:
-        return ""
-    return "repair is paused, so damage that reads or fsck find is not shown: run `zapfs admin cluster repair --resume`"
-
-
-def _warnings(placement: Placement) -> Iterator[str]:
+def _layout_shortfalls(placement: Placement) -> Iterator[str]:
     inside = [device for device in placement.devices.values() if device.state == IN]
     devices_of = Counter(device.node_id for device in inside)
     hosts, remaining = len(devices_of), len(inside) - max(devices_of.values(), default=0)
@@ -508,11 +539,6 @@ def _device_counts(placement: Placement, health: Mapping[str, NodeHealth]) -> di
     reports = _device_reports(placement, health)
     counts = Counter((d.state, _device_status(d, health, reports.get(n))) for n, d in placement.devices.items())
     return {(("state", state), ("status", status)): float(count) for (state, status), count in counts.items()}
-
-
-def _snapshot_warning(health: Mapping[str, NodeHealth]) -> str:
-    """Every gateway checks all schedules, so one report is enough."""
-    return max((one.report.snapshot_warning for one in health.values() if one.up and one.report), default="")
 
 
 def _newest_savings(health: Mapping[str, NodeHealth]) -> JsonObject | None:

@@ -1,11 +1,15 @@
-"""Whether enough devices are up to read and write, as a node that serves S3 sees it. MinIO's health checks ask this."""
+"""Whether enough devices are up to read and write, and the details that MinIO's APIs show."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
+from app.core.health import codes
+from app.core.health.conditions import UNKNOWN, Condition
 from app.core.limits import CHUNK_BYTES_MAX
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, NodeHealth, Placement, Profile
 from app.ports.storage import DEVICE_UP
+from app.services.cluster.redundancy_levels import has_unreachable_group
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,8 +33,8 @@ class Drive:
 
 @dataclass(frozen=True, slots=True)
 class Availability:
-    """`ready`: as /ready. `writable`: enough devices are up for new objects of the class STANDARD. `readable`: every
-    placement group has enough devices up. `replaceable`: another gateway is ready.
+    """The view of health for MinIO's APIs. `ready`, `writable`, `readable` and `state` are those of the verdict.
+    `replaceable`: another gateway is ready.
 
     The other fields are details for administrators. `nodes`: whether each node of a cluster is up. `parity`: of
     STANDARD.
@@ -40,6 +44,7 @@ class Availability:
     writable: bool = False
     readable: bool = False
     replaceable: bool = False
+    state: str = UNKNOWN
     drives: tuple[Drive, ...] = ()
     nodes: Mapping[str, bool] = field(default_factory=dict)
     parity: int = 0
@@ -47,8 +52,8 @@ class Availability:
     version: str = ""
 
 
-def device_availability(placement: Placement, health: Mapping[str, NodeHealth], *, is_cluster: bool) -> Availability:
-    """The fields that depend on devices. A device without a recent report does not count as up."""
+def drives_of(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[int, Drive]:
+    """The devices in service, by number. A device without a recent report does not count as up."""
     reports = {each.number: each for node in health.values() if node.up and node.report for each in node.report.devices}
     drives: dict[int, Drive] = {}
     for number, device in sorted(placement.devices.items()):
@@ -56,26 +61,63 @@ def device_availability(placement: Placement, health: Mapping[str, NodeHealth], 
             name, report = f"{device.node_id}/device-{number}", reports.get(number)
             is_up = report is not None and report.status == DEVICE_UP
             drives[number] = Drive(name, is_up, *((report.bytes_total, report.bytes_free) if report else (0, 0)))
-    up = {number for number, drive in drives.items() if drive.up}
+    return drives
+
+
+def device_details(placement: Placement, health: Mapping[str, NodeHealth]) -> Availability:
+    """The fields `drives` and `parity`."""
+    standard = placement.profile_for(STANDARD)
+    return Availability(drives=tuple(drives_of(placement, health).values()), parity=standard.parity if standard else 0)
+
+
+def only_disk_conditions(drive: Drive) -> Iterator[Condition]:
+    """Report whether the only disk of a server prevents reads or writes."""
+    if not drive.up:
+        yield codes.READS_UNAVAILABLE()
+    if not drive.takes_data:
+        yield codes.WRITES_UNAVAILABLE()
+
+
+def quorum_conditions(
+    placement: Placement, health: Mapping[str, NodeHealth], *, is_cluster: bool
+) -> Iterator[Condition]:
+    """Report whether too few devices work to read every placement group, or to store objects of the class STANDARD.
+
+    The result is only unconfirmed if the devices that have not reported yet would be enough.
+    """
     standard = placement.profile_for(STANDARD)
     if standard is None:
-        return Availability(drives=tuple(drives.values()))
-    working = [drives[number] for number in up if placement.devices[number].state == IN]
-    # See WriteProgress.has_quorum: a single server lowers its quorum for devices that are down, not for full ones.
-    quorum = standard.quorum if is_cluster else max(standard.needed, min(standard.quorum, len(working)))
-    return Availability(
-        writable=sum(drive.takes_data for drive in working) >= quorum,
-        readable=all(_is_readable(placement, placement.profiles[each], up) for each in placement.classes.values()),
-        drives=tuple(drives.values()),
-        parity=standard.parity,
+        yield from (codes.READS_UNCONFIRMED(), codes.WRITES_UNCONFIRMED())
+        return
+    drives = drives_of(placement, health)
+    awaited = (number for number in drives if _is_awaited(placement, health, number))
+    at_best = drives | dict.fromkeys(awaited, Drive("", True, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX))
+    if not _is_readable(placement, drives):
+        yield codes.READS_UNCONFIRMED() if _is_readable(placement, at_best) else codes.READS_UNAVAILABLE()
+    is_writable = partial(_is_writable, placement, standard, is_cluster=is_cluster)
+    if not is_writable(drives):
+        yield codes.WRITES_UNCONFIRMED() if is_writable(at_best) else codes.WRITES_UNAVAILABLE()
+
+
+def _is_awaited(placement: Placement, health: Mapping[str, NodeHealth], number: int) -> bool:
+    """Whether a device has had no opportunity to report: after a start, an election or its addition."""
+    device = placement.devices[number]
+    node = health.get(device.node_id)
+    if node is None or node.report is None:
+        return not device.silent
+    is_listed = any(each.number == number for each in node.report.devices)
+    return node.up and not is_listed and node.report.epoch < placement.current.epoch
+
+
+def _is_readable(placement: Placement, drives: Mapping[int, Drive]) -> bool:
+    down = placement.devices.keys() - {number for number, drive in drives.items() if drive.up}
+    return not any(
+        has_unreachable_group(placement, placement.profiles[one], down) for one in placement.classes.values()
     )
 
 
-def _is_readable(placement: Placement, profile: Profile, up: Collection[int]) -> bool:
-    pending = placement.pending.get(profile.width, frozenset())
-    for group in range(placement.groups):
-        former = placement.previous.homes(profile.width, group) if placement.previous and group in pending else ()
-        homes = former or placement.current.homes(profile.width, group)
-        if not homes or sum(homes[index % len(homes)] in up for index in range(profile.width)) < profile.needed:
-            return False
-    return True
+def _is_writable(placement: Placement, profile: Profile, drives: Mapping[int, Drive], *, is_cluster: bool) -> bool:
+    working = [drive for number, drive in drives.items() if drive.up and placement.devices[number].state == IN]
+    # See WriteProgress.has_quorum: a single server lowers its quorum for devices that are down, not for full ones.
+    quorum = profile.quorum if is_cluster else max(profile.needed, min(profile.quorum, len(working)))
+    return sum(drive.takes_data for drive in working) >= quorum

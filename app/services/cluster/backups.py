@@ -25,6 +25,8 @@ from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS
 from app.core.cluster.transitions import why_not_empty
 from app.core.errors import CommandRefused, Corrupt, StoreError
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX, RESTORE_PIECE_BYTES
 from app.core.placement.cluster_map import Layout, Placement
 from app.ports.cluster import BackupTarget
@@ -296,11 +298,13 @@ class ScheduledBackups:
         self._failures = 0
         self._reason = ""
         self._is_listed = False
+        self._is_responsible = False
 
     def step(self) -> None:
         """Make a backup when one is due, then delete those that the schedule does not keep. Raises Unavailable, Full,
         Corrupt."""
-        if not self._leads():
+        self._is_responsible = self._leads()
+        if not self._is_responsible:
             return
         try:
             self._known = self._list_backups()
@@ -326,6 +330,11 @@ class ScheduledBackups:
             except StoreError as error:
                 self._reason = str(error)
         return TargetStatus(self._target.name, self._last_ms(), self._failures, self._reason, self._known)
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report a failure of the last step, as long as this process makes the backups."""
+        if self._is_responsible and self._reason:
+            yield codes.CONTROL_BACKUP_FAILED(f"the last control state backup failed: {self._reason}")
 
     def gauges(self) -> tuple[float, float]:
         """When the newest backup was made, in milliseconds since the epoch (0 = there is none), and the failures."""

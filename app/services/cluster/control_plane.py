@@ -6,12 +6,13 @@ docs/internals/cluster.md.
 
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 
 from app.core.cluster import ClusterState, Command, Outcome
 from app.core.cluster.commands import PutManagerAddress, RemoveManagerAddress, SetDeviceState
 from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
 from app.core.limits import (
+    CONDITION_CHARS_MAX,
     CONTROL_COMMAND_BYTES_MAX,
     CONTROL_COMMAND_ID_CHARS_MAX,
     CONTROL_NODES_MAX,
@@ -21,6 +22,7 @@ from app.core.limits import (
     DEVICES_OF_NODE_MAX,
     HEARTBEAT_SECONDS_MAX,
     NODE_CERTIFICATE_CHARS_MAX,
+    NODE_CONDITIONS_MAX,
     NODE_NAME_CHARS_MAX,
     PROFILES_MAX,
 )
@@ -251,6 +253,8 @@ def _check_report_size(report: NodeReport) -> None:
         len(database.members) > DATABASE_MEMBERS_MAX
         or len(report.devices) > DEVICES_OF_NODE_MAX
         or len(report.ledger) > PROFILES_MAX
+        or len(report.conditions) > NODE_CONDITIONS_MAX
+        or any(len(text) > CONDITION_CHARS_MAX for one in report.conditions for text in astuple(one))
         or len(report.work) > CONTROL_WORKS_MAX
         or max(map(len, names)) > NODE_NAME_CHARS_MAX
         or len(report.certificate) > NODE_CERTIFICATE_CHARS_MAX

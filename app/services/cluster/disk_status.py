@@ -1,13 +1,23 @@
 """The status of a single server's disks, and the redundancy of the objects on them."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from app.core.health.conditions import Condition
+from app.core.health.verdict import Verdict
 from app.core.placement.cluster_map import DRAINING, IN
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DiskDirectories
-from app.services.cluster.admin import CONVERTING, ClusterStatus, JsonObject
-from app.services.cluster.metadata_status import MetadataStatus
-from app.services.cluster.redundancy_history import CRITICAL, FULL, LOST, UNKNOWN
+from app.services.cluster.admin import ClusterStatus, JsonObject
+from app.services.cluster.availability import (
+    Drive,
+    only_disk_conditions,
+)
+from app.services.cluster.conditions import (
+    disk_down,
+    redundancy_conditions,
+)
+from app.services.cluster.metadata_status import MetadataStatus, server_metadata_conditions
+from app.services.cluster.redundancy_history import FULL, LOST, UNKNOWN
 
 Gauges = Mapping[str, tuple[str, float]]
 
@@ -34,6 +44,10 @@ class DiskStatus:
             "metadata": self._status.metadata().as_json(),
             "disks": self._rows(),
         }
+
+    def conditions(self) -> list[Condition]:
+        """The conditions of the disks, the redundancy and the database."""
+        return [*self._status.conditions(), *_disk_conditions(self._rows())]
 
     def gauges(self) -> Gauges:
         """Name -> (help, value)."""
@@ -88,14 +102,31 @@ def single_disk_summary(row: JsonObject, metadata: MetadataStatus, lost_chunks: 
     }
 
 
-def readiness_warning(summary: Mapping[str, Any]) -> str:
-    """One line for /ready while a disk is down, or objects or the database are at risk; "" otherwise."""
-    down = [row for row in summary["disks"] if row["state"] in (IN, DRAINING) and row["status"] != DEVICE_UP]
-    lines = [f"disk {row['path']} is {row['status']}{': ' + row['why'] if row['why'] else ''}" for row in down]
-    if summary["redundancy"] in (CRITICAL, LOST):
-        lines.append(f"the redundancy of objects is {summary['redundancy']}")
-    if summary.get("converting"):
-        lines.append(CONVERTING)
-    if summary["data_disks_may_fail"]:
-        lines += summary["metadata"]["single_points_of_failure"]
-    return "; ".join([*lines, *summary["metadata"]["problems"]])
+def single_drive(summary: Mapping[str, Any], reserve_bytes: int) -> Drive:
+    """The disk of a `single_disk_summary`."""
+    (disk,) = summary["disks"]
+    return Drive(
+        disk["path"], disk["status"] == DEVICE_UP, disk["bytes_total"], max(0, disk["bytes_free"] - reserve_bytes)
+    )
+
+
+def single_disk_conditions(
+    summary: Mapping[str, Any], metadata: MetadataStatus, reserve_bytes: int
+) -> Iterator[Condition]:
+    """The conditions of a server without devices, from its `single_disk_summary`."""
+    yield from _disk_conditions(summary["disks"])
+    yield from redundancy_conditions(summary["redundancy"], 0)
+    yield from only_disk_conditions(single_drive(summary, reserve_bytes))
+    yield from server_metadata_conditions(metadata, needs_standby=False)
+
+
+def server_status(verdict: Verdict, summary: Mapping[str, Any]) -> JsonObject:
+    """Add the verdict to the summary of a server's disks."""
+    return {"health": verdict.as_json(), "unready": verdict.unready, "warnings": verdict.warnings, **summary}
+
+
+def _disk_conditions(rows: Iterable[JsonObject]) -> Iterator[Condition]:
+    for row in rows:
+        is_expected = row["state"] in (IN, DRAINING) or "silent" in row["state"]  # marked out, but not by an operator
+        if is_expected and row["status"] not in (DEVICE_UP, UNKNOWN):
+            yield disk_down(row["path"], row["status"], row["why"])

@@ -7,6 +7,9 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from app.core.cluster import ClusterState
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import line_of
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
@@ -53,13 +56,12 @@ class MetadataStatus:
 
 def metadata_of_server(copies: MetadataCopies) -> MetadataStatus:
     """The status of the database of `zapfs server`, whose standbys have the control state too."""
-    single = "the database has no current standby, so its disk is a single point of failure"
     return MetadataStatus(
         copies.path,
         copies.losses_survived,
         tuple({"path": standby.path, "state": standby.state} for standby in copies.standbys),
         problems=(copies.problem,) if copies.problem else (),
-        single_points_of_failure=() if copies.losses_survived else (single,),
+        single_points_of_failure=() if copies.losses_survived else (codes.NO_STANDBY.summary,),
         set_aside=copies.set_aside,
         verified_ms=copies.verified_ms,
     )
@@ -96,7 +98,7 @@ def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], n
         replication=observed.replication,
         members=members,
         backup=backup,
-        warnings=(*_member_warnings(members), *_backup_warnings(backup, now_ms)),
+        warnings=tuple(map(line_of, _database_conditions(members, backup, now_ms))),
         single_components=tuple(singles),
     )
 
@@ -170,15 +172,36 @@ def _backup_risk(backup: BackupReport | None, observed: DatabaseReport) -> str:
     return ""
 
 
-def _member_warnings(members: Sequence[DatabaseMember]) -> Iterator[str]:
+def server_metadata_conditions(status: MetadataStatus, *, needs_standby: bool) -> Iterator[Condition]:
+    """The conditions of a server's database. It needs a standby if the object data survives the loss of a disk."""
+    yield from codes.DATABASE_PROBLEM.each(status.problems)
+    kind = codes.NO_STANDBY if needs_standby else codes.SINGLE_POINT_OF_FAILURE
+    yield from kind.each(status.single_points_of_failure, "database")
+
+
+def cluster_metadata_conditions(status: MetadataStatus, now_ms: int) -> Iterator[Condition]:
+    """The conditions of a cluster's gateways, database and control state."""
+    if not status.serving:
+        yield codes.NO_GATEWAY()
+    elif not status.database:
+        yield codes.DATABASE_UNKNOWN()
+    yield from codes.GATEWAY_UNREADY.each(status.problems)
+    yield from _database_conditions(status.members, status.backup, now_ms)
+    for component, risk in zip(status.single_components, status.single_points_of_failure, strict=True):
+        yield codes.SINGLE_POINT_OF_FAILURE(risk, subject=component)
+
+
+def _database_conditions(
+    members: Sequence[DatabaseMember], backup: BackupReport | None, now_ms: int
+) -> Iterator[Condition]:
     for member in members:
         if member.state not in (SYNCED, UNKNOWN):
-            state = "a donor" if member.state == DONOR else member.state
-            yield f"database member {member.address} is {state}" + (f": {member.detail}" if member.detail else "")
-
-
-def _backup_warnings(backup: BackupReport | None, now_ms: int) -> Iterator[str]:
+            state = ("a donor" if member.state == DONOR else member.state) + (
+                f": {member.detail}" if member.detail else ""
+            )
+            yield codes.DATABASE_MEMBER_DOWN(f"database member {member.address} is {state}", subject=member.address)
     if backup is not None and backup.error:
-        yield f"the last database backup failed: {backup.error}"
+        yield codes.DATABASE_BACKUP_FAILED(f"the last database backup failed: {backup.error}")
     if backup is not None and backup.last_ms and now_ms - backup.last_ms > 2_000 * backup.interval_s + _OVERDUE_MS_MIN:
-        yield f"the database backup is overdue: the newest one is {(now_ms - backup.last_ms) // 60_000} minutes old"
+        minutes = (now_ms - backup.last_ms) // 60_000
+        yield codes.DATABASE_BACKUP_FAILED(f"the database backup is overdue: the newest one is {minutes} minutes old")

@@ -1,9 +1,11 @@
 """Reports whether traffic to file hosts is encrypted, from the heartbeats of the running nodes."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from app.core.blob_protocol import TLS_OFF, TLS_PREFER, TLS_REQUIRE
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import OUT, NodeHealth, Placement
 
 _UNKNOWN: Final = "unknown"
@@ -21,13 +23,12 @@ def node_tls_status(placement: Placement, health: Mapping[str, NodeHealth]) -> d
     return {"enforced": bool(hosts) and set(modes.values()) == {TLS_REQUIRE}, "nodes": dict(sorted(modes.items()))}
 
 
-def node_tls_warning(status: Mapping[str, Any]) -> str:
-    """A warning if some nodes cannot exchange data because of their node_tls, otherwise ""."""
+def node_tls_conditions(status: Mapping[str, Any]) -> Iterator[Condition]:
+    """Report nodes that cannot exchange data because of their node_tls."""
     modes = status["nodes"]
-    plain = [node_id for node_id, mode in modes.items() if mode == TLS_OFF]
-    if not plain or TLS_REQUIRE not in modes.values():
-        return ""
-    return (
-        f"node_tls is off on {', '.join(plain)}, but other nodes require TLS and cannot exchange data with them: "
-        f"set node_tls to {TLS_PREFER} there"
-    )
+    plain = ", ".join(node_id for node_id, mode in modes.items() if mode == TLS_OFF)
+    if plain and TLS_REQUIRE in modes.values():
+        yield codes.NODE_TLS_MISMATCH(
+            f"node_tls is off on {plain}, but other nodes require TLS and cannot exchange data with them",
+            remedy=f"set node_tls to {TLS_PREFER} there",
+        )

@@ -18,7 +18,7 @@ class Redundancy(NamedTuple):
     margin: Margin | None
 
 
-class Conditions(NamedTuple):
+class DeviceFacts(NamedTuple):
     """`down`: devices that are in and do not work. `reported`: all others have reported on the current epoch.
     `by_hosts`: more than one host is in. `repairing`: repair is not paused."""
 
@@ -45,33 +45,38 @@ def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyC
     return assumed_margin(placement, profile, reduced=True) if ledger.reduced else None
 
 
-def redundancy_of(counts: RedundancyCounts, layout: Margin, conditions: Conditions, *, settled: bool) -> Redundancy:
+def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, *, settled: bool) -> Redundancy:
     """`layout`: the margin of full chunks while all devices work. `settled`: nothing is compared or moved."""
-    down = conditions.down
+    down = facts.down
     margin = Margin(max(0, layout.hosts - len({one.node_id for one in down})), max(0, layout.disks - len(down)))
-    level = level_of(asdict(counts), len(down), margin.hosts if conditions.by_hosts else margin.disks, settled=settled)
+    level = level_of(asdict(counts), len(down), margin.hosts if facts.by_hosts else margin.disks, settled=settled)
     if counts.unreadable:
         level = LOST
     if counts.hosts_survived is not None and counts.disks_survived is not None:
         margin = Margin(min(margin.hosts, counts.hosts_survived), min(margin.disks, counts.disks_survived))
-    is_known = margin == (0, 0) or (conditions.reported and not counts.unswept)
-    return Redundancy(level, _waiting(level, counts, conditions), margin if is_known else None)
+    is_known = margin == (0, 0) or (facts.reported and not counts.unswept)
+    return Redundancy(level, _waiting(level, counts, facts), margin if is_known else None)
 
 
-def _waiting(level: str, counts: RedundancyCounts, conditions: Conditions) -> int:
+def _waiting(level: str, counts: RedundancyCounts, facts: DeviceFacts) -> int:
     """Groups to compare while nothing is known to be missing; otherwise chunks to restore, once all are counted and as
     long as repair can complete them. It cannot while their home devices are down."""
     if level == UNKNOWN:
         return counts.unswept
-    can_finish = level in (REDUCED, CRITICAL) and conditions.repairing and not conditions.down and not counts.unswept
+    can_finish = level in (REDUCED, CRITICAL) and facts.repairing and not facts.down and not counts.unswept
     return counts.reduced + counts.critical if can_finish else 0
 
 
 def has_unreachable_group(placement: Placement, profile: Profile, down: Collection[int]) -> bool:
     """Whether too few home devices of some placement group work to read its chunks. Sweeps cannot count a chunk of
-    which no working device has a fragment."""
-    return bool(down) and any(
+    which no working device has a fragment. A group that is being moved has chunks in both layouts."""
+    if not down:
+        return False
+    groups = list(placement.current.maps.get(profile.width, ()))
+    if placement.previous is not None:
+        groups += [placement.previous.homes(profile.width, group) for group in placement.pending.get(profile.width, ())]
+    return any(
         sum(homes[index % len(homes)] not in down for index in range(profile.width)) < profile.needed
-        for homes in placement.current.maps.get(profile.width, ())
+        for homes in groups
         if homes
     )

@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 from app.core.durations import duration_text
 from app.core.errors import CommandRefused, Missing, S3Error, StoreError, describe_error
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.model import Bucket
 from app.core.snapshot_model import ORIGIN_SCHEDULE, Snapshot, SnapshotLocked
 from app.core.snapshot_rules import OVERDUE_MS, SCHEDULES_CONFIG, Schedule
@@ -65,13 +67,13 @@ class SnapshotWorker:
         """The schedules whose snapshot is late. It also grows while steps fail or hang."""
         return len(self._overdue())
 
-    def warning(self) -> str:
-        """A line for the status; "" unless a schedule is overdue."""
-        if not (overdue := self._overdue()):
-            return ""
-        first, others = min(overdue), len({each.bucket for each in overdue}) - 1
-        buckets = first.bucket + (f" and {others} more" if others else "")
-        return f"scheduled snapshots are overdue for bucket {buckets}: {first.error or 'see zapfs admin work'}"
+    def conditions(self) -> Iterator[Condition]:
+        """Report overdue schedules."""
+        if overdue := self._overdue():
+            first, others = min(overdue), len({each.bucket for each in overdue}) - 1
+            buckets = first.bucket + (f" and {others} more" if others else "")
+            cause = first.error or "see zapfs admin work"
+            yield codes.SNAPSHOTS_OVERDUE(f"scheduled snapshots are overdue for bucket {buckets}: {cause}")
 
     def _overdue(self) -> list[_Next]:
         before_ms = self._settings.now_ms() - OVERDUE_MS

@@ -27,6 +27,12 @@ class Case(NamedTuple):
     right: Mapping[str, str]
 
 
+def condition(code: str, minute: int) -> Case:
+    """A health condition that lasts, and one that ends just before the alert would fire."""
+    series = f'zapfs_condition{{code="{code}"}}'
+    return Case(minute, {series: f"1+0x{minute}"}, {series: f"1+0x{minute - 1} stale"})
+
+
 def requests(failed: int, refused: int) -> dict[str, str]:
     """1,000 requests a minute, of which so many are answered 5xx, and so many of these by a rate limit."""
     return {
@@ -145,6 +151,12 @@ CASES: Mapping[str, Case] = {
         6, {"zapfs_control_unconfirmed_seconds": "0+60x9"}, {"zapfs_control_unconfirmed_seconds": "0+60x5 0"}
     ),
     "ZapfsWarning": Case(60, {"zapfs_cluster_warnings": "1+0x70"}, {"zapfs_cluster_warnings": "1+0x50 0"}),
+    "ZapfsWritesUnavailable": condition("writes_unavailable", 5),
+    "ZapfsHealthUnknown": condition("check_failed", 15),
+    "ZapfsDataStillMoving": condition("converting", 1440),
+    "ZapfsNodeDown by condition": condition("manager_down", 5),
+    "ZapfsObjectsLost by condition": condition("objects_unreadable", 2),
+    "ZapfsWarning by condition": condition("repair_paused", 60),
     "ZapfsTaskUnfinished": Case(
         61 + 15,
         {'zapfs_task_unfinished_seconds{task="gc"}': "0+60x80", 'zapfs_task_failures_total{task="gc"}': "0+1x80"},

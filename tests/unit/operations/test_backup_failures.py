@@ -8,7 +8,6 @@ from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
 
-import gevent
 import pytest
 from gevent.event import Event
 
@@ -19,14 +18,16 @@ from app.config.settings import Settings
 from app.core import limits
 from app.core.backup.destination import parse_destination
 from app.core.errors import Conflict, Missing, Unavailable
+from app.core.health import codes
+from app.core.health.verdict import joined, judge
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.server_backups import ServerBackups
 from app.operations.clock import CLOCK_AND_IDS
 from app.services.backup.jobs import Jobs
+from app.services.cluster.disk_status import server_status
 from migrations.run import migrate_sqlite
-from roles.admin.admin_api import Readiness
-from roles.storage.server_notices import ServerNotices
+from roles.admin.readiness import Readiness
 from tests.support.stopped_server import Machine
 
 DAY_S = 86_400
@@ -42,15 +43,15 @@ def store(tmp_path):
 def test_failure_is_retried_and_damage_is_repaired_before_the_next_interval_after_a_restart(store):
     ScheduleState(store, "/b").record_failure("incomplete", 1_000)
     state, retry_ms = ScheduleState(store, "/b"), 1_000 + limits.BACKUP_RETRY_SECONDS * 1000
-    assert state.warnings() == ["the last server backup failed: incomplete"]
+    assert joined(state.conditions()) == "the last server backup failed: incomplete"
     assert [state.is_due(at_ms, DAY_S, 500) for at_ms in (retry_ms - 1, retry_ms)] == [False, True]
-    assert ScheduleState(store, "/other").warnings() == []
+    assert not any(ScheduleState(store, "/other").conditions())
     state.record_success()
     assert not ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
     state.record_damage()
     assert ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
     state.record_prune_failure("nothing was pruned")
-    assert state.warnings()
+    assert any(state.conditions())
     assert not state.is_due(retry_ms, DAY_S, 500)
 
 
@@ -61,9 +62,9 @@ def test_backup_without_progress_is_a_warning(store, monkeypatch):
     backups.jobs = Jobs(CLOCK_AND_IDS, bool, print)
     released = Event()
     backups.jobs.start("backup", "/b", lambda _: released.wait())
-    assert backups.warning() == ""
+    assert joined(backups.conditions()) == ""
     monkeypatch.setattr(limits, "BACKUP_STALL_SECONDS", 0)
-    assert "/b has made no progress" in backups.warning()
+    assert "/b has made no progress" in joined(backups.conditions())
     assert not backups.jobs.cancel(0)
     released.set()
     assert backups.jobs.cancel(None)
@@ -97,16 +98,12 @@ def test_status_and_readiness_name_why_the_database_cannot_be_written(tmp_path, 
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_blocks, f_frsize=4096, f_files=0))
     config: Any = SimpleNamespace(settings=Settings(data_dir=tmp_path), s3_port=0)
     failing: Any = SimpleNamespace(lease_take=fail)
-    status = ServerNotices(Readiness(config, failing).reason, [str, lambda: "paused"]).added_to(dict)()
+    verdict = judge([*Readiness(config, failing, list).conditions(), codes.GC_PAUSED("paused")])
+    status = server_status(verdict, {})
     assert cause in status["unready"]
     assert str(tmp_path) in status["unready"]
-    assert status["warnings"] == ["paused"]
-    assert bool(Readiness(config, failing).space_warning()) == (not free_blocks)
-
-
-def test_status_responds_while_the_database_hangs(monkeypatch):
-    monkeypatch.setattr(limits, "PROBE_SECONDS_MAX", 0.01)
-    assert "did not respond" in ServerNotices(lambda: str(gevent.sleep(1)), []).added_to(dict)()["unready"]
+    assert status["warnings"][not free_blocks :] == ["paused"]
+    assert ("database_disk_full" in verdict.codes) == (not free_blocks)
 
 
 def test_front_process_does_not_wait_for_a_process_outside_its_group():

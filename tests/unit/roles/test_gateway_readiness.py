@@ -3,6 +3,7 @@
 from app.adapters.kms.local import Sealer
 from app.core.cluster import AccessKey, Account, ClusterState, PutRoot, apply
 from app.core.cluster.commands import FoundCluster
+from app.core.health.verdict import judge
 from roles import metadata_agent
 
 
@@ -17,5 +18,8 @@ def test_a_gateway_whose_master_key_opens_nothing_is_not_ready_and_says_so() -> 
     for command in (FoundCluster("f", "ab" * 16, 16), PutRoot("r", root)):
         state, outcome = apply(state, command)
         assert not outcome.error
-    assert "iam_master_key differs from the managers' key" in metadata_agent._not_ready_reason(state, sealer(b"b"))
-    assert "no device has been added" in metadata_agent._not_ready_reason(state, sealer(b"a"))
+    assert (
+        "iam_master_key differs from the managers' key"
+        in judge(metadata_agent._membership_conditions(state, sealer(b"b"))).unready
+    )
+    assert "no device has been added" in judge(metadata_agent._membership_conditions(state, sealer(b"a"))).unready

@@ -14,6 +14,8 @@ import sys
 from types import SimpleNamespace
 import gevent
 from app.core.errors import Unavailable
+from app.core.health import codes
+from app.core.health.verdict import judge
 from roles.admin import node_metrics
 from roles.node.process import WorkerProcess
 
@@ -38,7 +40,8 @@ node.run_every_until_idle("has more", 0.001, task("has more", lambda count: True
 node.run_every_until_idle("had more", 0.001, task("had more", lambda count: count < 3))
 while min(ran.get(name, 0) for name in ("done", "fails", "has more", "had more")) < 5 or not ran.get("hangs"):
     gevent.sleep(0.001)
-read = node_metrics.exposition(node, lambda: "no database", lambda: fail(0), lambda: {"zapfs_chunks": ("Chunks.", 7)})
+verdict = judge([codes.DATABASE_UNAVAILABLE()])
+read = node_metrics.exposition(node, lambda: verdict, lambda: fail(0), lambda: {"zapfs_chunks": ("Chunks.", 7)})
 print(read()[0].decode())
 node.log.flush()
 """

@@ -6,27 +6,25 @@ from typing import Final
 import gevent
 
 from app.api.admin.console import machines
-from app.api.admin.console.machines import Verdict
+from app.api.admin.console.machines import Headline
 from app.api.admin.console.texts import say
 from app.api.admin.console.visit import Visit
 
 _FRESH_MS: Final = 5_000
 _WAIT_SECONDS: Final = 1.0
 _OVERDUE_MS: Final = 10_000
-_NO_PROBLEM: Final = frozenset({"full", "single", "single_metadata", "unknown"})
-"""A server with one disk has no redundancy by design. The overview says so; a permanent banner would be ignored."""
 
 
 class Banner:
     """Checks the health at most every few seconds, so that pages stay fast even while a disk hangs."""
 
-    def __init__(self, check: Callable[[Visit], Verdict] = lambda visit: machines.status(visit).verdict) -> None:
+    def __init__(self, check: Callable[[Visit], Headline] = lambda visit: machines.status(visit).verdict) -> None:
         self._check = check
-        self._problem: Verdict | None = None
+        self._problem: Headline | None = None
         self._begun_ms = 0
         self._running: gevent.Greenlet[..., None] | None = None
 
-    def problem(self, visit: Visit) -> Verdict | None:
+    def problem(self, visit: Visit) -> Headline | None:
         """None if there is no problem, or the user may not see the nodes."""
         if not machines.is_visible(visit):
             return None
@@ -44,8 +42,8 @@ class Banner:
         except Exception:  # noqa: BLE001 -- the Nodes page shows the cause
             self._problem = _unchecked()
         else:
-            self._problem = None if verdict.level in _NO_PROBLEM else verdict
+            self._problem = verdict if verdict.is_problem else None
 
 
-def _unchecked() -> Verdict:
-    return Verdict("warn", say("overview.unchecked"), "", "unchecked")
+def _unchecked() -> Headline:
+    return Headline("warn", say("overview.unchecked"), "", "unchecked", is_problem=True)

@@ -16,34 +16,56 @@ from app.api.admin.console import edits
 from app.api.admin.console.texts import say, texts_below
 from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import Unavailable
+from app.core.health import codes
+from app.core.health.conditions import CRITICAL
+from app.core.health.verdict import HEALTHY, Verdict, kind_of
 from app.core.limits import MIB
 from app.core.sizes import parse_size
 
 Row = Mapping[str, Any]
 _HOME: Final = "/machines"
 _DISKS_LARGE: Final = 60  # from more disks on, the picture is drawn smaller
-_GONE_SECONDS: Final = 86_400  # a gateway that is silent for longer was taken away
 _MOOD: Final = {"full": "good", "reduced": "warn", "critical": "bad", "lost": "bad", "unknown": "plain"}
 """Level of redundancy -> the colour that goes with its word."""
 
 
-class Verdict(NamedTuple):
-    """Whether everything is all right. `kind`: good, warn, bad or plain. `next_failure`: what it would mean.
-    `level`: the name of the state."""
+_TITLES: Final = {
+    codes.NO_DEVICES: "empty",
+    codes.OBJECTS_LOST: "lost",
+    codes.NO_GATEWAY: "not_serving",
+    codes.NO_LEADER: "no_leader",
+    codes.DATABASE_PROBLEM: "database",
+    codes.READS_UNAVAILABLE: "unreadable",
+    codes.WRITES_UNAVAILABLE: "unwritable",
+    codes.REDUNDANCY_CRITICAL: "critical",
+    codes.REDUNDANCY_REDUCED: "reduced",
+    codes.REDUNDANCY_UNKNOWN: "unknown",
+    codes.GATEWAY_UNREADY: "gateway",
+    codes.GATEWAY_DOWN: "gateway",
+    codes.DATABASE_MEMBER_DOWN: "database_warning",
+    codes.DATABASE_BACKUP_FAILED: "database_warning",
+    codes.NO_STANDBY: "single_metadata",
+}
+"""The conditions that have a title of their own, as keys of the texts `machines.verdict`."""
+
+
+class Headline(NamedTuple):
+    """The verdict in words. `kind`: the colour; good, warn, bad or plain. `next_failure`: the effect of another
+    failure. `level`: the key of the title. `is_problem`: every page shows it as a banner."""
 
     kind: str
     title: str
     next_failure: str
     level: str
+    is_problem: bool
 
 
 class Status(NamedTuple):
     """What the overview, the Nodes page and the banner say. `told`: GET /v1/cluster in a cluster, otherwise /v1/disks.
-    `lines`: problems, each with its next step. `nodes`, `devices`: of a cluster."""
+    `nodes`, `devices`: of a cluster."""
 
-    verdict: Verdict
+    verdict: Headline
     told: Row
-    lines: list[str]
     bytes_used: int
     bytes_total: int
     nodes: list[Row]
@@ -96,34 +118,17 @@ def _cluster_status(visit: Visit) -> Status:
     summary = visit.admin("GET", "/v1/cluster")
     nodes, devices = (visit.admin("GET", f"/v1/cluster/{name}")[name] for name in ("nodes", "devices"))
     alone = len({device["node_id"] for device in devices if device["state"] == "in"}) < 2
-    gateways = [node for node in nodes if node["role"] != "file"]
-    level = summary["redundancy"]["level"] if summary["devices"]["in"] else "empty"
-    failing = any(one["unready"] or (one["up"] is False and one["heard_s_ago"] < _GONE_SECONDS) for one in gateways)
-    if level == "full" and failing:
-        level = "gateway"
-    if level == "full" and summary["metadata"].get("warnings"):
-        level = "database_warning"
-    if level not in ("empty", "lost") and not summary["metadata"]["serving"]:
-        level = "not_serving"
-    shown = verdict(level, "disks" if alone else "hosts", summary["redundancy"])
-    if summary["warnings"] and level == "full":
-        shown = shown._replace(kind="warn", title=say("machines.verdict.cluster_warnings"), level="warnings")
+    shown = headline(summary["health"], summary["redundancy"], "disks" if alone else "hosts", is_cluster=True)
     total, free = summary["devices"]["bytes_total"], summary["devices"]["bytes_free"]
-    return Status(shown, summary, summary["warnings"], total - free, total, nodes, devices)
+    return Status(shown, summary, total - free, total, nodes, devices)
 
 
 def _server_status(visit: Visit) -> Status:
     told = visit.admin("GET", "/v1/disks")
-    level = "database" if told["metadata"]["problems"] and told["redundancy"] != "lost" else told["redundancy"]
-    if told["unready"] and level not in ("lost", "database"):
-        level = "unready"
-    shown = verdict(level, "disks", told)
-    if told["warnings"] and level == "full":
-        shown = shown._replace(kind="warn", title=say("machines.verdict.warnings"), level="warnings")
-    lines = list(dict.fromkeys(filter(None, (told["unready"], *told["metadata"]["problems"], *told["warnings"]))))
+    shown = headline(told["health"], told, "disks", is_cluster=False)
     measured = [disk for disk in told["disks"] if disk["bytes_total"] and disk["status"] == "up"]
     total, free = (sum(disk[name] for disk in measured) for name in ("bytes_total", "bytes_free"))
-    return Status(shown, told, lines, total - free, total, [], [])
+    return Status(shown, told, total - free, total, [], [])
 
 
 def _show_cluster(visit: Visit) -> Response:
@@ -167,22 +172,26 @@ def redundancy_level(visit: Visit) -> str:
     return str(visit.admin("GET", "/v1/disks")["redundancy"])
 
 
-def verdict(level: str, unit: str, redundancy: Row) -> Verdict:
-    """`unit`: hosts or disks. `redundancy`: says how many of them may fail at once."""
+def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> Headline:
+    """Put a verdict into words. `redundancy` has the number of hosts or disks (`unit`) that may fail."""
+    verdict = Verdict.from_json(health)
     may_fail, data = redundancy[f"{unit}_may_fail"], redundancy[f"data_{unit}_may_fail"]
-    if level == "full" and not may_fail:
-        level = "single_metadata" if data else "single"
-    kind = "bad" if level in ("not_serving", "database", "unready") else _MOOD.get(level, "warn")
-    title = say(f"machines.verdict.{level}")
-    if level in ("empty", "lost", "critical", "not_serving", "database", "unready"):
-        return Verdict(kind, title, say(f"machines.verdict_more.{level}"), level)
-    if not redundancy["may_fail_known"]:
-        return Verdict(kind, title, say("machines.may_fail.unknown"), level)
-    count = {0: "none", 1: "one"}.get(may_fail, "many")
-    text = say(f"machines.may_fail.{unit}_{count}", count=may_fail)
-    if data > may_fail:
-        text += " " + say("machines.may_fail.metadata", count=data)
-    return Verdict(kind, title, text, level)
+    if verdict.problems:
+        general = "unready" if not verdict.ready else "cluster_warnings" if is_cluster else "warnings"
+        kind, level = "bad" if verdict.state == CRITICAL else "warn", _TITLES.get(kind_of(verdict.problems[0]), general)
+    elif verdict.state != HEALTHY:
+        kind, level = "plain", _TITLES.get(kind_of(verdict.conditions[0]), "unreported")
+    else:
+        kind, level = ("good", "full") if may_fail else ("warn", "single_metadata" if data else "single")
+    text = texts_below("machines.verdict_more").get(level)
+    if not text and not redundancy["may_fail_known"]:
+        text = say("machines.may_fail.unknown")
+    elif not text:
+        count = {0: "none", 1: "one"}.get(may_fail, "many")
+        text = say(f"machines.may_fail.{unit}_{count}", count=may_fail)
+        if data > may_fail:
+            text += " " + say("machines.may_fail.metadata", count=data)
+    return Headline(kind, say(f"machines.verdict.{level}"), text, level, bool(verdict.problems))
 
 
 def _zones(hosts: Iterable[Row], devices: Iterable[Row]) -> dict[str, list[Host]]:

@@ -5,12 +5,20 @@ from werkzeug.test import Client
 
 from app.api.admin.probes import MetricsAccess, ProbeApplication, Probes
 from app.core.errors import Unavailable
+from app.core.health import codes
+from app.core.health.verdict import judge
 
 TOKEN = MetricsAccess("token")
 
 
 def client(access=TOKEN, unready=str, report=pytest.fail):
-    return Client(ProbeApplication(Probes(unready, lambda: (b"zapfs_ready 1\n", "text/metrics")), access, report))
+    return Client(
+        ProbeApplication(
+            Probes(lambda: judge(codes.NOT_JOINED.each([unready()])), lambda: (b"zapfs_ready 1\n", "text/metrics")),
+            access,
+            report,
+        )
+    )
 
 
 def test_health_and_readiness_need_no_credentials():

@@ -8,10 +8,12 @@ from app.api.minio.app import MinioApplication
 from app.api.minio.paths import is_reserved
 from app.api.wsgi import Request
 from app.core.errors import Unavailable
+from app.core.health.verdict import judge
 from app.core.limits import GIB, MIB
 from app.core.placement.cluster_map import DeviceReport, NodeHealth, NodeReport, erasure_coded_profile
-from app.services.cluster.availability import Availability
-from roles.admin.minio import cluster_devices, server_devices
+from app.services.cluster.availability import Availability, only_disk_conditions, quorum_conditions
+from app.services.cluster.disk_status import single_drive
+from roles.admin.minio import cluster_devices
 from tests.support.memory_cluster import placement_of
 
 CHECKS = ("live", "ready", "cluster", "cluster/read", "cluster?maintenance=true")
@@ -61,7 +63,8 @@ def test_cluster_needs_a_quorum_of_devices_with_recent_reports(up, writable, rea
         for node in [device.node_id]
     }
     found = cluster_devices(placement, health if up else {}, "gateway-1")
-    assert (found.writable, found.readable, found.replaceable) == (writable, readable, False)
+    verdict = judge(quorum_conditions(placement, health if up else {}, is_cluster=True))
+    assert (verdict.writable, verdict.readable, found.replaceable) == (writable, readable, False)
     assert sum(drive.up for drive in found.drives) == sum(found.nodes.values()) == up
 
 
@@ -83,7 +86,7 @@ def test_gateway_is_replaceable_only_by_another_that_is_ready(up, unready, expec
 )
 def test_only_disk_must_work_and_have_space_beyond_the_reserve(status, free, expected):
     disk = {"path": "/d", "status": status, "bytes_total": 2 * GIB, "bytes_free": free}
-    found = server_devices(None, {}, {"disks": [disk]}, 256 * MIB)
+    found = judge(only_disk_conditions(single_drive({"disks": [disk]}, 256 * MIB)))
     assert (found.writable, found.readable) == expected
 
 
@@ -105,4 +108,4 @@ def test_server_is_writable_only_if_its_disks_can_store_an_object(disks, writabl
         for number, disk in zip(placement.devices, disks.split(), strict=False)
     )
     health = {"server": NodeHealth("server", True, 0, NodeReport("server", "file", 0, devices=devices))}
-    assert server_devices(placement, health if devices else {}, {}, 0).writable is writable
+    assert judge(quorum_conditions(placement, health if devices else {}, is_cluster=False)).writable is writable

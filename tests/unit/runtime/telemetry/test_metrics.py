@@ -40,12 +40,12 @@ print(metrics.exposition(metrics.Gauges(lambda: gauges | grown)).decode())
 RENAMED = """
 from types import SimpleNamespace
 from app.runtime.telemetry import metrics
-from roles.jobs.background import BackgroundWork
+from roles.jobs.background import lifecycle_gauges, notification_gauges
 for _ in range(3):
     metrics.count_limited("account", "bytes")
 sweep = SimpleNamespace(outcomes={"acted": 1, "kept": 2, "failed": 3})
 deliveries = SimpleNamespace(counts=SimpleNamespace(delivered=4, failed=5, dropped=6))
-print(metrics.exposition(metrics.Gauges(BackgroundWork(sweep, deliveries, []).gauges)).decode())
+print(metrics.exposition(metrics.Gauges(lambda: lifecycle_gauges(sweep) | notification_gauges(deliveries))).decode())
 """
 
 

@@ -11,6 +11,7 @@ import pytest
 from app.core import limits
 from app.core.errors import CommandRefused, Full
 from app.core.garbage_collection import PAUSE_NOTE, QuarantineTotals, are_too_many_orphans
+from app.core.health.verdict import joined
 from app.core.limits import GIB, MIB
 from app.core.s3.lifecycle import DAY_MS
 from app.ports.storage import BlobFootprint, BlobName
@@ -87,7 +88,7 @@ def test_empty_database_deletes_nothing_and_the_right_one_reads_everything(
         empty.buckets.create(empty.call(), "bucket", NewBucket())
         collect_for_weeks(empty)
         assert empty.gc.safety().too_many_orphans
-        assert "gc resume --orphans" in empty.gc.warning()
+        assert "gc resume --orphans" in joined(empty.gc.conditions())
         assert [zapfs.get(b"%d" % number) for number in range(objects)] == [noise(SIZE, n) for n in range(objects)]
 
 
@@ -105,7 +106,7 @@ def test_too_many_orphans_wait_for_confirmation_while_deletes_free_space(zapfs: 
     assert zapfs.blob_count() == 23
     zapfs.gc.resume(orphans=True)
     collect_for_weeks(zapfs)
-    assert (zapfs.blob_count(), zapfs.gc.warning()) == (3, "")
+    assert (zapfs.blob_count(), joined(zapfs.gc.conditions())) == (3, "")
 
 
 @pytest.mark.parametrize(

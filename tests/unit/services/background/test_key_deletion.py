@@ -13,9 +13,10 @@ from app.adapters.cluster.state_machine import ControlStateMachine
 from app.adapters.raft import RaftConfig, RaftNode, RaftRole, StartMode
 from app.core.cluster import CreateKmsKey, KmsKey, SetKmsKeyState
 from app.core.cluster.commands import DestroyKmsKey, ScheduleKmsKeyDestruction
-from app.core.cluster.key_deletion import key_deletion_warning, with_unconfirmed_deletions
+from app.core.cluster.key_deletion import key_deletion_conditions, with_unconfirmed_deletions
 from app.core.cluster.state import KEY_DESTRUCTION
 from app.core.errors import CommandRefused, S3Error
+from app.core.health.verdict import joined
 from app.services.background.key_deletion import KeyDestroyer
 from app.services.context import CommandSubmitter, CredentialGenerator
 from app.services.iam.iam import DryRunCluster
@@ -56,7 +57,7 @@ class KeyServer:
         return self.keys.find("invoices").state
 
     def warning(self) -> str:
-        return key_deletion_warning(self.cluster.state(), self.zapfs.now_ms)
+        return joined(key_deletion_conditions(self.cluster.state(), self.zapfs.now_ms))
 
 
 @pytest.fixture
@@ -147,7 +148,9 @@ def test_a_deletion_of_an_earlier_release_needs_a_confirmation(server):
 
 def test_a_restored_deletion_needs_a_confirmation(server):
     server.keys.schedule_deletion("invoices", 7)
-    assert "awaits confirmation" in key_deletion_warning(with_unconfirmed_deletions(server.cluster.state()), 0)
+    assert "awaits confirmation" in joined(
+        key_deletion_conditions(with_unconfirmed_deletions(server.cluster.state()), 0)
+    )
 
 
 def test_a_cluster_with_older_nodes_gets_only_commands_that_they_know(server):

@@ -22,6 +22,7 @@ from app.cli.output import format_disks, format_size
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
 from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RaiseFormats, RegisterNode
 from app.core.cluster.state import DEVICE_REPLACEMENT
+from app.core.health.verdict import joined
 from app.core.placement.cluster_map import (
     DRAINING,
     DeviceReport,
@@ -33,7 +34,7 @@ from app.core.placement.cluster_map import (
 from app.operations.node import credentials
 from app.services.auth.authentication import CredentialStore
 from app.services.cluster.admin import ClusterChanges, ClusterStatus
-from app.services.cluster.disk_status import DiskStatus, readiness_warning
+from app.services.cluster.disk_status import DiskStatus
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
 
@@ -192,7 +193,7 @@ def test_no_redundancy_is_claimed_while_objects_are_in_the_data_directory(rig, i
     assert (disks["redundancy"], disks["data_disks_may_fail"] > 0) == (
         ("unknown", False) if is_converting else ("full", True)
     )
-    assert ("being moved" in readiness_warning(disks)) == is_converting
+    assert ("being moved" in joined(rig.status.conditions())) == is_converting
     assert ("have not moved" in format_disks({**disks, "metadata": None})[1]) == is_converting
 
 

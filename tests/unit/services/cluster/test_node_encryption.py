@@ -2,8 +2,9 @@
 
 import pytest
 
+from app.core.health.verdict import joined
 from app.core.placement.cluster_map import IN, Device, NodeHealth, NodeReport, Placement
-from app.services.cluster.node_encryption import node_tls_status, node_tls_warning
+from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
 
 
 def status(**modes: str | None) -> dict:
@@ -36,6 +37,6 @@ def test_tls_is_not_enforced_without_evidence():
 
 
 def test_only_incompatible_modes_cause_a_warning():
-    assert "node_tls is off on gateway" in node_tls_warning(status(a="require", b="prefer", gateway="off"))
-    assert not node_tls_warning(status(a="prefer", b="off"))
-    assert not node_tls_warning(status(a="prefer", b="require"))
+    assert "node_tls is off on gateway" in joined(node_tls_conditions(status(a="require", b="prefer", gateway="off")))
+    assert not joined(node_tls_conditions(status(a="prefer", b="off")))
+    assert not joined(node_tls_conditions(status(a="prefer", b="require")))

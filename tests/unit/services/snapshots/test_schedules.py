@@ -10,6 +10,7 @@ from app.core.cluster import ClusterState
 from app.core.cluster.state import SNAPSHOTS
 from app.core.durations import duration_text, parse_duration
 from app.core.errors import CommandRefused
+from app.core.health.verdict import joined
 from app.core.model import Bucket
 from app.core.snapshot_rules import SCHEDULES_CONFIG, Schedule
 from app.services.background.garbage_collection import ClusterReadTracker
@@ -66,7 +67,7 @@ def test_schedule_takes_one_snapshot_per_interval_and_expires_by_age(node: Node)
     assert node.step(1_800) == ["auto-1h-20270115-0800", "auto-1h-20270115-0900"]
     assert node.step(HOUR_S) == ["auto-1h-20270115-0900", "auto-1h-20270115-1000"]
     assert node.step(DAY_S) == ["auto-1h-20270116-1000"]
-    assert (node.worker.taken, node.worker.expired, node.worker.warning()) == (4, 3, "")
+    assert (node.worker.taken, node.worker.expired, joined(node.worker.conditions())) == (4, 3, "")
 
 
 def test_only_the_lease_holder_acts_and_another_node_takes_over(node: Node) -> None:
@@ -94,7 +95,7 @@ def test_clock_jump_neither_expires_nor_unlocks_nor_takes(node: Node) -> None:
     (name,) = node.step()
     node.zapfs.clock_error_ms = 400 * DAY_S * 1000
     assert node.step(400 * DAY_S) == [name]
-    assert "clock" in node.worker.warning()
+    assert "clock" in joined(node.worker.conditions())
     with pytest.raises(CommandRefused, match="ClockJumped"):
         node.snapshots.delete(node.bucket, name)
     node.guard.confirm()
@@ -117,7 +118,7 @@ def test_failing_or_stopped_schedule_is_overdue_after_ten_minutes(node: Node) ->
     assert (node.worker.overdue_count(), len(node.failures)) == (0, 1)
     node.step(2)
     assert node.worker.overdue_count() == 1
-    assert "bucket bucket: A node is unreachable or runs an older release" in node.worker.warning()
+    assert "bucket bucket: A node is unreachable or runs an older release" in joined(node.worker.conditions())
     node.state = ClusterState()
     node.step()
     assert node.worker.overdue_count() == 0
@@ -131,7 +132,7 @@ def test_unreadable_schedules_are_overdue_and_do_not_stop_other_buckets(node: No
     zapfs.store.bucket_amend(broken.bucket_id, lambda old: replace(old, configs={SCHEDULES_CONFIG: b"{"}))
     node.schedule("1h", "1d")
     assert len(node.step()) == len(node.step(601)) == 1
-    assert "broken" in node.worker.warning()
+    assert "broken" in joined(node.worker.conditions())
 
 
 def test_other_snapshots_leave_room_for_scheduled_ones(node: Node) -> None:

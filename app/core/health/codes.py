@@ -1,0 +1,325 @@
+"""Every kind of condition. Codes are public, and are never renamed or reused; docs/health.md lists them.
+
+Within a severity, the order of this file is the order in which conditions are shown.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from app.core.health.conditions import CRITICAL, INFO, READS, SERVING, UNKNOWN, WARNING, WRITES, ConditionKind
+
+NO_DEVICES: Final = ConditionKind(
+    "no_devices",
+    CRITICAL,
+    "no device has been added to the cluster yet",
+    "run `zapfs admin cluster add-devices --waiting`",
+    has_field=True,
+)
+OBJECTS_LOST: Final = ConditionKind(
+    "objects_lost",
+    CRITICAL,
+    "the redundancy of objects is lost",
+    "bring the unavailable disks and hosts back online, then run `zapfs fsck` to list the unreadable objects",
+    has_field=True,
+)
+NO_GATEWAY: Final = ConditionKind(
+    "no_gateway",
+    CRITICAL,
+    "no gateway can serve requests",
+    "check /ready on each gateway, and start those that do not respond",
+    has_field=True,
+)
+DATABASE_PROBLEM: Final = ConditionKind(
+    "database_problem",
+    CRITICAL,
+    "the database is damaged or has failed over",
+    "follow the procedure for this message in docs/recovery.md",
+    has_field=True,
+)
+NOT_JOINED: Final = ConditionKind(
+    "not_joined",
+    CRITICAL,
+    "this node is not a working member of the cluster yet",
+    "check that a majority of the managers is reachable, and that devices have been added",
+    blocks=SERVING,
+)
+NO_LEADER: Final = ConditionKind(
+    "no_leader",
+    CRITICAL,
+    "no manager with a leader is reachable; reads work, but changes are rejected",
+    "start managers until a majority is running. Until then, the status of the other nodes is out of date",
+    blocks=SERVING,
+)
+MASTER_KEY_MISMATCH: Final = ConditionKind(
+    "master_key_mismatch",
+    CRITICAL,
+    "iam_master_key differs from the managers' key, so signatures cannot be verified",
+    "set iam_master_key to the managers' key, and restart this node",
+    blocks=SERVING,
+)
+DATABASE_UNAVAILABLE: Final = ConditionKind(
+    "database_unavailable",
+    CRITICAL,
+    "the metadata database cannot be used",
+    "check the database and its disk; see docs/recovery.md",
+    blocks=SERVING,
+)
+BUCKET_NOT_CREATED: Final = ConditionKind(
+    "bucket_not_created",
+    CRITICAL,
+    "a bucket of the setting `buckets` cannot be created",
+    "fix the cause, or remove the bucket from the setting",
+    blocks=SERVING,
+)
+WORKERS_UNAVAILABLE: Final = ConditionKind(
+    "workers_unavailable",
+    CRITICAL,
+    "the S3 workers do not respond",
+    "check the log and the load of this node",
+    blocks=SERVING,
+)
+NO_WORKING_DEVICE: Final = ConditionKind(
+    "no_working_device",
+    CRITICAL,
+    "none of its devices is up",
+    "check the mounts and disks of this host",
+    blocks=SERVING,
+)
+NOT_RESPONDING: Final = ConditionKind(
+    "not_responding",
+    CRITICAL,
+    "the readiness check did not finish",
+    "check the database, the disks and the load of this node",
+    blocks=SERVING,
+)
+READS_UNAVAILABLE: Final = ConditionKind(
+    "reads_unavailable",
+    CRITICAL,
+    "too few devices are up to read all objects",
+    "bring the unavailable disks and hosts back online",
+    blocks=READS,
+)
+REDUNDANCY_CRITICAL: Final = ConditionKind(
+    "redundancy_critical",
+    CRITICAL,
+    "the redundancy of objects is critical",
+    "bring the unavailable disks and hosts back online, and do not stop working ones",
+    has_field=True,
+)
+WRITES_UNAVAILABLE: Final = ConditionKind(
+    "writes_unavailable",
+    CRITICAL,
+    "too few devices are up and have free space to store new objects",
+    "bring the unavailable disks and hosts back online, delete objects, or add disks",
+    blocks=WRITES,
+)
+OBJECTS_UNREADABLE: Final = ConditionKind(
+    "objects_unreadable",
+    CRITICAL,
+    "the last `zapfs fsck` found unreadable objects",
+    "run `zapfs fsck` with all disks online, and recover the objects that it lists",
+)
+INTEGRITY_CHECK_FAILED: Final = ConditionKind(
+    "integrity_check_failed",
+    CRITICAL,
+    "the database failed its integrity check",
+    "run `zapfs fsck`, then follow docs/recovery.md",
+)
+DATABASE_DISK_FULL: Final = ConditionKind(
+    "database_disk_full", CRITICAL, "the disk of the database is full", "free some space on that disk"
+)
+TOO_MANY_ORPHANS: Final = ConditionKind(
+    "too_many_orphans",
+    CRITICAL,
+    "many stored blobs are missing from the database",
+    "restore the right database; see docs/garbage-collection.md",
+)
+CHECK_FAILED: Final = ConditionKind(
+    "check_failed",
+    UNKNOWN,
+    "a health check failed or did not finish",
+    "check the database, the disks and the log of the node",
+)
+MANAGERS_UNREACHABLE: Final = ConditionKind(
+    "managers_unreachable",
+    UNKNOWN,
+    "there is no connection to the managers",
+    "check the network, and start managers until a majority is running",
+)
+REDUNDANCY_UNKNOWN: Final = ConditionKind(
+    "redundancy_unknown",
+    UNKNOWN,
+    "the redundancy is unknown while data is compared or moved",
+    "wait; the status shows the progress",
+    is_routine=True,
+    has_field=True,
+)
+DATABASE_UNKNOWN: Final = ConditionKind(
+    "database_unknown",
+    UNKNOWN,
+    "no gateway has reported on the database yet",
+    "start a gateway, or wait for its heartbeat",
+    is_routine=True,
+    has_field=True,
+)
+READS_UNCONFIRMED: Final = ConditionKind(
+    "reads_unconfirmed",
+    UNKNOWN,
+    "too few devices have reported to confirm that objects can be read",
+    "wait for the next heartbeats",
+    is_routine=True,
+    blocks=READS,
+)
+WRITES_UNCONFIRMED: Final = ConditionKind(
+    "writes_unconfirmed",
+    UNKNOWN,
+    "too few devices have reported to confirm that objects can be stored",
+    "wait for the next heartbeats",
+    is_routine=True,
+    blocks=WRITES,
+)
+REDUNDANCY_REDUCED: Final = ConditionKind(
+    "redundancy_reduced",
+    WARNING,
+    "the redundancy of objects is reduced",
+    "bring the unavailable disks and hosts back online, or replace them; then wait for the repair",
+    has_field=True,
+)
+DISK_DOWN: Final = ConditionKind(
+    "disk_down",
+    WARNING,
+    "a disk is down or failing",
+    "check its mount, its cable and `smartctl -a`; replace it if it has failed",
+    has_field=True,
+)
+HOST_DOWN: Final = ConditionKind(
+    "host_down",
+    WARNING,
+    "a file host is down",
+    "start the host, or replace it; see docs/cluster.md",
+    has_field=True,
+    is_private=True,
+)
+GATEWAY_UNREADY: Final = ConditionKind(
+    "gateway_unready", WARNING, "a gateway cannot serve requests", "check /ready and the log of that gateway"
+)
+GATEWAY_DOWN: Final = ConditionKind(
+    "gateway_down",
+    WARNING,
+    "a gateway is down",
+    "start the gateway. One that was removed is reported for a day",
+    has_field=True,
+    is_private=True,
+)
+MANAGER_DOWN: Final = ConditionKind(
+    "manager_down",
+    WARNING,
+    "a manager is unreachable",
+    "start the manager, and do not stop another one",
+    has_field=True,
+    is_private=True,
+)
+DATABASE_MEMBER_DOWN: Final = ConditionKind(
+    "database_member_down",
+    WARNING,
+    "a database member is not synced",
+    "run `zapfs database members`; start or replace the member, and do not stop another one",
+    is_private=True,
+)
+DATABASE_BACKUP_FAILED: Final = ConditionKind(
+    "database_backup_failed",
+    WARNING,
+    "the database backup has failed or is overdue",
+    "fix the cause, then run `zapfs database backup`",
+    is_private=True,
+)
+SERVER_BACKUP_FAILED: Final = ConditionKind(
+    "server_backup_failed",
+    WARNING,
+    "the server backup has failed, has stalled or is damaged",
+    "run `zapfs backup status`, fix the cause, then run `zapfs backup create`",
+)
+CONTROL_BACKUP_FAILED: Final = ConditionKind(
+    "control_backup_failed",
+    WARNING,
+    "the last control state backup failed",
+    "run `zapfs admin backups`, and fix the cause that it shows",
+    is_private=True,
+)
+CHECKPOINT_FAILED: Final = ConditionKind(
+    "checkpoint_failed", WARNING, "the last checkpoint failed", "fix the cause, then run `zapfs checkpoint create`"
+)
+GC_PAUSED: Final = ConditionKind(
+    "gc_paused", WARNING, "garbage collection is paused", "check the reason with `zapfs admin gc status`"
+)
+SERVER_ISOLATED: Final = ConditionKind(
+    "server_isolated",
+    WARNING,
+    "this restored server is isolated",
+    "run `zapfs backup promote` only if this server replaces the original",
+)
+CLOCK_JUMPED: Final = ConditionKind(
+    "clock_jumped", WARNING, "the clock has jumped ahead", "correct the clock; see docs/garbage-collection.md"
+)
+SNAPSHOTS_OVERDUE: Final = ConditionKind(
+    "snapshots_overdue",
+    WARNING,
+    "scheduled snapshots are overdue",
+    "run `zapfs admin work` to see the error",
+    is_private=True,
+)
+KEY_DELETION_WAITING: Final = ConditionKind(
+    "key_deletion_waiting",
+    WARNING,
+    "the deletion of KMS keys waits for an operator",
+    "confirm or cancel it; see docs/encryption-keys.md",
+    is_private=True,
+)
+REPAIR_PAUSED: Final = ConditionKind(
+    "repair_paused", WARNING, "repair is paused, so damage that reads or fsck find is not shown", "resume the repair"
+)
+LAYOUT_DEGRADED: Final = ConditionKind(
+    "layout_degraded",
+    WARNING,
+    "new objects are stored with less redundancy or availability than intended",
+    "bring hosts back online, add devices, or choose another profile",
+)
+MIXED_RELEASES: Final = ConditionKind(
+    "mixed_releases",
+    WARNING,
+    "nodes run different releases",
+    "finish the upgrade; see docs/upgrading.md",
+    is_private=True,
+)
+NODE_TLS_MISMATCH: Final = ConditionKind(
+    "node_tls_mismatch",
+    WARNING,
+    "some nodes cannot exchange data because of their node_tls",
+    "use compatible values on all nodes; see docs/tls.md",
+    is_private=True,
+)
+CONVERTING: Final = ConditionKind(
+    "converting",
+    WARNING,
+    "objects are still being moved from the data directory to the devices",
+    "keep the disk of the data directory until the move has finished",
+    has_field=True,
+)
+NO_STANDBY: Final = ConditionKind(
+    "no_standby",
+    WARNING,
+    "the database has no current standby, so its disk is a single point of failure",
+    "provide another disk with free space; the log shows why no standby can be created",
+    has_field=True,
+)
+SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
+    "single_point_of_failure",
+    INFO,
+    "a component has no redundancy",
+    "add redundancy, or keep backups on another machine; see docs/layouts.md",
+    has_field=True,
+)
+
+KINDS: Final[Mapping[str, ConditionKind]] = {
+    kind.code: kind for kind in list(globals().values()) if isinstance(kind, ConditionKind)
+}

@@ -1,0 +1,60 @@
+"""A condition is one fact about the health of a node or cluster. See docs/health.md."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+CRITICAL: Final = "critical"
+UNKNOWN: Final = "unknown"
+WARNING: Final = "warning"
+INFO: Final = "info"
+SEVERITIES: Final = (CRITICAL, UNKNOWN, WARNING, INFO)
+"""Worst first. A missing observation can hide a critical fault, so it ranks above a warning."""
+
+SERVING: Final = "serving"
+READS: Final = "reads"
+WRITES: Final = "writes"
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """Sent in heartbeats and by the admin API, so its fields cannot be renamed.
+
+    `subject` names the affected disk, node or storage class; it is "" for the whole node or cluster. It becomes a
+    metric label, so it never comes from a client.
+    """
+
+    code: str
+    severity: str
+    subject: str
+    message: str
+    remedy: str
+
+
+@dataclass(frozen=True, slots=True)
+class ConditionKind:
+    """The properties of all conditions with one code.
+
+    - `summary`, `remedy`: the defaults for a condition's message and remedy.
+    - `blocks`: SERVING, READS or WRITES, for the probes that must fail.
+    - `is_routine`: it occurs after every start or layout change, and ends without an operator.
+    - `is_private`: its message can contain addresses or users' names, so /ready shows the summary instead.
+    - `has_field`: the status reports it in a field of its own, and not in `warnings`.
+    """
+
+    code: str
+    severity: str
+    summary: str
+    remedy: str
+    blocks: str = ""
+    is_routine: bool = False
+    is_private: bool = False
+    has_field: bool = False
+
+    def __call__(self, message: str = "", *, subject: str = "", remedy: str = "") -> Condition:
+        """Create a condition of this kind."""
+        return Condition(self.code, self.severity, subject, message or self.summary, remedy or self.remedy)
+
+    def each(self, messages: Iterable[str], subject: str = "") -> list[Condition]:
+        """Create a condition for each message that is not empty."""
+        return [self(message, subject=subject) for message in messages if message]

@@ -1,0 +1,79 @@
+"""The conditions that follow from the layout, the redundancy and the heartbeats of other nodes."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import astuple, replace
+from typing import Final
+
+from app.core import limits
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import Verdict, kind_of
+from app.core.placement.cluster_map import DRAINING, IN, REPAIR, NodeHealth, Placement
+from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN
+from app.services.cluster.rollout import Releases
+
+_GONE_MS: Final = 86_400_000  # a gateway that is silent for longer is assumed to have been removed
+_BY_LEVEL: Final = {
+    LOST: codes.OBJECTS_LOST,
+    CRITICAL: codes.REDUNDANCY_CRITICAL,
+    REDUCED: codes.REDUNDANCY_REDUCED,
+    UNKNOWN: codes.REDUNDANCY_UNKNOWN,
+}
+_KNOWN_TO_MANAGERS: Final = (codes.LAYOUT_DEGRADED, codes.MANAGERS_UNREACHABLE)
+
+
+def redundancy_conditions(level: str, disks_may_fail: int) -> list[Condition]:
+    """The condition for a level of redundancy of object data."""
+    if level in _BY_LEVEL:
+        return [_BY_LEVEL[level]()]
+    single = codes.SINGLE_POINT_OF_FAILURE("objects will be lost if one disk fails", subject="data")
+    return [] if disks_may_fail else [single]
+
+
+def repair_conditions(placement: Placement) -> Iterator[Condition]:
+    """While repair is paused, reports of damage wait in the repair queue and are not counted."""
+    if placement.heal_settings(REPAIR).paused:
+        yield codes.REPAIR_PAUSED(remedy="run `zapfs admin cluster repair --resume`")
+
+
+def disk_down(name: str, status: str, reason: str = "") -> Condition:
+    """The condition for a disk in service that does not work."""
+    return codes.DISK_DOWN(f"disk {name} is {status}{': ' + reason if reason else ''}", subject=name)
+
+
+def node_conditions(
+    placement: Placement, health: Mapping[str, NodeHealth], managers: Releases, now_ms: int
+) -> Iterator[Condition]:
+    """The nodes of a cluster that are down, and the conditions that the others have sent."""
+    hosts = {one.node_id for one in placement.devices.values() if one.state in (IN, DRAINING) or one.silent}
+    for name, node in sorted(health.items()):
+        if node.up:
+            yield from _reported(node)
+        elif name in hosts:
+            yield codes.HOST_DOWN(f"file host {name} is down", subject=name)
+        elif node.report and node.report.role == "metadata" and now_ms - node.seen_ms < _GONE_MS:
+            yield codes.GATEWAY_DOWN(f"gateway {name} is down", subject=name)
+    for name, release in sorted(managers.items()):
+        if release is None:
+            yield codes.MANAGER_DOWN(f"manager {name} is unreachable", subject=name)
+
+
+def _reported(node: NodeHealth) -> Iterable[Condition]:
+    """Gateways before 0.4.0 send only a line about snapshots, and managers before 0.4.0 pass on only that line."""
+    if node.report is None:
+        return ()
+    return node.report.conditions or codes.SNAPSHOTS_OVERDUE.each([node.report.snapshot_warning])
+
+
+def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
+    """Select the conditions of a gateway that managers cannot derive themselves, within the limits of a heartbeat."""
+    found = []
+    for condition in verdict.conditions:
+        kind = kind_of(condition)
+        if not kind.blocks and kind not in _KNOWN_TO_MANAGERS:
+            is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED, codes.DATABASE_DISK_FULL)
+            named = replace(condition, subject=node_id, message=f"on {node_id}, {condition.message}")
+            found.append(
+                Condition(*(text[: limits.CONDITION_CHARS_MAX] for text in astuple(named if is_local else condition)))
+            )
+    return tuple(found[: limits.NODE_CONDITIONS_MAX])

@@ -1,0 +1,80 @@
+"""Collects the conditions that the components of a process publish."""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import gevent
+
+from app.core import limits
+from app.core.errors import StoreError
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import Verdict, judge
+
+Publisher = Callable[[], Iterable[Condition]]
+"""Returns a component's current conditions. It may wait for a store, and raise its errors."""
+
+
+class _Check:
+    """Runs one publisher. Concurrent callers share a run, so a store that hangs holds only one greenlet."""
+
+    def __init__(
+        self, publish: Publisher, monotonic: Callable[[], float], report: Callable[[BaseException], object]
+    ) -> None:
+        self._publish = publish
+        self._monotonic = monotonic
+        self._report = report
+        self._run: Any = None
+        self._started_s = 0.0
+
+    def start(self) -> Callable[[float], list[Condition] | str]:
+        """Start or join a run. The returned function waits until the run is at most so many seconds old, and returns
+        the conditions or the reason why there is no result."""
+        if self._run is None or self._run.dead:
+            self._run, self._started_s = gevent.spawn(self._collect), self._monotonic()
+        run, started_s = self._run, self._started_s
+
+        def result(seconds: float) -> list[Condition] | str:
+            run.join(max(limits.HEALTH_GRACE_SECONDS, started_s + seconds - self._monotonic()))
+            return run.value if run.successful() else f"did not respond within {seconds:g} s"
+
+        return result
+
+    def _collect(self) -> list[Condition] | str:
+        try:
+            return list(self._publish())
+        except Exception as error:  # noqa: BLE001 -- the other checks are needed most when one fails
+            if not isinstance(error, StoreError | OSError):
+                self._report(error)
+            return f"failed with {type(error).__name__}"  # /ready is public, and the text may contain an address
+
+
+class HealthRegistry:
+    """The health of one process. A check that fails or hangs becomes a condition, so it never counts as healthy."""
+
+    def __init__(
+        self, readiness: Publisher, monotonic: Callable[[], float], report: Callable[[BaseException], object]
+    ) -> None:
+        """The node is not ready without a result of `readiness`. `report` receives unexpected exceptions."""
+        self._monotonic = monotonic
+        self._report = report
+        self._readiness = _Check(readiness, monotonic, report)
+        self._checks: list[tuple[str, _Check]] = []
+
+    def add(self, name: str, publish: Publisher) -> None:
+        """Register a component. `name` is the subject of the condition that reports a failure of its check."""
+        self._checks.append((name, _Check(publish, self._monotonic, self._report)))
+
+    def verdict(self) -> Verdict:
+        """Run all checks concurrently, for about twice PROBE_SECONDS_MAX at most."""
+        results = [(name, check.start()) for name, check in self._checks]
+        own = self._readiness.start()(2 * limits.PROBE_SECONDS_MAX)
+        found = [codes.NOT_RESPONDING(f"the database or the S3 workers {own}")] if isinstance(own, str) else [*own]
+        # A probe must get the reason before its own timeout, although the other checks wait for the same database.
+        seconds = limits.PROBE_SECONDS_MAX if judge(found).ready else limits.PROBE_SECONDS_MAX / 4
+        for name, result in results:
+            more = result(seconds)
+            found += (
+                [codes.CHECK_FAILED(f"the check of {name} {more}", subject=name)] if isinstance(more, str) else more
+            )
+        return judge(found)

@@ -1,0 +1,24 @@
+"""Connects the components of a process to its health registry, /ready and /metrics."""
+
+from collections.abc import Sequence
+from functools import partial
+from time import monotonic
+
+from app.api.admin.probes import Probes
+from app.services.health import HealthRegistry, Publisher
+from roles.admin import node_metrics
+from roles.node.components import Component
+from roles.node.process import WorkerProcess
+
+
+def registry(running: WorkerProcess, readiness: Publisher) -> HealthRegistry:
+    """Create the registry of a process."""
+    return HealthRegistry(readiness, monotonic, partial(running.log.failure, "health check failed"))
+
+
+def publish(running: WorkerProcess, health: HealthRegistry, components: Sequence[Component]) -> Probes:
+    """Register the conditions and metrics of all components."""
+    for component in components:
+        if component.conditions is not None:
+            health.add(component.name, component.conditions)
+    return Probes(health.verdict, node_metrics.exposition(running, health.verdict, *(one.gauges for one in components)))

@@ -1,0 +1,83 @@
+"""The readiness check of a node that serves S3."""
+
+import http.client
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from time import monotonic
+
+from app.api.wsgi import PROBE_AGENT
+from app.core import limits
+from app.core.errors import StoreError
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import joined
+from app.operations.clock import now_ms
+from app.ports.metadata import MetadataStore
+from app.runtime.local_http import connect_locally
+from app.services.health import Publisher
+from roles.node import tls
+from roles.node.inherited_config import InheritedConfig
+
+
+class Readiness:
+    """Whether a node can serve: its S3 workers respond, and its metadata store takes a durable write.
+
+    `preconditions` are checked first, and only up to the first that fails."""
+
+    def __init__(self, config: InheritedConfig, store: MetadataStore, preconditions: Publisher) -> None:
+        self._encrypted = tls.is_encrypted(config.settings, tls.S3)
+        self._s3 = config.settings.s3_bind.local_host, config.s3_port
+        self._store = store
+        self._holder = config.settings.node_id or "manager"
+        self._preconditions = preconditions
+        self._directory = None if config.settings.metadata_url else config.settings.data_dir.absolute()
+        self._asked = -limits.READY_CACHE_SECONDS
+        self._found: list[Condition] = []
+
+    def conditions(self) -> list[Condition]:
+        """Report why the node is not ready, which is cached for READY_CACHE_SECONDS, and a full database disk."""
+        if monotonic() - self._asked >= limits.READY_CACHE_SECONDS:
+            self._found = list(islice(self._obstacles(), 1))
+            self._asked = monotonic()
+        return [*self._found, *self._full_disk()]
+
+    def _obstacles(self) -> Iterator[Condition]:
+        yield from self._preconditions()
+        yield from codes.DATABASE_UNAVAILABLE.each([self._unwritable()])
+        yield from codes.WORKERS_UNAVAILABLE.each([self._unreachable()])
+
+    def _unwritable(self) -> str:
+        try:
+            self._store.lease_take(f"ready/{self._holder}", self._holder, now_ms(), 1_000)
+        except StoreError as error:
+            return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
+        return ""
+
+    def _cause(self, error: StoreError) -> str:
+        """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""
+        if self._directory is None:
+            return ""
+        # SQLite reports some writes to a full disk as I/O errors.
+        return f" ({joined(self._full_disk()) or f'in {self._directory}: {error}'})"
+
+    def _full_disk(self) -> Iterator[Condition]:
+        """The small write of the readiness check can succeed although the disk of an SQLite database is full."""
+        with suppress(OSError):
+            space = None if self._directory is None else os.statvfs(self._directory)
+            if space and (space.f_bavail * space.f_frsize < limits.MIB or (space.f_files and not space.f_favail)):
+                yield codes.DATABASE_DISK_FULL(
+                    f"the disk of {self._directory} is full, so writes can fail", remedy="free some space on it"
+                )
+
+    def _unreachable(self) -> str:
+        connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)
+        try:
+            connection.request("GET", "/", headers={"User-Agent": PROBE_AGENT})
+            status = connection.getresponse().status
+        except (OSError, http.client.HTTPException) as error:
+            return f"the S3 workers do not respond: {type(error).__name__}"
+        finally:
+            connection.close()
+        return f"the S3 workers return HTTP {status}" if status >= 500 else ""

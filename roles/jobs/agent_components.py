@@ -1,0 +1,50 @@
+"""Starts the components that the agents of a server and of a gateway have in common."""
+
+from collections.abc import Callable
+from functools import partial
+
+from app.adapters.kms.local import Sealer
+from app.api.admin.cluster_database import cluster_database_endpoints
+from app.api.admin.garbage_collection import garbage_collection_endpoints
+from app.api.admin.savings import savings_endpoint
+from app.core import limits
+from app.ports.storage import ReadTracker
+from app.services.background.garbage_collection import GcReport
+from app.services.background.savings import SavingsMeter
+from app.services.cluster.database_binding import DatabaseBinding
+from roles.admin import admin_api
+from roles.jobs import background, snapshots
+from roles.jobs.transfers import BackgroundDeps
+from roles.node.components import Component
+from roles.node.process import WorkerProcess
+from roles.storage import savings
+
+
+def start(
+    running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, meter: SavingsMeter, is_muted: Callable[[], bool]
+) -> list[Component]:
+    """Start the background work on buckets. Notifications stay queued while `is_muted()`."""
+    return [
+        *background.start(running, deps, is_muted),
+        snapshots.start(running, deps, sealer),
+        Component("savings", [savings_endpoint(meter.current)], partial(savings.gauges, meter)),
+        Component("diagnostics", admin_api.diagnostic_endpoints(running, deps.cluster, deps.store)),
+        Component("settings", admin_api.settings_endpoints(running.config.settings)),
+    ]
+
+
+def start_collection(
+    running: WorkerProcess, deps: BackgroundDeps, reads: ReadTracker, binding: DatabaseBinding | None
+) -> Component:
+    """Start garbage collection. With a `binding`, it runs only while the database is verified."""
+    gc = background.garbage_collector(running, deps.store, deps.chunks, reads)
+
+    def collect(hurry: bool = False) -> GcReport:
+        if binding is not None:
+            binding.require_bound()
+        return gc.run(hurry=hurry)
+
+    running.run_every_until_idle("gc", running.config.settings.gc_interval_s, lambda: collect().more)
+    running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
+    endpoints = [*garbage_collection_endpoints(gc, collect), *(cluster_database_endpoints(binding) if binding else ())]
+    return Component("garbage collection", endpoints, partial(background.garbage_collection_gauges, gc), gc.conditions)

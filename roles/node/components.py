@@ -1,0 +1,24 @@
+"""The parts of an agent process, as the admin API, the metrics and the health model see them."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from app.core.health.conditions import Condition
+from app.runtime.telemetry.metrics import Readings
+
+if TYPE_CHECKING:
+    from app.api.admin.endpoints import Endpoint
+
+
+class Component(NamedTuple):
+    """One part of a process. `gauges` and `conditions` may wait for a store, and raise StoreError."""
+
+    name: str
+    endpoints: Sequence["Endpoint"] = ()
+    gauges: Callable[[], Readings] = dict
+    conditions: Callable[[], Iterable[Condition]] | None = None
+
+
+def endpoints_of(components: Iterable[Component]) -> list["Endpoint"]:
+    """The endpoints of all components."""
+    return [endpoint for component in components for endpoint in component.endpoints]

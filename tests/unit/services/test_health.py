@@ -1,0 +1,90 @@
+"""The verdict, the registry, and the conditions of a cluster."""
+
+from dataclasses import replace
+from time import monotonic
+from unittest.mock import Mock
+
+import pytest
+from gevent.event import Event
+
+from app.core import limits
+from app.core.errors import Unavailable
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import DEVICES, judge
+from app.services.cluster.conditions import for_heartbeat
+from app.services.health import HealthRegistry
+from tests.support.console_cluster import ConsoleCluster
+
+
+def test_verdict_is_the_worst_severity():
+    found = [codes.SINGLE_POINT_OF_FAILURE(), codes.GC_PAUSED(), codes.CHECK_FAILED(), codes.OBJECTS_LOST()]
+    assert [judge(found[:n]).state for n in range(5)] == ["healthy", "healthy", "warning", "unknown", "critical"]
+    assert judge(found + found).conditions == tuple(reversed(found))
+
+
+def test_condition_of_a_later_release_is_shown():
+    verdict = judge([Condition("new_code", "new severity", "", "it broke", "fix it")])
+    assert (verdict.state, verdict.ready, verdict.warnings) == ("unknown", True, ["it broke"])
+
+
+@pytest.mark.parametrize(("error", "is_bug"), [(Unavailable("user@db:3306"), False), (KeyError("user@db"), True)])
+def test_failed_check_is_unknown_and_does_not_hide_other_conditions(error, is_bug):
+    bugs = []
+    health = HealthRegistry(list, monotonic, bugs.append)
+    health.add(DEVICES, Mock(side_effect=error))
+    health.add("gc", lambda: [codes.GC_PAUSED()])
+    verdict = health.verdict()
+    assert (verdict.state, verdict.codes, bool(bugs)) == ("unknown", ["check_failed", "gc_paused"], is_bug)
+    assert (verdict.ready, verdict.readable, verdict.writable) == (True, False, False)
+    assert "user@db" not in str(verdict)
+
+
+def test_hanging_readiness_check_runs_once_and_makes_the_node_not_ready(monkeypatch):
+    released = Event()
+    readiness = Mock(side_effect=lambda: released.wait() and [])
+    health = HealthRegistry(readiness, monotonic, pytest.fail)
+    monkeypatch.setattr(limits, "PROBE_SECONDS_MAX", 0.01)
+    assert all("did not respond" in health.verdict().unready for _ in range(2))
+    assert readiness.call_count == 1
+    monkeypatch.setattr(limits, "PROBE_SECONDS_MAX", 60)
+    released.set()
+    assert health.verdict().state == "healthy"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    cluster = ConsoleCluster(tmp_path, hosts=3, disks=1)
+    cluster.add_all()
+    cluster.gateway(replicas=2)
+    assert cluster.status.verdict().state == "healthy"
+    yield cluster
+    cluster.writer.close()
+
+
+def test_manager_shows_a_condition_of_several_gateways_once(cluster):
+    own = judge([codes.GC_PAUSED("x" * 9_000), codes.MANAGERS_UNREACHABLE(), codes.WRITES_UNAVAILABLE()])
+    for name in "gateway-1", "gateway-2":
+        cluster.send_heartbeat(
+            replace(cluster.nodes["gateway-1"].report, node_id=name, conditions=for_heartbeat(own, name))
+        )
+    assert cluster.status.verdict().problems == [codes.GC_PAUSED("x" * limits.CONDITION_CHARS_MAX)]
+
+
+def test_texts_of_an_older_gateway_become_conditions(cluster):
+    cluster.send_heartbeat(replace(cluster.nodes["gateway-1"].report, unready="no database", snapshot_warning="late"))
+    assert cluster.status.verdict().codes[:3] == ["no_gateway", "gateway_unready", "snapshots_overdue"]
+    assert cluster.status.summary()["warnings"] == ["gateway-1 cannot serve: no database", "late"]
+
+
+def test_cluster_without_heartbeats_is_unknown_but_has_no_problem(cluster):
+    cluster.nodes.clear()
+    verdict = cluster.status.verdict()
+    assert (verdict.state, verdict.readable, verdict.writable, verdict.problems) == ("unknown", False, False, [])
+
+
+def test_failed_hosts_and_disks_are_named(cluster):
+    cluster.silence("file-1")
+    cluster.beat("file-2", down=(2,))
+    found = {(each.code, each.subject) for each in cluster.status.verdict().problems}
+    assert found >= {("host_down", "file-1"), ("disk_down", "file-2/device-2"), ("writes_unavailable", "")}
