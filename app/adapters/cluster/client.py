@@ -50,7 +50,8 @@ _OPTIONS: Final = (
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", int(CONTROL_RETRY_SECONDS_MIN * 1000)),
-    ("grpc.min_reconnect_backoff_ms", int(CONTROL_RETRY_SECONDS_MIN * 1000)),
+    # Despite its name, this is the timeout of a connection attempt, including the TLS handshake.
+    ("grpc.min_reconnect_backoff_ms", CONTROL_KEEPALIVE_LOST_SECONDS * 1000),
     ("grpc.max_reconnect_backoff_ms", int(CONTROL_RETRY_SECONDS_MAX * 1000)),
     ("grpc.max_receive_message_length", CONTROL_MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", CONTROL_MESSAGE_BYTES_MAX),
