@@ -69,7 +69,7 @@ SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "s3fs": _program("s3fs"),
     "docker-registry": _program("docker-registry"),
     # The web console's visitor.
-    "chromium": _program("chromium"),
+    "chromium-headless-shell": _program("chromium-headless-shell"),
     # Proxies in front of ZapFS.
     "nginx": _program("nginx"),
     "haproxy": _program("haproxy"),

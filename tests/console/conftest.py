@@ -59,11 +59,19 @@ def server(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator
 
 
 @pytest.fixture(scope="package")
-def browser() -> Iterator[Browser]:
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     """Closed after this folder's tests: while Playwright runs, `asyncio.run` fails in this process."""
-    program = shutil.which("chromium")
-    assert program, "chromium is needed: apt-get install chromium"
-    options = ["--no-sandbox"] if os.geteuid() == 0 else []
+    # The same engine as the full browser, which spends as much time on its own windows as on the pages.
+    program = shutil.which("chromium-headless-shell")
+    assert program, "Chromium is needed: apt-get install chromium-headless-shell"
+    options = ["--disable-gpu"]
+    if os.geteuid() == 0:
+        options.append("--no-sandbox")
+        # As root, Chromium raises its own priority, and starves the servers of other tests.
+        launcher = tmp_path_factory.mktemp("browser") / "chromium"
+        launcher.write_text(f'#!/bin/sh\nexec setpriv --inh-caps -sys_nice --bounding-set -sys_nice "{program}" "$@"\n')
+        launcher.chmod(0o755)
+        program = str(launcher)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=program, args=options)
         yield browser

@@ -142,7 +142,7 @@ def main(folder: str, *names: str) -> int:
         disks = ",".join(str(root / f"disk-{letter}") for letter in "abcd")
         with Server(root / "data", dev=True, arguments=["--devices", disks]) as server, sync_playwright() as playwright:
             fill(server)
-            program = shutil.which("chromium")
+            program = shutil.which("chromium-headless-shell")
             browser = playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
             take(browser, server, where, list(names) or list(PAGES))
             browser.close()
