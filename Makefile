@@ -9,8 +9,9 @@ QUICK := $(VENV)/.installed-quick
 TEST := $(VENV)/.installed-test
 SUITE ?= ../s3-tests
 # Test processes. Tests spend part of their time waiting, so there are more than cores.
-WORKERS ?= $(shell cores=$$(nproc); echo $$((cores > 10 ? 16 : cores + cores / 2)))
-SYSTEM_WORKERS ?= $(WORKERS)
+WORKERS ?= $(shell cores=$$(nproc); echo $$((cores * $(WORKERS_PER_CORE) > 16 ? 16 : cores * $(WORKERS_PER_CORE))))
+WORKERS_PER_CORE := 3 / 2
+test-system: WORKERS_PER_CORE := 2
 # System-test processes that may run a cluster. A starting cluster keeps two cores busy.
 CLUSTERS ?= $(shell echo $$((($$(nproc) + 1) / 2)))
 TIMES ?= 10
@@ -55,7 +56,7 @@ test: $(QUICK) ## run the quick tests, with a real server and a small cluster; n
 
 test-system: needs $(TEST) ## run all other tests: MariaDB, browser, applications, faults; needs root, installs Debian packages
 	@echo "make: the tests download MinIO, mc, Helm and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
-	$(BIN)/python -m pytest -n $(SYSTEM_WORKERS) --clusters $(CLUSTERS) --suite system --no-loadscope-reorder --durations=30
+	$(BIN)/python -m pytest -n $(WORKERS) --clusters $(CLUSTERS) --suite system --no-loadscope-reorder --durations=30
 
 repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/test_tls.py'
 	$(if $(TESTS),,$(error name the tests: make repeat TESTS=path))
