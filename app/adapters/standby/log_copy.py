@@ -22,7 +22,7 @@ from app.adapters.standby.link import DAMAGED, DISK_FAILED, ENDING, CopyLink, Li
 from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_sums import SumsHead, SumsRecorder
 from app.adapters.standby.wal_frames import log_bytes
-from app.adapters.standby.wal_index import WalIndex
+from app.adapters.standby.wal_index import Committed, WalIndex
 from app.core.errors import Corrupt, Unavailable
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Witness
@@ -50,6 +50,7 @@ class LogCopy:
         self._log = os.open(f"{database}-wal", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._witness = witness.open_witness(self._directory)
         self._copiers: dict[int, _Copier] = {}
+        self._before = Committed()
         self.syncs = link.read().has_disks
         """Whether `ship` syncs SQLite's log, so that COMMIT need not."""
 
@@ -57,7 +58,8 @@ class LogCopy:
         """Whether `ship` must be called before the next transaction: a process was killed after its commit, or nothing
         more must be committed."""
         state, head = self._link.read(), self._sums.head()
-        if state.fault or state.boot != self._boot or head is None or head.lacks(self._index.committed()):
+        self._before = self._index.committed()
+        if state.fault or state.boot != self._boot or head is None or head.lacks(self._before):
             return True
         return any(each.phase == ENDING or self._lacks(each, head) for each in state.standbys)
 
@@ -72,7 +74,7 @@ class LogCopy:
         if state.fault or state.boot != self._boot:
             raise Unavailable(_FAULTS.get(state.fault, "the machine has restarted: start the server first"))
         try:
-            head = self._sums.record(self._index.committed, position)
+            head = self._sums.record(self._index.committed, position, self._before if position else None)
         except Corrupt:
             self._link.write(state._replace(fault=DAMAGED))
             raise

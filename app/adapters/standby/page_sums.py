@@ -198,8 +198,9 @@ class SumsRecorder:
             self._head = data, _decode_head(data)
         return self._head[1]
 
-    def record(self, index: Callable[[], Committed], position: int = 0) -> SumsHead:
+    def record(self, index: Callable[[], Committed], position: int = 0, before: Committed | None = None) -> SumsHead:
         """Record the frames that were committed since the last call. `position`: of the last one, 0 if unknown.
+        `before`: the state of the log before its transaction began, if known.
 
         Raises OSError and Corrupt. If a frame replaces a damaged page, SQLite may have copied the damage into it. The
         new commits are not acknowledged yet, and are invalidated so that the next recovery of the log drops them.
@@ -216,7 +217,8 @@ class SumsRecorder:
         span = done, committed.frames
         frames = list(read_frames(self._log, committed.salts, span, head.digest, self._mapped_log.read))
         self._reserve(max(frames[-1][2], head.pages))
-        damaged = self._damaged_before(frames, committed, done)
+        copied = before.backfilled if before is not None and before.salts == committed.salts else 0
+        damaged = self._damaged_before(frames, committed, done, copied)
         if damaged and index().attempted <= done:  # else a checkpoint has overwritten the old versions meanwhile
             write_whole(self._log, bytes(FRAME_HEAD_BYTES), log_bytes(done))
             os.fdatasync(self._log)
@@ -242,8 +244,12 @@ class SumsRecorder:
         os.close(self._database)
         os.close(self._log)
 
-    def _damaged_before(self, frames: list[Frame], committed: Committed, done: int) -> int:
-        """A page whose version before these frames does not match its checksum; 0 if there is none."""
+    def _damaged_before(self, frames: list[Frame], committed: Committed, done: int, copied: int) -> int:
+        """A page whose version before these frames does not match its checksum; 0 if there is none.
+
+        Only the first `copied` frames are known to be in the database file. A checkpoint that began after the commit
+        skips a page whose new frame a reader holds back, but counts the older frames of that page as backfilled.
+        """
         table, read, own_log = self._table, self._read_page, committed.salts & _LOW_32
         end, logged, backfilled = len(table) - _ENTRY.size, self._mapped_log.view, committed.backfilled
         for _, page, _, _, _ in frames:
@@ -253,13 +259,14 @@ class SumsRecorder:
             if checksum ^ log ^ frame ^ page ^ _CHECK != check:
                 continue
             if log != own_log or frame <= backfilled:
-                old = read(self._database, PAGE_BYTES, (page - 1) * PAGE_BYTES)
-            elif frame <= done:
-                end_of_page = LOG_HEAD_BYTES + frame * FRAME_BYTES
-                old = logged[end_of_page - PAGE_BYTES : end_of_page]
-            else:  # recorded by a process that was killed before it wrote the head
+                if xxh3_64_intdigest(read(self._database, PAGE_BYTES, (page - 1) * PAGE_BYTES)) & _LOW_32 == checksum:
+                    continue
+                if log != own_log or frame <= copied:
+                    return page
+            if frame > done:  # recorded by a process that was killed before it wrote the head
                 continue
-            if xxh3_64_intdigest(old) & _LOW_32 != checksum:
+            end_of_page = LOG_HEAD_BYTES + frame * FRAME_BYTES
+            if xxh3_64_intdigest(logged[end_of_page - PAGE_BYTES : end_of_page]) & _LOW_32 != checksum:
                 return page
         return 0
 
