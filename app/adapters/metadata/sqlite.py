@@ -5,6 +5,7 @@
 - A file lock orders the transactions of several processes, because SQLite polls its own lock.
 - Checkpoints run in a native thread of their own, never as part of a commit.
 - The database of `zapfs server` has a position, page checksums and standbys, which each commit updates (log_copy.py).
+- A failed sync is never retried. It stops all commits and checkpoints, and the next start replays the whole log.
 
 Manual: docs/internals/metadata.md, section SQLite.
 """
@@ -16,7 +17,7 @@ import sqlite3
 import traceback
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
@@ -25,9 +26,9 @@ import gevent
 from gevent.event import Event
 from gevent.hub import Waiter
 
-from app.adapters.standby.inspection import read_only_uri
+from app.adapters.standby.inspection import read_only, read_only_uri
 from app.adapters.standby.lineage_notes import advance_position
-from app.adapters.standby.link import CopyLink, commits_stopped, link_path
+from app.adapters.standby.link import DAMAGED, DISK_FAILED, CopyLink, commits_stopped, link_path, read_fault
 from app.adapters.standby.log_copy import LogCopy
 from app.adapters.standby.page_sums import SUFFIX
 from app.adapters.standby.wal_index import WalIndex
@@ -54,6 +55,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _PRIMARY: Final = 0xFF  # the low byte of an extended result code is the primary one
+_SYNC_ERRORS: Final = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
 
 
 class SqliteSession(sqlite3.Connection):
@@ -109,6 +111,33 @@ def store_error(error: sqlite3.Error) -> StoreError:
     return Unavailable(text)
 
 
+def _fault_of(error: Exception) -> str:
+    """DISK_FAILED or DAMAGED if the database must be checked after this error, else "".
+
+    A rejected write() is no fault: it may be due to a full disk or a quota, and SQLite writes the same pages again.
+    """
+    code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_OK)
+    if code in (*_SYNC_ERRORS, sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_CORRUPTFS):
+        return DISK_FAILED
+    is_corrupt = code & _PRIMARY in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+    return DAMAGED if is_corrupt or code == sqlite3.SQLITE_IOERR_SHORT_READ else ""
+
+
+def _report_fault(copy: LogCopy | None, error: Exception) -> None:
+    """Make the server check its database if the error requires it. The caller holds the commit lock."""
+    if copy is not None and (fault := _fault_of(error)):
+        with suppress(OSError):  # the file system has failed, and so will every commit
+            copy.report(fault, str(_caller_error(error)))
+
+
+def _close_without_checkpoint(connection: SqliteSession, path: str) -> None:
+    """Close a connection and keep the log. Only the last connection checkpoints, and a read-only one cannot."""
+    with suppress(sqlite3.Error), read_only(Path(path), is_in_use=True) as last:  # the file may be gone
+        with suppress(sqlite3.Error):  # it opens the log before it can find corruption
+            last.execute("PRAGMA schema_version").fetchall()
+        connection.close()
+
+
 def _call_operation(operation: Callable[..., T], *args: object) -> T:
     try:
         return operation(*args)
@@ -132,7 +161,7 @@ class SqliteDatabase:
         self._aside: tuple[SqliteSession, ThreadPool] | None = None
         self._reader: SqliteSession | None = connect(path, reader=True)
         self._copy = open_copy(path)
-        self._checkpointer = Checkpointer(path, commit_lock)
+        self._checkpointer = Checkpointer(path, commit_lock, self._copy)
         self._writer = GroupCommit(connect(path), commit_lock, self._checkpointer.on_commit, self._copy)
         self.change = self._writer.run
         self.change_aside = self._writer.run_aside
@@ -146,6 +175,7 @@ class SqliteDatabase:
         except Exception as error:
             _release_cursors(error)
             if isinstance(error, sqlite3.Error):
+                self._checkpointer.on_read_error(error)
                 raise store_error(error) from error
             raise
 
@@ -159,6 +189,7 @@ class SqliteDatabase:
         try:
             return native.call(_call_operation, partial(query, connection, *args, **kwargs))
         except sqlite3.Error as error:
+            self._checkpointer.on_read_error(error)
             raise store_error(error) from error
 
     def shrink_step(self) -> int:
@@ -171,7 +202,7 @@ class SqliteDatabase:
         return (pages - self.read(_page_usage)[0]) * page_bytes
 
     def close(self) -> None:
-        """See Database.close. The last connection to close checkpoints the log and deletes it."""
+        """See Database.close. The last connection to close checkpoints the log and deletes it, except after a fault."""
         if self._aside is not None:
             connection, native = self._aside
             native.close()
@@ -179,17 +210,24 @@ class SqliteDatabase:
             self._aside = None
         self._writer.close()
         if self._reader is not None:
+            reader, self._reader = self._reader, None
             self._checkpointer.close()
-            if self._copy is None:
-                self._reader.close()
-            else:
-                # The last connection to close removes SQLite's log, which may have the commit of a killed process.
-                with commits_stopped(self._path):
-                    if self._copy.is_behind():
-                        self._copy.ship()
-                    self._reader.close()
+            with nullcontext() if self._copy is None else commits_stopped(self._path):
+                self._close_last(reader)
+            if self._copy is not None:
                 self._copy.close()
-            self._reader = None
+
+    def _close_last(self, connection: SqliteSession) -> None:
+        may_checkpoint = False
+        try:
+            if self._copy is not None and self._copy.is_behind():
+                self._copy.ship()  # the commit of a killed process; raises after a fault
+            may_checkpoint = not self._checkpointer.has_failed
+        finally:
+            if may_checkpoint:
+                connection.close()
+            else:
+                _close_without_checkpoint(connection, self._path)
 
 
 def open_copy(path: str) -> LogCopy | None:
@@ -369,6 +407,7 @@ class GroupCommit:
             changed = self._run_transaction(batch)
         except Exception as error:  # noqa: BLE001 - raised in the waiting greenlets; this one must go on
             batch = batch or self._next_batch()  # without the lock: retrying at once would block every greenlet
+            _report_fault(self._copy, error)
             self._fail(batch, error)
         finally:
             fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
@@ -427,14 +466,14 @@ class GroupCommit:
         return True
 
     def _apply_with_savepoint(self, queued: _QueuedOperation) -> None:
-        """Run one operation in a savepoint. Raises only when SQLite has rolled back the whole transaction."""
+        """Run one operation in a savepoint. Raises only after a fault, or when SQLite has rolled back everything."""
         db = self._db
         queued.result, queued.error = None, None
         db.execute("SAVEPOINT operation")
         try:
             queued.result = self._call(queued)
         except Exception as error:
-            if not db.in_transaction:
+            if not db.in_transaction or _fault_of(error):
                 raise
             queued.error = _caller_error(error) if isinstance(error, sqlite3.Error) else error
             db.execute("ROLLBACK TO operation")
@@ -447,7 +486,13 @@ class GroupCommit:
 
     def _commit(self, copy: LogCopy | None, position: int) -> None:
         """Commit, and release the lock at once: another process may be waiting for it."""
-        self._db.execute("COMMIT")
+        try:
+            self._db.execute("COMMIT")
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode not in _SYNC_ERRORS:
+                raise
+            _report_fault(self._copy, error)
+            raise OutcomeUnknown(str(store_error(error))) from error  # the next start may recover its frames
         if copy is not None:
             try:
                 copy.ship(position)
@@ -481,7 +526,9 @@ def _caller_error(error: Exception) -> BaseException:
 class Checkpointer:
     """Copies the write-ahead log into the database, in a native thread, one process at a time."""
 
-    def __init__(self, path: str, commit_lock_path: str) -> None:
+    def __init__(self, path: str, commit_lock_path: str, copy: LogCopy | None = None) -> None:
+        self._path = path
+        self._copy = copy
         self._db = connect(path)
         self._db.execute(f"PRAGMA busy_timeout={int(WAL_READERS_SECONDS_MAX * 1000)}")
         ((self._page_bytes,),) = self._db.execute("PRAGMA page_size").fetchall()
@@ -491,7 +538,14 @@ class Checkpointer:
         self._commit_fd = os.open(commit_lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._native = ThreadPool(1)
         self._job: Job[None] | None = None
+        self._reporting: Job[None] | None = None
         self._since = 0
+        self.has_failed = False
+
+    def on_read_error(self, error: sqlite3.Error) -> None:
+        """Report a fault from the native thread, because a reading greenlet must not wait for the commit lock."""
+        if _fault_of(error) and (self._reporting is None or self._reporting.done):
+            self._reporting = self._native.submit(self._report, error)
 
     def on_commit(self, operations: int) -> None:
         """Count operations. After WAL_CHECKPOINT_COMMITS of them, start a checkpoint unless one is running."""
@@ -502,15 +556,18 @@ class Checkpointer:
 
     def close(self) -> None:
         """Wait for a running checkpoint, then close the connection."""
-        if self._job is not None:
-            self._job.wait()
+        for job in filter(None, (self._job, self._reporting)):
+            job.wait()
         self._native.close()
         self._db.close()
         os.close(self._turn_fd)
         os.close(self._commit_fd)
 
     def _step(self) -> None:
-        """Make a checkpoint, in the native thread. If it fails (busy, disk full), the next one tries again.
+        """Make a checkpoint, in the native thread. If the log is busy or the disk is full, the next one tries again.
+
+        None may follow a failed sync. Partial checkpoints mark frames as copied without a sync, and Linux does not
+        write failed pages again. The next checkpoint would succeed and discard the log, which has their only copy.
 
         SQLite up to 3.51.2 can lose data when a commit starts the log over at the beginning of a checkpoint
         (https://www.sqlite.org/wal.html#walresetbug). That is possible only while the whole log is copied already, so
@@ -521,16 +578,27 @@ class Checkpointer:
         except BlockingIOError:
             return
         try:
+            if self.has_failed or read_fault(self._path):
+                return
             if self._index.is_copied():
                 pages = self._checkpoint_without_commits("PASSIVE")
             else:
                 pages = self._checkpoint("PASSIVE")
             if pages * self._page_bytes > WAL_BYTES_MAX:
                 self._checkpoint_without_commits("RESTART")
-        except sqlite3.OperationalError:
-            return
+        except sqlite3.DatabaseError as error:
+            self.has_failed = _fault_of(error) == DISK_FAILED
+            self._report(error)
         finally:
-            fcntl.flock(self._turn_fd, fcntl.LOCK_UN)
+            if not self.has_failed:  # else the lock stops other processes, even if the link cannot be written
+                fcntl.flock(self._turn_fd, fcntl.LOCK_UN)
+
+    def _report(self, error: sqlite3.Error) -> None:
+        fcntl.flock(self._commit_fd, fcntl.LOCK_EX)
+        try:
+            _report_fault(self._copy, error)
+        finally:
+            fcntl.flock(self._commit_fd, fcntl.LOCK_UN)
 
     def _checkpoint_without_commits(self, mode: str) -> int:
         fcntl.flock(self._commit_fd, fcntl.LOCK_EX)

@@ -14,12 +14,13 @@ from typing import Final
 
 from app.adapters.standby.copy_check import describe_damage
 from app.adapters.standby.lineage_notes import read_lineage, schema_version
-from app.adapters.standby.link import boot_id, link_path, read_link
+from app.adapters.standby.link import boot_id, link_path, read_fault
 from app.adapters.standby.log_files import LogFiles
 from app.adapters.standby.page_scrub import PageScrub, steps
 from app.adapters.standby.page_sums import CLEAN, PageSums, SumsHead, SumsRecorder
 from app.adapters.standby.wal_frames import PAGE_BYTES, page_checksum
 from app.adapters.standby.wal_index import read_index
+from app.adapters.standby.writeback import reconcile_cache
 from app.core.errors import Corrupt
 from app.core.limits import COPY_AT_START_BYTES_MAX
 from app.core.lineage import Lineage, Witness, shortfall
@@ -89,6 +90,9 @@ def inspect_database(database: Path, witnesses: Sequence[Witness] = ()) -> Inspe
     try:
         if not database.exists() or (database.parent / INCOMPLETE).exists():
             return replace(found, problem="is missing")
+        had_fault = bool(read_fault(database))
+        if os.path.exists(link_path(database)):  # a standby has none, and is dropped when a write to it fails
+            reconcile_cache(database, had_fault=had_fault)
         with closing(LogFiles(database.parent)) as logs:
             logs.settle()
         if not database.stat().st_size:  # SQLite would delete the log
@@ -101,7 +105,7 @@ def inspect_database(database: Path, witnesses: Sequence[Witness] = ()) -> Inspe
             return replace(found, problem="is empty")
         if problem := shortfall(lineage, witnesses):
             return replace(found, problem=problem)
-        return _verify(found, pages, thorough=_had_fault(database))
+        return _verify(found, pages, thorough=had_fault)
     except (Corrupt, UnicodeDecodeError) as error:
         return replace(found, problem=f"is damaged ({error})")
     except sqlite3.Error as error:
@@ -111,17 +115,13 @@ def inspect_database(database: Path, witnesses: Sequence[Witness] = ()) -> Inspe
         return replace(found, problem=f"cannot be read ({error})", is_transient=True)
 
 
-def _had_fault(database: Path) -> bool:
-    return os.path.exists(link_path(database)) and bool(read_link(database).fault)
-
-
 def _verify(found: Inspection, pages: int, *, thorough: bool) -> Inspection:
     database, lineage = found.database, found.lineage
     assert lineage is not None
     is_small = thorough or pages <= START_PAGES
     if has_valid_sums(database, lineage):
         record_log(database)
-        with closing(PageScrub(database)) as scrub:
+        with closing(PageScrub(database, reads_disk=False)) as scrub:  # clients may be waiting for a failover
             if scrub.damaged(range(1, 2)):
                 _restore_change_counter(database)
             damaged = scrub.damaged(scrub.pages() if thorough else scrub.pages()[:START_PAGES])

@@ -26,6 +26,7 @@ DAMAGED: Final = "damaged"
 
 _BYTES: Final = 4096
 _HEAD: Final = struct.Struct("<IH")  # CRC-32 and length of the JSON text
+DETAIL_CHARS_MAX: Final = 200  # leaves most of the file to the paths of the standbys
 _READS_MAX: Final = 3  # a reader without the lock may see half a write
 
 
@@ -49,7 +50,8 @@ class StandbyLink(NamedTuple):
 
 class LinkState(NamedTuple):
     """`boot`: of the machine. `has_disks`: whether the server can have standbys. `attempts`: the last attempt.
-    `fault`: DISK_FAILED or DAMAGED when nothing more must be committed, else ""."""
+    `fault`: DISK_FAILED or DAMAGED when nothing more must be committed, else "". `detail`: the error that caused the
+    fault; without a fault, corruption that the start could not repair."""
 
     boot: str = ""
     database_id: str = ""
@@ -57,6 +59,7 @@ class LinkState(NamedTuple):
     has_disks: bool = False
     attempts: int = 0
     fault: str = ""
+    detail: str = ""
     standbys: tuple[StandbyLink, ...] = ()
 
     def find(self, attempt: int) -> StandbyLink | None:
@@ -131,9 +134,23 @@ class CopyLink:
         write_cached(self._fd, _HEAD.pack(zlib.crc32(text), len(text)) + text, 0)
         self._last = text, state
 
+    def set_fault(self, fault: str, detail: str) -> None:
+        """Stop the commits of all processes until the next start. The first fault is kept."""
+        state = self.read()
+        if not state.fault:
+            self.write(state._replace(fault=fault, detail=detail[:DETAIL_CHARS_MAX]))
+
     def close(self) -> None:
         """Close the file."""
         os.close(self._fd)
+
+
+def read_fault(database: str | os.PathLike[str]) -> str:
+    """The fault of the current or last run; "" also for a database without a link. Raises OSError."""
+    try:
+        return read_link(database).fault
+    except FileNotFoundError:
+        return ""
 
 
 def read_link(database: str | os.PathLike[str]) -> LinkState:

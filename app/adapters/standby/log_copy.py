@@ -10,6 +10,7 @@ All of it happens under the commit lock. If a process is killed halfway, the nex
 Manual: docs/internals/standbys.md.
 """
 
+import errno
 import mmap
 import os
 import time
@@ -75,14 +76,24 @@ class LogCopy:
             raise Unavailable(_FAULTS.get(state.fault, "the machine has restarted: start the server first"))
         try:
             head = self._sums.record(self._index.committed, position, self._before if position else None)
-        except Corrupt:
-            self._link.write(state._replace(fault=DAMAGED))
+        except Corrupt as error:
+            self._link.set_fault(DAMAGED, str(error))
+            raise
+        except OSError as error:
+            if error.errno == errno.EIO:
+                self._link.set_fault(DISK_FAILED, str(error))
             raise
         if self.syncs:
             self._copy(state, head)
         if position:
             with suppress(OSError):  # a witness may be behind
                 witness.note_commit(self._witness, Witness(state.database_id, state.run, position))
+
+    def report(self, fault: str, detail: str) -> None:
+        """Stop the commits of all processes after an error of SQLite, so that the server checks all copies. Does
+        nothing for corruption that such a check has already failed to repair. Raises OSError."""
+        if fault != DAMAGED or not self._link.read().detail:
+            self._link.set_fault(fault, detail)
 
     def close(self) -> None:
         """Close the files. Called after the connections of this process are closed."""
@@ -108,8 +119,8 @@ class LogCopy:
         deadline = time.monotonic() + COPY_SECONDS_MAX
         try:
             os.fdatasync(self._log)
-        except OSError:
-            self._link.write(state._replace(fault=DISK_FAILED))  # the next sync would succeed without writing anything
+        except OSError as error:
+            self._link.set_fault(DISK_FAILED, str(error))  # the next sync would succeed without writing anything
             raise
         for attempt, call in calls:
             try:

@@ -14,6 +14,7 @@ from typing import Final
 from app.adapters.standby.page_sums import Entry, PageSums, SumsHead
 from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, page_checksum, page_offset
 from app.adapters.standby.wal_index import Committed, read_index
+from app.adapters.standby.writeback import read_from_disk
 from app.core.errors import Corrupt
 
 STEP_PAGES: Final = 1_024  # read at once
@@ -29,8 +30,10 @@ class PageScrub:
     """The files of one database, open until `close`. All methods raise OSError, and Corrupt if the checksums have no
     valid head."""
 
-    def __init__(self, database: Path, lock: Lock = nullcontext) -> None:
-        """`lock` stops the commits of a database that is in use."""
+    def __init__(self, database: Path, lock: Lock = nullcontext, *, reads_disk: bool = True) -> None:
+        """`lock` stops the commits of a database that is in use. `reads_disk`: verify the database file on the disk as
+        well as in the page cache, from which SQLite reads it."""
+        self._reads_disk = reads_disk
         self._path = database
         self._lock = lock
         with ExitStack() as files:
@@ -86,19 +89,24 @@ class PageScrub:
 
     def _mismatches(self, entries: dict[int, Entry], committed: Committed) -> set[int]:
         frames = {page: frame for page, entry in entries.items() if (frame := entry.frame_in(committed))}
-        found = dict(self._checksums(entries.keys() - frames.keys()))
+        in_file = entries.keys() - frames.keys()
+        found = dict(self._checksums(in_file))
+        if self._reads_disk:
+            found = dict(found.items() & self._checksums(in_file, from_disk=True))
         with suppress(FileNotFoundError), open(f"{self._path}-wal", "rb", buffering=0) as log:
             for page, frame in frames.items():
                 found[page] = page_checksum(os.pread(log.fileno(), PAGE_BYTES, page_offset(frame)))
         return {page for page, entry in entries.items() if found.get(page) != entry.checksum}
 
-    def _checksums(self, pages: Iterable[int]) -> Iterator[tuple[int, int]]:
+    def _checksums(self, pages: Iterable[int], *, from_disk: bool = False) -> Iterator[tuple[int, int]]:
         """Of those pages of one step that the database file has."""
         ordered = sorted(pages)
         if not ordered:
             return
         first = ordered[0]
-        data = memoryview(os.pread(self._file, (ordered[-1] - first + 1) * PAGE_BYTES, (first - 1) * PAGE_BYTES))
+        length, offset = (ordered[-1] - first + 1) * PAGE_BYTES, (first - 1) * PAGE_BYTES
+        stored = read_from_disk(self._path, length, offset) if from_disk else None
+        data = memoryview(os.pread(self._file, length, offset) if stored is None else stored)
         for page in ordered:
             if (end := (page - first + 1) * PAGE_BYTES) <= len(data):
                 yield page, page_checksum(data[end - PAGE_BYTES : end])

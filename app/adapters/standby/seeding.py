@@ -79,7 +79,7 @@ def _verify(database: Path, target: Path, link: CopyLink, spend: Callable[[int],
     problem = verify_database(database, spend)
     if problem:
         with commits_stopped(database):
-            link.write(link.read()._replace(fault=DAMAGED))
+            link.set_fault(DAMAGED, f"it {problem}")
         raise Corrupt(f"the database {problem}")
     problem = compare_standby(database, target, spend)
     if problem:

@@ -48,16 +48,23 @@ class DatabaseWatch:
     def why_lost(self) -> str:
         """Why the children must end now, "" if they need not. Raises ServerFailed."""
         root, state = self._directory.root, self._read_link()
-        reason, is_gone = (f"the disk of {root} failed", True) if state.fault == DISK_FAILED else self._trouble()
+        detail = f" ({state.detail})" if state.detail else ""
+        has_failed = state.fault == DISK_FAILED
+        reason, is_gone = (f"the disk of {root} failed{detail}", True) if has_failed else self._trouble()
         if not reason and (self.scrub.damage or state.fault == DAMAGED):
             reason, is_gone = data_dir.why_lost(root, self._lock), True
             if not reason:
                 self.restarts = True
-                return f"{self.scrub.damage or 'a commit found the database damaged'}; checking all its copies"
+                return f"{self.scrub.damage or 'the database is damaged' + detail}; checking all its copies"
         if reason and self._fail_over():
             return f"{reason.removesuffix(f': {data_dir.LOST_ADVICE}')}; failing over to a standby"
-        if state.fault == DISK_FAILED:
-            raise ServerFailed(f"{reason}; no other disk has a standby", at_once=True)  # starting again may help
+        if has_failed:
+            self.restarts = not data_dir.why_lost(root, self._lock)
+            raise ServerFailed(
+                f"{reason}; no other disk has a standby. The next start recovers the database from its log. Check the "
+                "kernel log, the disk, and the free space of the storage below it",
+                at_once=True,
+            )
         return reason if is_gone else ""
 
     def look_again(self) -> None:
@@ -70,8 +77,8 @@ class DatabaseWatch:
             reason = "" if error.errno in _FULL else str(error)
         if reason:
             self._fail_over()
-        else:
-            self.restarts = bool(self.scrub.damage) or self._read_link().fault == DAMAGED
+        elif self._read_link().fault != DISK_FAILED or not self._fail_over():
+            self.restarts = bool(self.scrub.damage or self._read_link().fault)
 
     def close(self, *, is_clean: bool) -> None:
         """Called when the children have ended. Releases the directory, and does not wait for a disk that hangs."""
