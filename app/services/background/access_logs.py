@@ -31,10 +31,11 @@ DAY_MS = 86_400_000
 
 
 class LogBatchKey(NamedTuple):
-    """Lines with the same key go into one object: the source bucket, its logging configuration at the time of the
-    request, and the day of the request."""
+    """Lines with the same key go into one object: the source bucket, its owner and logging configuration at the time
+    of the request, and the day of the request."""
 
     source: str
+    owner: str
     document: bytes
     day: int
 
@@ -95,7 +96,7 @@ class AccessLogWriter:
             return
         self._bytes += len(line)
         self._lines.setdefault(
-            LogBatchKey(bucket.name, bucket.configs[CONFIG_KIND], entry.time_ms // DAY_MS), []
+            LogBatchKey(bucket.name, bucket.owner, bucket.configs[CONFIG_KIND], entry.time_ms // DAY_MS), []
         ).append(line)
 
     def flush(self) -> int:
@@ -110,6 +111,9 @@ class AccessLogWriter:
         try:
             rule = access_log.parse_log_rule(batch.document)
             source, target = self._store.bucket_get(batch.source), self._store.bucket_get(rule.bucket)
+            if source.owner != batch.owner:
+                self._dropped(f"the log of {batch.source}: the bucket was deleted, and another account has its name")
+                return False
             now_ms = self._sources.now_ms()
             account = self._directory.account_id(source.owner)
             origin = (account, source.region or self._region, source.name)
@@ -124,11 +128,22 @@ class AccessLogWriter:
             caller = Caller(account, target.owner, "", "", root=True, principal=SERVICE)
             call = RequestContext(caller, "", now_ms, RequestTrace())
             options = _write_options(rule, target)
-            self._objects.put(call, ObjectRef(target.name, key), options, UploadBody(BytesBody(data), NOTHING_DECLARED))
+            body = UploadBody(BytesBody(data), NOTHING_DECLARED)
+            self._objects.put(call, ObjectRef(target.name, key), options, body, same_bucket(call, target))
         except Exception as error:  # noqa: BLE001 -- the logs of other buckets are still written
             self._dropped(f"the log of {batch.source}: {describe_error(error)}")
             return False
         return True
+
+
+def same_bucket(call: RequestContext, target: Bucket) -> Callable[[object], None]:
+    """A write condition that fails if another bucket has taken the name of `target` since it was checked."""
+
+    def check(_current: object) -> None:
+        if call.stages.bucket is None or call.stages.bucket.bucket_id != target.bucket_id:
+            raise S3Error("AccessDenied", reason="the target bucket was deleted and created again")
+
+    return check
 
 
 def _write_options(rule: LogRule, target: Bucket) -> WriteOptions:

@@ -21,7 +21,7 @@ from app.core.s3.headers import WriteOptions
 from app.core.s3.inventory import InventoryConfig, InventoryFile
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.ports.metadata import MetadataStore
-from app.services.background.access_logs import BytesBody
+from app.services.background.access_logs import BytesBody, same_bucket
 from app.services.backoff import Backoff
 from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
 from app.services.leases import Lease
@@ -153,9 +153,8 @@ class InventoryWriter:
         caller = Caller("", target.owner, "", "", root=True, principal=SERVICE)
         call = RequestContext(caller, "", self._sources.now_ms(), RequestTrace())
         incoming = UploadBody(BytesBody(data), NOTHING_DECLARED)
-        self._objects.put(
-            call, ObjectRef(target.name, key.encode()), WriteOptions(encryption=config.encryption), incoming
-        )
+        options = WriteOptions(encryption=config.encryption)
+        self._objects.put(call, ObjectRef(target.name, key.encode()), options, incoming, same_bucket(call, target))
 
     def _read(self, note: str) -> _Run:
         try:

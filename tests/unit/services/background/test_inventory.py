@@ -189,3 +189,18 @@ def test_an_inventory_that_raises_backs_off_and_delays_no_other(
     monkeypatch.setattr(inventory, "parse_inventory_config", lambda text: {}[text] if text == b"bad" else parse(text))
     assert [counting.inventories.run() for _ in range(3)] == [1, 0, 0]
     assert counting.failed == ["inventory a of bucket: KeyError: b'bad'"]
+
+
+def test_inventory_is_not_written_to_a_bucket_that_takes_the_name_during_the_scan(zapfs, monkeypatch) -> None:
+    counting, scan = Counting(zapfs), zapfs.store.versions_scan
+    zapfs.put(b"secret", b"")
+    counting.ask()
+
+    def scan_and_take_the_name(*arguments: Any) -> Any:
+        zapfs.store.bucket_delete(zapfs.store.bucket_get("lists").bucket_id)
+        zapfs.store.bucket_create(Bucket(zapfs.sources.new_id(), "lists", OTHER.canonical_id, zapfs.now_ms))
+        return scan(*arguments)
+
+    monkeypatch.setattr(zapfs.store, "versions_scan", scan_and_take_the_name)
+    counting.inventories.run()
+    assert (counting.keys(), len(counting.failed)) == ([], 1)

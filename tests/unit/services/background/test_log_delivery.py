@@ -131,3 +131,19 @@ def set_config(zapfs: InProcessServer, name: str, kind: str, document: bytes) ->
         bucket.bucket_id,
         lambda now: Bucket(now.bucket_id, now.name, now.owner, now.created_ms, configs={**now.configs, kind: document}),
     )
+
+
+def test_buffered_log_is_not_delivered_to_an_account_that_reuses_both_names(zapfs: InProcessServer) -> None:
+    made = access_log.normalize_logging(
+        b"<BucketLoggingStatus><LoggingEnabled><TargetBucket>logs</TargetBucket><TargetPrefix>log/</TargetPrefix>"
+        b"</LoggingEnabled></BucketLoggingStatus>"
+    )
+    assert made is not None
+    dropped: list[str] = []
+    directory = AccountDirectory(Accounts())
+    writer = AccessLogWriter(zapfs.store, zapfs.objects, directory, zapfs.sources, "r", dropped.append)
+    writer.add(Bucket(b"s" * 16, "source", OTHER.canonical_id, 0, configs={"logging": made[0]}), entry(zapfs))
+    for name in ("source", "logs"):
+        configs = {"policy": policy()}
+        zapfs.store.bucket_create(Bucket(zapfs.sources.new_id(), name, OWNER.canonical_id, 0, configs=configs))
+    assert (writer.flush(), len(dropped)) == (0, 1)
