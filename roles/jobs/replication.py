@@ -18,6 +18,7 @@ from app.operations.node import credentials
 from app.operations.remotes import CLOCKS, remote_clients
 from app.ports.cluster import Cluster
 from app.ports.remotes import Remotes, RemoteStore
+from app.services.auth.authentication import AccountDirectory
 from app.services.iam.sts import SessionGrant, SessionIssuer
 from app.services.replication.admin import ReplicationStatus
 from app.services.replication.sender import ReplicaSender
@@ -78,10 +79,12 @@ def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, ho
             CLOCK_AND_IDS,
             holder,
             running.failure_reporter("replication", "version not replicated"),
+            AccountDirectory(deps.cluster).account_id,
         )
     )
     running.at_end(replicator.close)
     running.run_job("replication", limits.REPLICATION_TURN_SECONDS, replicator.turn)
+    running.run_every("replication owners", limits.COUNT_SECONDS, replicator.bind_earlier_rules).run_now()
 
     status = ReplicationStatus(deps.store, CLOCK_AND_IDS, deps.own_store)
     running.run_every("replication backlog", limits.COUNT_SECONDS, status.measure)

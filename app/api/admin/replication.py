@@ -9,7 +9,8 @@ class RouteShape(Shape):
     """The replication of a bucket to one destination. `active`: a rule currently replicates to it. `waiting`: versions
     not sent yet, counted up to 100,000. `lag_s`: seconds since the oldest of them was written. `completed`, `failed`:
     total versions. `failed_since_resync`: the failures that no resync has retried. `resyncing`: existing versions are
-    being queued. `error`: the last error."""
+    being queued. `error`: the last error. `stopped`: the destination belongs to a different account than the one to
+    which the rule is bound."""
 
     bucket: str
     destination: str
@@ -22,6 +23,7 @@ class RouteShape(Shape):
     resyncing: bool
     error: str
     error_at: str
+    stopped: bool = False
 
 
 class ReplicationShape(Shape):

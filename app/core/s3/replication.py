@@ -39,7 +39,7 @@ from app.core.s3.xml import Node
 
 ACTIVE_CONFIG: Final = "replicates"
 """Kind of the configuration that makes a bucket replicate. Documents that earlier releases stored do without, and have
-no effect."""
+no effect. Its value has the owners of local destinations: services/replication/owners.py."""
 
 LOCAL_ONLY: Final = Replication(sent=(("local", ""),))
 """The state of a delete marker that a lifecycle rule added while the bucket replicated. No rule copies it."""
@@ -67,7 +67,8 @@ class Destination(NamedTuple):
 class ReplicationRule(NamedTuple):
     """An enabled rule. `markers`, `existing`, `replica_changes`, `kms`: it also copies delete markers, versions older
     than the rule, changes of replicas, and what is encrypted with KMS keys, under `kms_key` there. `storage_class`: ""
-    is the source's. `gives_owner`: the owner of the destination bucket owns the replicas."""
+    is the source's. `gives_owner`: the owner of the destination bucket owns the replicas. `account`: the id of
+    that owner, if the rule names it."""
 
     destination: Destination
     priority: int = 0
@@ -80,6 +81,7 @@ class ReplicationRule(NamedTuple):
     kms_key: str = ""
     storage_class: str = ""
     gives_owner: bool = False
+    account: str = ""
 
     def selects(self, version: Version) -> bool:
         """Whether key and tags match. Delete markers have no tags."""
@@ -125,6 +127,7 @@ def _rule(node: Node) -> ReplicationRule:
         kms_key="" if encryption is None else encryption.text("ReplicaKmsKeyID"),
         storage_class=target.text("StorageClass"),
         gives_owner="AccessControlTranslation" in target,
+        account=target.text("Account"),
     )
 
 

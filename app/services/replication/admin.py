@@ -1,17 +1,19 @@
 """Replication status and resynchronization, for operators."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from app.core import limits
 from app.core.errors import CommandRefused, Missing, S3Error, Unavailable
 from app.core.model import Bucket
 from app.core.s3.buckets import REPLICATION
-from app.core.s3.replication import ACTIVE_CONFIG, active_rules, queue_name
+from app.core.s3.replication import ACTIVE_CONFIG, active_rules, queue_name, rules_of
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.context import ClockAndIds
 from app.services.replication.config import RESYNCS, ROUTES, Resync, Route, start_resync
+from app.services.replication.owners import stop_reason
 from app.services.replication.routes import RETRIED, STANDINGS, Standing, failed_since_resync, routes
 
 
@@ -26,7 +28,7 @@ class Backlog(NamedTuple):
 class RouteStatus(NamedTuple):
     """How the replication of a bucket to one destination does. `waiting`: versions, counted up to a limit. `lag_s`:
     since the oldest of them was written or changed. `resyncing`: older versions are being queued. `error`: the last
-    one, at `error_ms`. `active`: a rule sends there now."""
+    one, at `error_ms`. `active`: a rule sends there now. `stopped`: another account owns the destination."""
 
     bucket: str
     destination: str
@@ -39,6 +41,7 @@ class RouteStatus(NamedTuple):
     resyncing: bool
     error: str
     error_ms: int
+    stopped: bool
 
 
 class ReplicationStatus:
@@ -83,6 +86,7 @@ class ReplicationStatus:
                 continue
             queue = queue_name(route.bucket_id, route.destination)
             standing, oldest = Standing.read(store, route), store.tasks_due(queue, now_ms, 1)
+            stopped = stop_reason(store, source, route.destination)
             found.append(
                 RouteStatus(
                     bucket=route.bucket,
@@ -94,8 +98,9 @@ class ReplicationStatus:
                     failed=standing.failed,
                     failed_since_resync=failed_since_resync(store, route, standing.failed),
                     resyncing=route.bucket_id.hex() in resyncing,
-                    error=standing.error,
-                    error_ms=standing.error_ms,
+                    error=stopped or standing.error,
+                    error_ms=now_ms if stopped else standing.error_ms,
+                    stopped=bool(stopped),
                 )
             )
         return found
@@ -110,6 +115,7 @@ class ReplicationStatus:
         if REPLICATION.name not in bucket.configs:
             raise CommandRefused("InvalidInput", f"The bucket {name} has no replication configuration.")
         if ACTIVE_CONFIG not in bucket.configs:
+            self._require_own_destinations(bucket)
             self._put_again(name)
         served = {rule.destination for rule in active_rules(bucket)}  # a disabled rule retries nothing
         own = (
@@ -119,6 +125,15 @@ class ReplicationStatus:
         start_resync(self._store, bucket.bucket_id, Resync(only_failed, self._sources.now_ms()))
         for route, count in failed.items():
             self._store.note_put(route.note_below(RETRIED), b"%d" % count)
+
+    def _require_own_destinations(self, bucket: Bucket) -> None:
+        """Inactive rules were never authorized, and starting them as root would bind them to any owner."""
+        for rule in rules_of(REPLICATION.grammar.parse_stored(bucket.configs[REPLICATION.name])):
+            with suppress(Missing):  # saving the configuration reports it
+                to = rule.destination
+                if not to.remote and self._store.bucket_get(to.bucket).owner != bucket.owner:
+                    text = f"{to.bucket} belongs to another account. Save the replication configuration again."
+                    raise CommandRefused("InvalidInput", text)
 
     def _put_again(self, name: str) -> None:
         """Putting a configuration checks its destinations."""

@@ -4,7 +4,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketReplication.html
 """
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -26,6 +26,7 @@ from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.auth.acls import BucketRef, amend_bucket
 from app.services.auth.authorization import AuthorizationRequest, Authorizer, evaluate
 from app.services.context import RequestContext
+from app.services.replication.owners import encode_owners
 from app.services.s3.buckets import ReadDocument
 
 ROUTES: Final = "replication/"
@@ -97,21 +98,24 @@ class ReplicationSettings:
         """Replace the configuration, which acts from now on; durable on return. For a destination here, the caller
         must be allowed to read the source and to replicate at the destination. A remote needs admin:UseRemote.
 
-        Raises InvalidRequest without versioning on both sides, or for an unknown remote.
+        Raises InvalidRequest without versioning on both sides, for an unknown remote, or for a wrong Account.
         """
         bucket = self._guard.authorize(call, target.bucket, REPLICATION.writes, expected_owner=target.expected_owner)
         node = REPLICATION.grammar.parse(read())
         check_replication(bucket.bucket, node)
-        rules = rules_of(node)
+        rules, owners = rules_of(node), {}
         for destination in _destinations(rules):
-            prefixes = {rule.prefix for rule in rules if rule.destination == destination}
-            self._check_destination(call, bucket.bucket, destination, prefixes)
+            if destination.remote:
+                self._check_remote(call, destination)
+            else:
+                own = [rule for rule in rules if rule.destination == destination]
+                owners[destination.bucket] = self._check_local(call, bucket.bucket, own).owner
             if reason := migration_loop(bucket.bucket, destination, self._state().remotes.get):
                 raise S3Error("InvalidRequest", reason)
-        self.activate(bucket.bucket, node, call.now_ms)
+        self.activate(bucket.bucket, node, call.now_ms, owners)
 
-    def activate(self, bucket: Bucket, node: Node, now_ms: int) -> None:
-        """Store a configuration that was checked, and begin to act on it."""
+    def activate(self, bucket: Bucket, node: Node, now_ms: int, owners: Mapping[str, str] | None = None) -> None:
+        """Store a configuration that was checked, and begin to act on it. `owners`: of the local destinations."""
         if self._state().written_formats < REMOTES:
             text = (
                 "A node runs an older release that does not support replication. Upgrade all nodes first; see zapfs "
@@ -125,7 +129,7 @@ class ReplicationSettings:
 
         def amend(current: Bucket) -> Bucket:
             check_replication(current, node)
-            own = {REPLICATION.name: document, ACTIVE_CONFIG: b"1", SHARED_CONFIG: b"1"}
+            own = {REPLICATION.name: document, ACTIVE_CONFIG: encode_owners(owners or {}), SHARED_CONFIG: b"1"}
             return replace(current, configs={**current.configs, **own})
 
         amend_bucket(self._store, bucket, amend)
@@ -138,23 +142,27 @@ class ReplicationSettings:
         if REPLICATION.name in bucket.bucket.configs:
             amend_bucket(self._store, bucket.bucket, partial(_without, (REPLICATION.name, ACTIVE_CONFIG)))
 
-    def _check_destination(
-        self, call: RequestContext, source: Bucket, destination: Destination, prefixes: set[bytes]
-    ) -> None:
-        if destination.remote:
-            self._check_remote(call, destination)
-            return
+    def _check_local(self, call: RequestContext, source: Bucket, rules: list[ReplicationRule]) -> Bucket:
+        """Check the rules of one local destination, and return its bucket."""
         try:
-            versioning = self._store.bucket_get(destination.bucket).versioning
+            target = self._store.bucket_get(rules[0].destination.bucket)
         except Missing:
-            versioning = Versioning.OFF
-        if versioning is not Versioning.ENABLED:
+            raise S3Error("InvalidRequest", _NO_VERSIONING) from None
+        if target.versioning is not Versioning.ENABLED:
             raise S3Error("InvalidRequest", _NO_VERSIONING)
+        prefixes = {rule.prefix for rule in rules}
         for action, prefix in product(_PERMISSIONS, prefixes):
-            there = self._guard.authorize(call, destination.bucket, action, prefix + b"*").bucket
-            self._guard.require_below(call, there, (action,), prefix)
+            self._guard.authorize(call, target.name, action, prefix + b"*")
+            self._guard.require_below(call, target, (action,), prefix)
         for prefix in prefixes:
             self._guard.require_below(call, source, _READING, prefix)
+        state = self._state()
+        for account_id in {rule.account for rule in rules if rule.account}:
+            account = state.accounts.get(state.by_account_id.get(account_id, ""))
+            if account is None or account.canonical_id != target.owner:
+                text = f"The account {account_id} does not own {target.name}. Correct the rule's Destination.Account."
+                raise S3Error("InvalidRequest", text)
+        return target
 
     def _check_remote(self, call: RequestContext, destination: Destination) -> None:
         name, state = destination.remote, self._state()

@@ -125,7 +125,7 @@ class ReplicaSender:
 
     def _door(self, call: RequestContext, store: RemoteStore, to: Destination) -> _Door:
         door = self._doors.get(to)
-        if door is not None and door.store is store and call.now_ms < door.asked_ms + limits.REPLICATION_DOOR_MS:
+        if door is not None and door.store == store and call.now_ms < door.asked_ms + limits.REPLICATION_DOOR_MS:
             return door
         answer = store.call("get_bucket_versioning", Bucket=to.bucket)
         if answer.get("Status") != "Enabled":

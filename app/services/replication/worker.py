@@ -17,7 +17,7 @@ from gevent.event import Event
 from gevent.pool import Pool
 
 from app.core import limits
-from app.core.errors import Corrupt, StoreError, Unavailable, describe_error
+from app.core.errors import Corrupt, Missing, StoreError, Unavailable, describe_error
 from app.core.model import Task
 from app.core.s3.replication import Errand, queue_name
 from app.ports.metadata import MetadataStore
@@ -26,6 +26,7 @@ from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
 from app.services.replication.config import Route
+from app.services.replication.owners import AccountIdOf, bind_owners
 from app.services.replication.resync import Resyncing
 from app.services.replication.routes import Standings, routes
 from app.services.replication.sender import ReplicaSender, RouteBlocked
@@ -45,6 +46,10 @@ class ReplicationCounts(NamedTuple):
     failed: int = 0
 
 
+def _no_account(_canonical_id: str) -> str:
+    return ""
+
+
 class ReplicationDeps(NamedTuple):
     """`remote(name)`: "" is this store; raises Missing. `log`: called with the reason for each failure."""
 
@@ -54,6 +59,7 @@ class ReplicationDeps(NamedTuple):
     sources: ClockAndIds
     holder: str
     log: Callable[[str], object]
+    account_id: AccountIdOf = _no_account
 
 
 class Replicator:
@@ -69,6 +75,13 @@ class Replicator:
         """Of all lanes."""
         done = [lane.counts for lane in self._lanes.values()]
         return ReplicationCounts(sum(one.completed for one in done), sum(one.failed for one in done))
+
+    def bind_earlier_rules(self) -> None:
+        """Bind the local destinations that an earlier release saved, including idle ones, to their owners."""
+        store = self._deps.store
+        for name in {route.bucket for route in routes(store) if not route.destination.remote}:
+            with suppress(Missing):  # the source was deleted
+                bind_owners(store, store.bucket_get(name), self._deps.account_id)
 
     def turn(self) -> None:
         """Start the lane of every remote that has due tasks."""
@@ -108,7 +121,9 @@ class _Lane:
     def __init__(self, deps: ReplicationDeps, remote: str) -> None:
         self._deps = deps
         self._remote = remote
-        self._tasks = ReplicationTasks(deps.store, deps.sender, deps.sources.now_ms, self._count_refusal, deps.remote)
+        self._tasks = ReplicationTasks(
+            deps.store, deps.sender, deps.sources.now_ms, self._count_refusal, deps.remote, deps.account_id
+        )
         self._standings = Standings(deps.store, deps.sources.now_ms)
         self._backoff = Backoff(deps.sources.now_ms, limits.BACKOFF_MS_FIRST, limits.REPLICATION_REST_MS_MAX)
         self._routes: list[Route] = []

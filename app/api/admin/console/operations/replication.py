@@ -43,7 +43,7 @@ def routes_of(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
 def _state_of(route: Mapping[str, Any]) -> str:
     if route.get("failed_since_resync", route["failed"]):  # a gateway of 0.2.0 reports only the total
         return "failed"
-    if route["error"] and route["waiting"]:
+    if route["error"] and (route["waiting"] or route.get("stopped")):
         return "stalled"
     if route["waiting"] or route["resyncing"]:
         return "sending"
