@@ -112,7 +112,7 @@ def start(
     _start_healing(running, commands, disks, own)
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
     copies = partial(metadata_copies, running.config.settings)
-    changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression)
+    changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression, own.health)
     _watch(running, commands, disks, changes.finish_removals, own)
     status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
     status.is_converting = _empty_former_disk(running, placement, store, storage.chunks)

@@ -27,15 +27,17 @@ class DevicesShape(Shape):
 
 
 class RemovedDevicesShape(DevicesShape):
-    """Devices to remove. `lost`: remove them although their nodes are up, and discard the data on them."""
+    """Devices to remove. `lost`: remove them even if they work or may have the only copy, and discard their data."""
 
     lost: bool = False
 
 
 class ReplacedDevicesShape(DevicesShape):
-    """Devices to replace. `by`: the numbers of the replacement devices."""
+    """Devices to replace. `by`: the numbers of the replacement devices. `lost`: give up those that are down even if
+    they may have the only copy of some data."""
 
     by: list[int] = Field(min_length=1)
+    lost: bool = False
 
 
 class ProfileShape(Shape):

@@ -33,15 +33,15 @@ class NewDisksShape(DiskChangeShape):
 
 
 class DiskShape(DiskChangeShape):
-    """`path`: the directory of a disk, as shown in the list of disks."""
+    """`path`: the directory of a disk, as shown in the list of disks. `lost`: give up the old disk even if it may have
+    the only copy of some data."""
 
     path: str
+    lost: bool = False
 
 
 class RemovedDiskShape(DiskShape):
     """`lost`: do not move data off the disk first; rebuild it from the other disks."""
-
-    lost: bool = False
 
 
 _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object], type[Shape]], ...]] = (
@@ -56,7 +56,7 @@ _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object],
         "replace",
         "ReplaceDisk",
         "Use the new disk that is mounted at a path. The data of the old disk is rebuilt from the other disks.",
-        lambda disks, body: disks.replace(body.path),
+        lambda disks, body: disks.replace(body.path, body.lost),
         DiskShape,
     ),
     (

@@ -153,7 +153,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "waiting": "only devices that are waiting to be added; all of them if none is specified",
     "directory": "directories on the server's machine, each on a separate disk",
     "disk": "directory of a disk, as shown by `zapfs admin disk status`",
-    "lost": "remove it even if it still works, and abandon the data on it",
+    "lost": "abandon the data on it, even if that may be the only copy",
     "by": "number of a replacement device; can be repeated",
     "root_user": "name of MinIO's root user, whose service accounts become administrators",
     "dry_run": "show what would happen without changing anything",

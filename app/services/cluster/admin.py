@@ -48,6 +48,7 @@ from app.ports.cluster import Cluster, HeartbeatClient
 from app.services.cluster.availability import quorum_conditions
 from app.services.cluster.conditions import disk_down, node_conditions, redundancy_conditions, repair_conditions
 from app.services.cluster.database_gauges import database_gauges
+from app.services.cluster.last_copies import require_other_copies
 from app.services.cluster.metadata_status import (
     MetadataStatus,
     cluster_metadata_conditions,
@@ -668,7 +669,7 @@ def _work(placement: Placement, health: Mapping[str, NodeHealth], kind: str) -> 
 @dataclass(frozen=True, slots=True)
 class DeviceSelection:
     """Devices chosen by number or node. `waiting`: only those that are waiting, all of them if none is named. `lost`:
-    give them up although their node is up."""
+    give them up although their node is up, or although they may have the only copy of some data."""
 
     devices: tuple[int, ...] = ()
     nodes: tuple[str, ...] = ()
@@ -716,10 +717,10 @@ class ClusterChanges:
                 )
                 text = f"device {device.number} is {text}, or declare it lost"
                 raise CommandRefused("DeleteConflict", text)
+        still_out = [d for d in devices if d.state == OUT and d.silent]
         if not chosen.lost:
             _check_empty([device for device in devices if device.state == DRAINING and device not in lost], health)
-            _check_readable(placement, health, lost)
-        still_out = [d for d in devices if d.state == OUT and d.silent]
+            require_other_copies(placement, health, [*lost, *still_out])
         out = self._set_device_state([*lost, *still_out], OUT) if lost or still_out else []
         used = devices_in_maps(self._placement())
         free = [device.number for device in devices if device.number not in used]
@@ -737,7 +738,8 @@ class ClusterChanges:
             raise CommandRefused("InvalidInput", "a device cannot replace itself")
         working = [device for device in leaving if _may_work(before, device, health)]
         broken = [device for device in leaving if device not in working]
-        _check_readable(before, health, broken)
+        if not chosen.lost:
+            require_other_copies(before, health, broken)
         if coming and self._commands.cluster.state().written_formats >= DEVICE_REPLACEMENT:
             added, draining, out = (tuple(one.number for one in each) for each in (coming, working, broken))
             self._commands.submit(lambda command_id: ReplaceDevices(command_id, added, draining, out))
@@ -840,17 +842,6 @@ def _check_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> Non
         if fragments:
             text = f"device {device.number} still has {fragments} fragments: wait until they are moved"
             raise CommandRefused("DeleteConflict", f"{text}, or declare it lost")
-
-
-def _check_readable(placement: Placement, health: Mapping[str, NodeHealth], leaving: list[Device]) -> None:
-    """Raise CommandRefused when devices that are down are to go while chunks are missing that may be only there."""
-    missing = sum(_sum_ledgers(placement, health, number).lost for number in placement.profiles)
-    if leaving and missing:
-        text = (
-            f"{missing} chunks cannot be read and may exist only on devices that are down: bring those devices back "
-            "online"
-        )
-        raise CommandRefused("DeleteConflict", f"{text}, or declare them lost")
 
 
 def devices_in_maps(placement: Placement) -> set[int]:

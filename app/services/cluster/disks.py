@@ -36,6 +36,7 @@ from app.core.placement.cluster_map import (
 from app.core.placement.local_disks import NODE_ID, profile_for_disks
 from app.ports.storage import DEVICE_UP, DiskDirectories, PreparedDisk
 from app.services.cluster.admin import devices_in_maps
+from app.services.cluster.last_copies import Health, require_other_copies
 from app.services.context import CommandSubmitter
 
 _ADDRESS: Final = "local"  # a node needs one; nobody connects to it
@@ -59,7 +60,7 @@ class DiskChanges:
     """Changes of the disks. Each is durable on return, and raises CommandRefused or StoreError.
 
     `settle`: waits until all processes have opened new disks. `copies`: where the database and its standbys are.
-    `compression`: of the default profile."""
+    `compression`: of the default profile. `health`: has the counts of the sweeps."""
 
     def __init__(
         self,
@@ -68,7 +69,9 @@ class DiskChanges:
         settle: Callable[[], object] = lambda: None,
         copies: ReadCopies | None = None,
         compression: str = NO_COMPRESSION,
+        health: Callable[[], Health] = dict,
     ) -> None:
+        self._health = health
         self._compression = compression
         self._commands = commands
         self._disks = disks
@@ -114,9 +117,9 @@ class DiskChanges:
         self._settle()
         self.use_waiting()
 
-    def replace(self, path: str) -> None:
+    def replace(self, path: str, lost: bool = False) -> None:
         """Take the new, empty disk at `path` into use, and give up the one that was there. What was on that one is made
-        again from the others."""
+        again from the others. `lost`: even if it may have the only copy of some data."""
         old = self._device_at(path)
         if self._disks.health(old.device_id).status == DEVICE_UP:
             raise CommandRefused(
@@ -127,6 +130,10 @@ class DiskChanges:
         self._refuse_own_disk(path, only_working=False)
         self._require_others(old, path)
         self._disks.check_new([path])
+        if not lost:
+            placement = self._placement()
+            up = {n for n, one in placement.devices.items() if self._disks.health(one.device_id).status == DEVICE_UP}
+            require_other_copies(placement, self._health(), [old], up)
         new = self._disks.prepare(path, self.found())
         if new.device_id == old.device_id:
             raise CommandRefused("InvalidInput", f"the disk at {path} is the old disk; it will be back in use shortly")

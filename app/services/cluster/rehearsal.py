@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from app.core.cluster import ClusterState, Command, Outcome, apply
-from app.core.placement.cluster_map import DRAINING, IN, NO_COMPRESSION, DeviceReport, Placement, Profile
+from app.core.placement.cluster_map import DRAINING, IN, NO_COMPRESSION, Device, DeviceReport, Placement, Profile
 from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
@@ -20,6 +20,7 @@ from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
 from app.services.cluster.admin import ClusterChanges, change_effects, redundancy_text
 from app.services.cluster.disks import DiskChanges, ReadCopies
+from app.services.cluster.last_copies import is_given_up, risk_of_loss
 from app.services.context import CommandSubmitter
 
 JsonObject = dict[str, Any]
@@ -57,11 +58,8 @@ class Rehearsal:
     ) -> JsonObject:
         """A change of a single machine's disks. `copies`, `compression`: as in DiskChanges."""
         copy = _Copy(self._commands.cluster)
-        change(
-            DiskChanges(
-                self._commands.with_cluster(copy), _UnchangedDisks(disks), copies=copies, compression=compression
-            )
-        )
+        commands, health = self._commands.with_cluster(copy), self._heartbeats.health
+        change(DiskChanges(commands, _UnchangedDisks(disks), copies=copies, compression=compression, health=health))
         return self._compare(copy)
 
     def _compare(self, copy: "_Copy") -> JsonObject:
@@ -76,6 +74,8 @@ class Rehearsal:
         ledgers = [one.report.ledger for one in self._heartbeats.health().values() if one.report]
         if any(counts.lost or counts.unreadable for ledger in ledgers for counts in ledger.values()):
             effects.append("some objects are unreadable: do not give up a disk that is down if it can be brought back")
+        elif risk := risk_of_loss(before, self._heartbeats.health(), _given_up(before, after)):
+            effects.append(risk)
         stored = {number for one in self._heartbeats.health().values() for number in _stored_profiles(one.report)}
         return {
             "dry_run": True,
@@ -130,6 +130,10 @@ class _UnchangedDisks:
 
     def health(self, device_id: str) -> DeviceHealth:
         return self._disks.health(device_id)
+
+
+def _given_up(before: Placement, after: Placement) -> list[Device]:
+    return [one for n, one in before.devices.items() if n not in after.devices or is_given_up(after.devices[n])]
 
 
 def _settled(placement: Placement) -> Placement:

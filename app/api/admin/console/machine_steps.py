@@ -14,6 +14,7 @@ from app.api.admin.console.visit import ApiError, Visit
 _OF_CLUSTER: Final = ("add", "drain", "remove", "replace")
 _OF_MACHINE: Final = ("disk-add", "disk-replace", "disk-remove")
 
+_GIVING_UP: Final = ("remove", "replace", "disk-replace")
 _TAKING_AWAY: Final = ("drain", "remove", "disk-remove")
 
 
@@ -49,6 +50,7 @@ def show_step(visit: Visit) -> Response:
         fields=list(request.args.items(multi=True)),
         told=told,
         refusal=refusal,
+        offers_loss=step.what in _GIVING_UP and "--lost" in refusal,
         missing=missing,
         level=level,
         waiting=waiting,
@@ -73,10 +75,11 @@ def _missing(step: Step) -> str:
 def _step(given: "MultiDict[str, str]") -> Step:
     """The step that an address or a form describes. Raises ApiError."""
     what = given.get("what", "")
+    lost = {"lost": True} if given.get("lost") and what in _GIVING_UP else {}
     if what in _OF_MACHINE:
         path = given.get("path", "").strip()
         body: dict[str, Any] = {"paths": [path] if path else []} if what == "disk-add" else {"path": path}
-        return Step(what, f"/v1/disks/{what.removeprefix('disk-')}", body, [path])
+        return Step(what, f"/v1/disks/{what.removeprefix('disk-')}", body | lost, [path])
     if what not in _OF_CLUSTER:
         raise ApiError(404, "NoSuchPage", say("machines.form_too_old"))
     numbers = {name: [int(one) for one in given.getlist(name) if one.isdecimal()] for name in ("device", "by")}
@@ -87,4 +90,4 @@ def _step(given: "MultiDict[str, str]") -> Step:
         body["by"] = numbers["by"]
     if what == "add" and not subjects:
         body["waiting"], subjects = True, [say("machines.all_waiting")]
-    return Step(what, f"/v1/cluster/{what}", body, subjects)
+    return Step(what, f"/v1/cluster/{what}", body | lost, subjects)

@@ -20,11 +20,19 @@ from app.api.admin.probes import Probes
 from app.cli import main
 from app.cli.output import format_disks, format_size
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
-from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RaiseFormats, RegisterNode
+from app.core.cluster.commands import (
+    FoundCluster,
+    GroupsMoved,
+    PutManagerAddress,
+    RaiseFormats,
+    RegisterNode,
+    SetDeviceState,
+)
 from app.core.cluster.state import DEVICE_REPLACEMENT
 from app.core.health.verdict import joined
 from app.core.placement.cluster_map import (
     DRAINING,
+    OUT,
     DeviceReport,
     HealingProgress,
     NodeHealth,
@@ -592,3 +600,53 @@ def test_a_device_is_replaced_in_one_transition(rig, formats):
     assert "out: 1" in rig("replace-devices", "1", "--by", "3"), "a device that is down is given up"
     assert "cannot replace itself" in rig.refused("replace-devices", "5", "--by", "5")
     assert "--by needs the number" in rig.refused("replace-devices", "5")
+
+
+def lose_hosts(rig: Rig, profile: str, *down: int) -> None:
+    rig.register(1, 2, 3, 4)
+    rig("add", "--waiting")
+    rig("profile", "STANDARD", profile)
+    rig.settle()
+    for node in down:
+        rig.heard.silence(f"file-{node}")
+
+
+def test_hosts_with_all_copies_of_a_group_are_given_up_only_with_lost(rig):
+    lose_hosts(rig, "2", 2, 3)
+    rig.register(5)
+    before = rig.writer.state()
+    for words in (["remove", "file-2", "file-3"], ["remove", "file-2"], ["replace-devices", "file-2", "--by", "9"]):
+        assert "may be lost" in rig.refused(*words)
+        assert "--lost" in rig.refused(*words, "--dry-run")
+        assert "may be lost" in rig(*words, "--lost", "--dry-run")
+    assert rig.writer.state() is before
+    assert "out: 3, 4" in rig("replace-devices", "file-2", "--by", "9", "--lost")
+
+
+def test_host_is_not_removed_while_it_is_the_source_of_a_rebuild(rig):
+    lose_hosts(rig, "2", 2)
+    rig("remove", "file-2")
+    rig.heard.silence("file-3")
+    assert "may be lost" in rig.refused("remove", "file-3")
+
+
+@pytest.mark.parametrize("down", [(2,), (2, 3)])
+def test_hosts_that_were_marked_out_automatically_are_removed_only_within_the_redundancy(rig, down):
+    lose_hosts(rig, "2", *down)
+    numbers = tuple(2 * node - one for node in down for one in (0, 1))
+    assert rig.writer.submit(SetDeviceState("silent", numbers, OUT, silent=True)) == Outcome()
+    rig.settle()
+    if len(down) == 1:
+        assert "removed: 3, 4" in rig("remove", "file-2")
+    else:
+        assert "may be lost" in rig.refused("remove", "file-2")
+
+
+def test_removal_beyond_the_write_quorum_waits_for_the_sweep(rig):
+    lose_hosts(rig, "3", 2, 3)
+    rig.beat(1, RedundancyCounts(full=10, unswept=1))
+    assert "not known yet" in rig.refused("remove", "file-2")
+    rig.beat(1, RedundancyCounts(critical=10, unreadable=1))
+    assert "cannot be read" in rig.refused("remove", "file-2")
+    rig.beat(1, RedundancyCounts(critical=10))
+    assert "out: 3, 4" in rig("remove", "file-2")
