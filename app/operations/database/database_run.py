@@ -15,14 +15,32 @@ from typing import Final
 from app.adapters.metadata import sqlite
 from app.adapters.standby import records
 from app.adapters.standby.files import control_witness
-from app.adapters.standby.inspection import Inspection, fold_log, inspect_database, learn_again, read_only, record_log
+from app.adapters.standby.inspection import (
+    Inspection,
+    fold_log,
+    inspect_database,
+    integrity_problem,
+    learn_again,
+    read_only,
+    record_log,
+)
 from app.adapters.standby.lineage_notes import read_lineage, write_lineage
-from app.adapters.standby.link import COMPLETE, CopyLink, LinkState, StandbyLink, boot_id
+from app.adapters.standby.link import (
+    COMPLETE,
+    DAMAGED,
+    DETAIL_CHARS_MAX,
+    CopyLink,
+    LinkState,
+    StandbyLink,
+    boot_id,
+    read_fault,
+)
 from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_sums import CLEAN, PageSums, SumsHead
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.wal_index import read_index
 from app.adapters.standby.witness import Evidence, copy_evidence, read_evidence, write_evidence
+from app.adapters.standby.writeback import evict_database
 from app.core.errors import StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX
@@ -89,12 +107,13 @@ def begin_run(start: Start, say: Say) -> int:
     database = DataDir(start.directory).database
     if start.chosen is None or start.chosen.problem:
         _learn_checksums(start, say)
+    corruption = _remaining_corruption(database, say)
     with closing(PageSums(database)) as sums:
         sums.write_head((sums.head() or SumsHead())._replace(boot=boot_id().encode()))
     with closing(sqlite.connect(database)) as db:  # keeps SQLite's log until the standbys have it
         try:
             number = migrate_sqlite(database)
-            lineage = _record_run(db, start)
+            lineage = _record_run(db, start, corruption)
         finally:
             head = record_log(database)
         head = head._replace(run=lineage.witness.run.encode(), position=lineage.position)
@@ -102,9 +121,37 @@ def begin_run(start: Start, say: Say) -> int:
             sums.write_head(head)
         standbys = [path for path in start.standbys if _try_catch_up(database, head, path, say)]
         server_places.register(_recorded(start), start.directory, standbys, new_id)
-    write_link(start.directory, lineage.witness)
+    if notice := _kept_log_notice(start.directory):
+        say(f"warning: {notice}")
+        evict_database(database)
+    write_link(start.directory, lineage.witness, corruption)
     _set_rejected_aside(start, say)
     return number
+
+
+def _remaining_corruption(database: Path, say: Say) -> str:
+    """Corruption that ended the last run, but is older than the checksums. Another restart would not repair it."""
+    if read_fault(database) != DAMAGED:
+        return ""
+    with read_only(database) as db:
+        problem = integrity_problem(db)
+    if not problem:
+        return ""
+    text = f"the database failed its integrity check ({problem})"
+    say(f"warning: {text}. Some requests will fail, and garbage collection is paused. See {RECOVERY_PAGE}")
+    return text
+
+
+def _kept_log_notice(directory: Path) -> str:
+    """A warning if the log remains after the last connection was closed, else "". SQLite does not report a failure of
+    that checkpoint. Raises OSError."""
+    database = DataDir(directory).database
+    if not read_index(database).frames:
+        return ""
+    return (
+        f"{database}-wal could not be copied into the database, and must not be deleted. Unless another program has "
+        "the database open, check the disk and its free space"
+    )
 
 
 def _recorded(start: Start) -> server_places.Survey:
@@ -134,6 +181,8 @@ def _create_database(database: Path) -> None:
     for leftover in database.parent.glob(f"{partial_file.name}*"):
         leftover.unlink()
     migrate_sqlite(partial_file)
+    if Path(f"{partial_file}-wal").exists():  # SQLite does not report a failed checkpoint when it closes
+        raise OSError(f"{partial_file} could not be written; check the disk and its free space")
     Path(f"{partial_file}.migrate").unlink()
     Path(f"{database}-wal").unlink(missing_ok=True)  # SQLite would apply it to the new file
     partial_file.rename(database)
@@ -161,14 +210,14 @@ def failover_notice(start: Start) -> str:
     )
 
 
-def _record_run(db: sqlite3.Connection, start: Start) -> Lineage:
+def _record_run(db: sqlite3.Connection, start: Start, corruption: str) -> Lineage:
     """On a full disk the last run continues, so that the server can start and objects can be deleted."""
     before = read_lineage(db)
     lineage = before.begin_run(new_run(), new_id())
     try:
         db.execute("BEGIN IMMEDIATE")
         write_lineage(db, lineage)
-        if reason := damage_notice(start) or _doubt(start):
+        if reason := damage_notice(start) or _doubt(start) or corruption:
             pause_collection(db, reason)
         if start.survey.original is not None:  # a copy must not act on the tiers, replicas and backups of the original
             note = ISOLATION_NOTE, os.fsencode(start.survey.original)
@@ -234,7 +283,7 @@ def _is_outdated(found: Inspection, chosen: Inspection | None) -> bool:
     return found.lineage.position < chosen.lineage.position and chosen.lineage.includes(found.lineage.witness)
 
 
-def write_link(directory: Path, witness: Witness) -> None:
+def write_link(directory: Path, witness: Witness, corruption: str = "") -> None:
     """Begin the link of a run, with the standbys that are on record. They must have no logs. Raises OSError and
     Corrupt."""
     found, database = records.read_record(directory), DataDir(directory).database
@@ -243,7 +292,7 @@ def write_link(directory: Path, witness: Witness) -> None:
         assert found is not None
         state = state.with_standby(StandbyLink(place, str(found.record.path_of(place)), attempt, COMPLETE))
     with closing(CopyLink(database, create=True)) as link:
-        link.write(state)
+        link.write(state._replace(detail=corruption[:DETAIL_CHARS_MAX]))
     Path(f"{database}.copy").unlink(missing_ok=True)  # the link of release 0.2.0
 
 

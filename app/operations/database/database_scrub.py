@@ -6,6 +6,7 @@ disks. The front process has no SQLite connection while the server runs.
 Manual: docs/internals/standbys.md.
 """
 
+import errno
 import os
 import shutil
 import threading
@@ -17,7 +18,7 @@ from typing import Final
 
 from app.adapters.standby import records, set_aside
 from app.adapters.standby.copy_check import describe_damage
-from app.adapters.standby.link import DAMAGED, CopyLink, commits_stopped, link_path
+from app.adapters.standby.link import DAMAGED, DISK_FAILED, CopyLink, commits_stopped, link_path
 from app.adapters.standby.page_scrub import PageScrub
 from app.adapters.standby.page_sums import SUFFIX
 from app.adapters.standby.witness import WITNESS_FILE
@@ -32,6 +33,7 @@ from app.operations.storage.database_status import ScrubReport, write_report
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import SideCall, SideThread
 
+_DISK_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ, errno.EBADMSG, errno.EUCLEAN)  # of a read
 _STEP_SECONDS: Final = 1.0
 _REPORT_MS: Final = 60_000  # between two reports that differ only in their time
 _END_SECONDS: Final = 3.0  # the thread may hang in a call to a disk
@@ -56,6 +58,12 @@ class HeldFiles:
         for path in self._paths:
             with suppress(FileNotFoundError):
                 self._held[path] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+    def sync_database(self) -> None:
+        """Raise OSError if a write to the database file has failed. Linux reports that to every descriptor that was
+        open at the time, so this one sees it even if the worker that saw it first was killed."""
+        if self._directory.database in self._held:
+            os.fdatasync(self._held[self._directory.database])
 
     def lost(self) -> list[Path]:
         """The files that are no longer at their paths. Raises OSError."""
@@ -171,19 +179,35 @@ class DatabaseScrub:
                 self._step()
             except Corrupt as error:
                 self.damage = str(error)
-            except (OSError, StoreError) as error:  # DatabaseWatch decides about a disk that fails
+            except (OSError, StoreError) as error:
                 self._report = self._report._replace(problem=f"the database scrub failed: {error}")
             with suppress(OSError):
                 self._write_report()
             if self._ending.wait(0 if self.damage else _STEP_SECONDS):
                 break
         if self.damage:
-            database = self._directory.database
-            with suppress(OSError), closing(CopyLink(database)) as link, commits_stopped(database):
-                link.write(link.read()._replace(fault=DAMAGED))
+            self._set_fault(DAMAGED, self.damage)
+
+    def _set_fault(self, fault: str, detail: str) -> None:
+        """If the link cannot be written, commits fail too, and DatabaseWatch notices the disk."""
+        database = self._directory.database
+        with suppress(OSError), closing(CopyLink(database)) as link, commits_stopped(database):
+            link.set_fault(fault, detail)
+
+    def _verify_disk(self) -> str:
+        """As `_verify_pages`, but a failed sync or read also stops the commits."""
+        is_synced = False
+        try:
+            self._held.sync_database()
+            is_synced = True
+            return self._verify_pages()
+        except OSError as error:
+            if not is_synced or error.errno in _DISK_ERRORS:
+                self._set_fault(DISK_FAILED, f"{'reading' if is_synced else 'writing'} the database: {error.strerror}")
+            raise
 
     def _step(self) -> None:
-        self.damage = self._lost_files() or self._wrong_record() or self._verify_pages()
+        self.damage = self._lost_files() or self._wrong_record() or self._verify_disk()
         if self.damage:
             return
         self._spread_evidence()
