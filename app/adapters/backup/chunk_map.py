@@ -180,6 +180,8 @@ def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server
             db.execute("DELETE FROM note WHERE name = 'database' OR name GLOB 'server/*' OR name GLOB 'gc/quarantine*'")
         db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes.items())
         db.execute("COMMIT")
+        # The file is moved without its log, and closing the connection would not report a failed checkpoint.
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 
 
 def _immutable_uri(path: Path) -> str:

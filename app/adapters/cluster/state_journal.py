@@ -455,7 +455,13 @@ class JournaledStateWriter:
         lines = encode_entries([*self._entries_since_document(), document_mark(state.version, checksum, breaks=breaks)])
         journal = journal_path(self._path)
         with state_file.translating_write_errors(self._path):
-            state_file.replace_file(journal, encode_journal(lines))
+            try:
+                state_file.replace_file(journal, encode_journal(lines))
+            except OSError:
+                # If only the sync of the directory failed, the open journal is deleted and must get no more entries.
+                if self._journal is not None and not self._journal.is_at(journal):
+                    self._close_journal()
+                raise
             self._close_journal()
             self._journal = StateJournal(journal, HEADER_BYTES + len(lines))
             try:

@@ -152,7 +152,7 @@ def leave_device(device: DeviceFiles, index: Index, lock: int) -> None:
     """
     try:
         if segments.try_lock_file(lock) and read_state(device) == device.boot():
-            index.sync()
+            _sync_index(device, index)
             index.close()
             # Without a checksum, the next start verifies the entries.
             write_state(device, CLEAN if index.is_suspect else index_check.clean_state(device))
@@ -214,11 +214,20 @@ def _recover(device: DeviceFiles) -> RecoveryReport:
             if contents is not None:
                 report.add(contents)
                 report.sealed += 1
-        index.sync()
+        _sync_index(device, index)
     finally:
         index.close()
     write_state(device, device.boot())
     return report
+
+
+def _sync_index(device: DeviceFiles, index: Index) -> None:
+    """Make the index durable, or have it rebuilt: a second sync would succeed without writing the failed pages."""
+    try:
+        index.sync()
+    except Unavailable:
+        write_state(device, "rebuilding")
+        raise
 
 
 def _is_usable(device: DeviceFiles, state: str) -> bool:
