@@ -75,7 +75,7 @@ def names_after_failover(machine: Machine, survivor: str) -> list[str]:
     return machine.names()
 
 
-def full(*_: object) -> int:
+def full(*_: object, **__: object) -> int:
     raise OSError(errno.ENOSPC, "full")
 
 
