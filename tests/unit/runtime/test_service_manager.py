@@ -83,7 +83,7 @@ class Start:
 import os, sys
 from app.cli.serve.listeners import open_listeners
 from app.config.values import Bind
-from roles.node.data_dir import CannotStart
+from app.operations.node.data_dir import CannotStart
 binds = {name: Bind("127.0.0.1", int(port)) for name, port in (one.split("=") for one in sys.argv[1:])}
 os.environ["LISTEN_PID"] = str(os.getpid())
 try:
