@@ -1,4 +1,4 @@
-"""A single machine and a small cluster of the first release, upgraded under load. Whole clusters are upgraded by
+"""A single machine and a small cluster of earlier releases, upgraded under load. Whole clusters are upgraded by
 `python -m tests.chaos.upgrade`.
 """
 
@@ -16,6 +16,11 @@ def first_release(tmp_path_factory):
     return releases.unpack(releases.FIRST, tmp_path_factory.mktemp("release"))
 
 
+@pytest.fixture(scope="module")
+def latest_release(tmp_path_factory):
+    return releases.unpack(releases.LATEST, tmp_path_factory.mktemp("release"))
+
+
 def test_a_single_machine_loses_nothing_and_fails_no_request_that_was_held(first_release, tmp_path):
     outcome = single.upgrade(tmp_path / "single", 1000, first_release, print)
     assert outcome.faults() == []
@@ -25,3 +30,12 @@ def test_gateways_of_both_releases_serve_one_cluster(first_release, tmp_path):
     plan = Plan(ClusterSize(managers=1, gateways=2, hosts=1, devices=1), True, ("manager-1", "gateway-1"), clients=2)
     outcome = upgrade(tmp_path / "cluster", plan, first_release, print)
     assert outcome.faults() == []
+
+
+def test_a_single_machine_of_the_latest_release_is_upgraded_under_load(latest_release, tmp_path):
+    assert single.upgrade(tmp_path / "single", 0, latest_release, print).faults() == []
+
+
+def test_a_cluster_of_the_latest_release_is_upgraded_under_load(latest_release, tmp_path):
+    plan = Plan(ClusterSize(managers=1, gateways=2, hosts=1, devices=1), True, ("manager-1", "gateway-1"), clients=2)
+    assert upgrade(tmp_path / "cluster", plan, latest_release, print).faults() == []

@@ -15,6 +15,7 @@ from tests.support.archive import unpack_archive
 from tests.support.server import ROOT
 
 FIRST = "4eb2e79"
+LATEST = "2162e517"
 _NEW_NAMES = {name: old for old, name in OLD_NAMES.items()}
 
 
