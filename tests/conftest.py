@@ -16,7 +16,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from packaging.utils import canonicalize_name
 
-from tests.support import environment, failures, namespaces
+from tests.support import environment, failures, namespaces, precompiling
 from tests.support.scheduling import BySharing
 
 pytest.register_assert_rewrite("tests.system.http1_cases")
@@ -125,9 +125,15 @@ def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.T
     return report
 
 
-def pytest_collectstart() -> None:
-    """Collection creates millions of objects and little garbage."""
-    gc.disable()
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection(session: pytest.Session) -> None:
+    if not hasattr(session.config, "workerinput"):
+        return
+    gc.disable()  # collection creates millions of objects and little garbage
+    if suite := session.config.getoption("suite"):
+        modules = sorted(Path(__file__).parent.rglob("test_*.py"))
+        ignored = _SYSTEM_FOLDERS if suite == "quick" else []
+        precompiling.compile_share(session.config, [each for each in modules if each.parent not in ignored])
 
 
 def pytest_collection_finish() -> None:

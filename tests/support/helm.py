@@ -42,7 +42,7 @@ def manifests(values: Mapping[str, Any] | None = None) -> list[dict[str, Any]]:
     """What the chart makes of these values."""
     done = template(values or {})
     assert done.returncode == 0, done.stderr
-    return [each for each in yaml.safe_load_all(done.stdout) if each]
+    return [each for each in yaml.load_all(done.stdout, yaml.CSafeLoader) if each]
 
 
 if __name__ == "__main__":
