@@ -34,7 +34,8 @@ class BySharing(LoadScopeScheduling):
     """Runs tests that share expensive fixtures in one process: usually those of one module.
 
     Only the first `--clusters` processes get system tests that start a cluster, and they get those first. A lock would
-    set the same limit, but leave processes idle and use up the timeouts of the waiting tests.
+    set the same limit, but leave processes idle and use up the timeouts of the waiting tests. When only cluster
+    tests remain, the limit doubles and the other processes exit.
     """
 
     def _split_scope(self, nodeid: str) -> str:
@@ -50,11 +51,12 @@ class BySharing(LoadScopeScheduling):
     def _assign_work_unit(self, node: WorkerController) -> None:
         if self.config.getoption("suite") == "system":
             active = [each for each in self.nodes if not each.shutting_down]
-            runs_clusters = node in active[: max(1, self.config.getoption("clusters"))]
+            limit = max(1, self.config.getoption("clusters"))
+            runs_clusters = node in active[:limit]
             scope = next((each for each in self.workqueue if starts_cluster(each) == runs_clusters), None)
             if scope is not None:
                 self.workqueue.move_to_end(scope, last=False)
-            elif not runs_clusters:
+            elif node not in active[: 2 * limit]:
                 node.shutdown()
                 return
         super()._assign_work_unit(node)
