@@ -41,7 +41,6 @@ FIXED_SLEEPS = {
     "tests/system/test_security_rules.py": 3,
     "tests/system/test_server_command.py": 4,
     "tests/unit/api/test_s3_app.py": 1,
-    "tests/unit/operations/test_backup_failures.py": 1,
     "tests/unit/runtime/http1/test_body.py": 1,
     "tests/unit/runtime/test_asyncio_thread.py": 2,
     "tests/unit/runtime/test_buffers.py": 3,
