@@ -13,7 +13,7 @@ from app.core.backup.progress import Progress
 
 CLUSTER_REFUSAL: Final = (
     "server backups and checkpoints are for `zapfs server` only. In a cluster, back up the control state with "
-    "`zapfs admin backup FILE` and the database with the tools of MariaDB or MySQL"
+    "`zapfs admin backup FILE` and the database with `zapfs database backup`"
 )
 _TERMINAL_SECONDS: Final = 0.2  # between two updates of the progress bar
 _LOG_SECONDS: Final = 5.0  # between two lines of progress in a file or pipe

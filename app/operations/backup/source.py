@@ -81,7 +81,7 @@ class MetadataSource:
         """Copy and verify the database. Raises StoreError; damage is also reported, and pauses garbage collection."""
         path = directory / "zapfs.db"
         if self._file is None:
-            raise Conflict("the database of metadata_url must be backed up with the tools of MariaDB or MySQL")
+            raise Conflict("the database of metadata_url must be backed up with `zapfs database backup`")
         with self._reporting_damage():
             job.progress.begin("copying the database")
             if not os.path.samestat(self._directory.database.stat(), self._file):
