@@ -40,7 +40,7 @@ def get(s3: Any, key: str) -> bytes:
     return bytes(s3.get_object(Bucket="held", Key=key)["Body"].read())
 
 
-def test_reads_go_on_without_vault_and_writes_do_not(vault: Vault, tmp_path: Path) -> None:
+def test_vault_outage_allows_reads_and_fails_writes(vault: Vault, tmp_path: Path) -> None:
     environment = {"ZAPFS_KMS_SERVICES": vault.setting}
     with Server(tmp_path / "data", dev=True, workers=1, environment=environment) as server:
         server.admin("kms", "create", "--key-id", "own", "--service", "corp", "--service-key", "zapfs")

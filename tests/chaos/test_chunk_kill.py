@@ -79,7 +79,7 @@ def test_kill_9_while_putting_deleting_and_merging_loses_nothing_acknowledged(tm
     assert rebuilt == blobs
 
 
-def test_upkeep_seals_what_a_killed_writer_left_while_others_go_on(tmp_path: Path) -> None:
+def test_upkeep_seals_segment_of_killed_writer_while_others_continue(tmp_path: Path) -> None:
     device = device_at(tmp_path, segment_bytes_max=4 << 20)
     ledger = Ledger()
     with opened(device) as store:

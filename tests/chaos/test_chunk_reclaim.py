@@ -68,7 +68,7 @@ def test_deleting_gives_space_back_at_once(tmp_path: Path) -> None:
         assert before - store.stats().bytes_allocated >= 8 * MIB
 
 
-def test_empty_segments_go_and_sparse_ones_are_merged(tmp_path: Path) -> None:
+def test_empty_segments_are_deleted_and_sparse_ones_merged(tmp_path: Path) -> None:
     device = device_at(tmp_path, segment_bytes_max=SMALL)
     alive = sparse(device)
     before = len(segment_files(device))
@@ -85,7 +85,7 @@ def test_empty_segments_go_and_sparse_ones_are_merged(tmp_path: Path) -> None:
     assert recovered_blobs(device)[1] == {}
 
 
-def test_one_look_at_all_segments_finds_work_for_many_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_segment_scan_plans_many_reclaim_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "COMPACT_SOURCES_MAX", 2)
     looks: list[Index] = []
     counts = Index.counts
@@ -172,7 +172,7 @@ def test_processes_read_right_bytes_while_all_around_is_deleted_and_merged(tmp_p
         check(store, range(40))
 
 
-def test_upkeep_does_not_touch_a_segment_being_born_in_another_process(tmp_path: Path) -> None:
+def test_upkeep_skips_segment_being_created_by_another_process(tmp_path: Path) -> None:
     device = device_at(tmp_path)
     with opened(device) as store:
         unborn = Path(device.path(77, CREATING_SUFFIX))

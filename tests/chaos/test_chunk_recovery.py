@@ -234,7 +234,7 @@ def test_a_span_of_damaged_bytes_is_never_handed_out(tmp_path: Path) -> None:
             store.verify(name_of(3).blob_id)
 
 
-def test_a_payload_that_looks_like_records_never_becomes_one(tmp_path: Path) -> None:
+def test_payload_that_resembles_records_is_not_recovered_as_a_record(tmp_path: Path) -> None:
     device = device_at(tmp_path)
     filled(device, range(4))
     with opened(device) as store:
@@ -252,7 +252,7 @@ def test_a_payload_that_looks_like_records_never_becomes_one(tmp_path: Path) -> 
     assert set(blobs) == {name_of(92).blob_id}
 
 
-def test_what_was_deleted_stays_deleted_after_a_rebuild_without_hole_punching(
+def test_deleted_blobs_stay_deleted_after_rebuild_without_hole_punching(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("app.runtime.disk_space.punch", lambda *_: False)  # a file system that lacks it
@@ -330,7 +330,7 @@ def test_a_blob_found_in_two_places_is_kept_once(tmp_path: Path) -> None:
     assert recovered_blobs(device)[1] == data
 
 
-def test_what_an_unborn_segment_or_an_unfinished_merge_leaves_is_swept_up(tmp_path: Path) -> None:
+def test_files_of_incomplete_segment_or_merge_are_removed(tmp_path: Path) -> None:
     device = device_at(tmp_path)
     data = filled(device, range(3))
     Path(device.path(77, CREATING_SUFFIX)).touch()
@@ -340,7 +340,7 @@ def test_what_an_unborn_segment_or_an_unfinished_merge_leaves_is_swept_up(tmp_pa
     assert len(segment_files(device)) == 1
 
 
-def test_decay_of_an_acknowledged_last_blob_is_told_and_not_taken_for_a_torn_write(tmp_path: Path) -> None:
+def test_corrupt_acknowledged_last_blob_is_reported_and_not_treated_as_torn(tmp_path: Path) -> None:
     device = device_at(tmp_path)
     data = filled(device, range(4))
     path = unsealed(device)

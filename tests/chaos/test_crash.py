@@ -11,11 +11,11 @@ pytestmark = pytest.mark.real_disk
 
 
 @pytest.mark.parametrize("seed", [20261122, 7])
-def test_what_was_acknowledged_survives_killing_every_process(tmp_path: Path, seed: int) -> None:
+def test_acknowledged_writes_survive_killing_every_process(tmp_path: Path, seed: int) -> None:
     assert "all as allowed" in Crash(seed, tmp_path, rounds=2).run()
 
 
-def test_a_ledger_allows_the_settled_state_or_any_unanswered_intention() -> None:
+def test_ledger_allows_settled_state_or_any_unacknowledged_write() -> None:
     model = Model()
     model.replay(
         [

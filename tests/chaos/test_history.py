@@ -94,7 +94,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("name", RIGHT)
-def test_a_history_with_an_explanation_is_taken(name: str) -> None:
+def test_linearizable_history_is_accepted(name: str) -> None:
     assert check_key(KEY, RIGHT[name]) is None
 
 
@@ -144,7 +144,7 @@ def taken(kind: Kind, value: str, written: str, expected: str) -> tuple[str, Ope
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_clients_of_a_register_saw_is_taken(seed: int) -> None:
+def test_history_of_correct_register_is_accepted(seed: int) -> None:
     assert check_key(KEY, register(random.Random(seed), 300, 5)) is None
 
 
@@ -177,7 +177,7 @@ def show(history: list[Operation], dice: random.Random) -> list[Operation]:
 
 @pytest.mark.parametrize("mutant", [lose, revive, jump, show])
 @pytest.mark.parametrize("seed", range(5))
-def test_what_clients_of_a_broken_store_saw_is_refused(mutant: object, seed: int) -> None:
+def test_history_of_broken_store_is_rejected(mutant: object, seed: int) -> None:
     dice = random.Random(seed)
     assert callable(mutant)
     broken = check_key(KEY, mutant(register(dice, 200, 4), dice))

@@ -83,7 +83,7 @@ def refused(links: Links) -> bool:
         return True
 
 
-def test_what_is_sent_arrives(links: Links) -> None:
+def test_link_delivers_sent_data(links: Links) -> None:
     with opened(links) as one:
         data = bytes(range(256)) * 8_000
         sender = threading.Thread(target=one.sendall, args=(data,))
@@ -93,7 +93,7 @@ def test_what_is_sent_arrives(links: Links) -> None:
 
 
 @pytest.mark.parametrize("way", [("client", "server"), ("server", "client")])
-def test_what_one_side_sends_is_held_until_the_rule_is_gone(links: Links, way: tuple[str, str]) -> None:
+def test_link_holds_one_direction_until_rule_is_removed(links: Links, way: tuple[str, str]) -> None:
     with opened(links) as one:
         assert echoed(one, b"before") == b"before"
         links.set([way[0]], [way[1]], HOLD)
@@ -137,7 +137,7 @@ def test_a_slow_link_delays(links: Links) -> None:
         assert one.recv(1) == b"y"
 
 
-def test_a_port_nobody_listens_on_is_refused(links: Links) -> None:
+def test_connection_to_closed_port_is_refused(links: Links) -> None:
     with socket.create_server(("127.0.0.1", 0)) as dead:
         port = dead.getsockname()[1]
     other = Links({port: "nobody"})

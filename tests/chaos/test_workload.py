@@ -25,7 +25,7 @@ def test_a_value_is_known_from_its_bytes_and_no_other(length: int) -> None:
         assert value_of(wrong) == TORN
 
 
-def test_an_etag_tells_the_value_it_was_noted_for() -> None:
+def test_etag_maps_to_its_recorded_value() -> None:
     etags, value = Etags(), "c1.1.5242881"
     assert etags.value('"nothing"') == TORN
     assert etags.value(f'"{etags.note(value)}"') == value
@@ -50,7 +50,7 @@ def test_an_etag_tells_the_value_it_was_noted_for() -> None:
         (WRITE, answer(404, "NoSuchUpload"), Outcome.UNKNOWN),
     ],
 )
-def test_an_answer_promises_no_more_than_it_says(ask: Ask, got: Answer | None, outcome: Outcome) -> None:
+def test_response_is_classified_by_the_outcome_it_guarantees(ask: Ask, got: Answer | None, outcome: Outcome) -> None:
     assert judged(ask, got) is outcome
 
 

@@ -19,7 +19,7 @@ def bucket(server: Server) -> str:
     return "access-photos"
 
 
-def test_a_question_is_answered_with_what_would_change_it(root: Page, server: Server, bucket: str, accessible):
+def test_access_check_suggests_statement_that_would_allow_request(root: Page, server: Server, bucket: str, accessible):
     reader = server.client(new_user(server, "asker"))
     root.goto("/console/access")
     accessible(root)
@@ -53,7 +53,7 @@ def refusal(server: Server, bucket: str) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("part", [0, 1], ids=["request id", "message"])
-def test_what_a_program_logged_shows_the_statement_that_decided(signed_in: Client, refusal, bucket: str, part: int):
+def test_pasted_error_shows_deciding_statement(signed_in: Client, refusal, bucket: str, part: int):
     def page() -> str:
         return signed_in.get("/console/access", params={"paste": refusal[part]}).text
 
@@ -72,7 +72,7 @@ def test_a_refusal_in_the_console_leads_to_its_reason(page: Page, server: Server
 
 
 @pytest.mark.parametrize("text", ["no id at all", "0000000000000000", "<script>", "'"])
-def test_what_is_no_request_is_said(signed_in: Client, text: str):
+def test_pasted_text_without_request_shows_error(signed_in: Client, text: str):
     answer = signed_in.get("/console/access", params={"paste": text})
     assert answer.status_code == 200
     assert re.search(r'role="alert">(This is not a request ID|This node has no trace)', answer.text)

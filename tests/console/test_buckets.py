@@ -87,7 +87,7 @@ def test_a_bucket_is_made_with_options_filled_and_deleted(root: Page, s3: Any, a
     assert "made-bucket" not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]
 
 
-def test_what_a_new_bucket_may_not_have_is_told_in_its_form(person: Person, s3: Any):
+def test_new_bucket_form_shows_validation_errors(person: Person, s3: Any):
     answer = person.submit("/buckets", name="part-bucket", **{"tags.tags": "a=<b>", "versioning.on": "on"})
     assert "The bucket was created, but this setting could not be saved" in answer
     assert "a=&lt;b&gt;" in answer
@@ -95,9 +95,7 @@ def test_what_a_new_bucket_may_not_have_is_told_in_its_form(person: Person, s3: 
     assert "You already own a bucket with this name." in person.submit("/buckets", name="part-bucket")
 
 
-def test_a_lifecycle_rule_tells_what_it_would_delete_before_it_is_saved(
-    root: Page, s3: Any, accessible: Callable[[Page], None]
-):
+def test_lifecycle_rule_previews_deletions_before_saving(root: Page, s3: Any, accessible: Callable[[Page], None]):
     s3.create_bucket(Bucket="rule-bucket")
     for number in range(12):
         s3.put_object(Bucket="rule-bucket", Key=f"tmp/<i> {number} 😀", Body=bytes(MIB))
@@ -144,7 +142,7 @@ SAVED: dict[str, tuple[dict[str, Any], str, str]] = {
 
 
 @pytest.mark.parametrize("name", SAVED)
-def test_a_form_saves_what_it_shows_and_the_overview_tells_it(person: Person, s3: Any, name: str):
+def test_saved_form_values_appear_in_overview(person: Person, s3: Any, name: str):
     form, operation, sentence = SAVED[name]
     path = f"/buckets/set-bucket/settings/{name}"
     person.page(path)
@@ -176,7 +174,7 @@ def test_inventories_are_added_and_removed(person: Person, s3: Any):
         ("inventory", {"often": "Weekly", "name": ""}, "This field is required."),
     ],
 )
-def test_what_is_refused_is_shown_with_what_was_typed(
+def test_rejected_form_shows_error_and_keeps_input(
     person: Person, s3: Any, name: str, form: dict[str, Any], message: str
 ):
     answer = person.submit(f"/buckets/set-bucket/settings/{name}", **form)
@@ -194,7 +192,7 @@ def test_a_document_is_edited_as_xml_and_its_fault_is_marked(person: Person, s3:
     assert "Requester" in person.page(path)
 
 
-def test_the_overview_tells_how_replication_does(person: Person, s3: Any):
+def test_overview_shows_replication_status(person: Person, s3: Any):
     for bucket in ("copied-bucket", "copy-bucket"):
         s3.create_bucket(Bucket=bucket)
         s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
@@ -206,7 +204,7 @@ def test_the_overview_tells_how_replication_does(person: Person, s3: Any):
     assert "No versions are pending." not in person.page("/buckets/copy-bucket/settings")
 
 
-def test_people_without_the_admin_api_see_what_s3_lets_them_see(page: Page, server: Server, s3: Any):
+def test_users_without_admin_access_see_settings_that_s3_allows(page: Page, server: Server, s3: Any):
     server.admin("user", "create", "looker")
     server.admin("user", "attach", "looker", "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess")
     key = server.admin("key", "create", "looker", "--json")
@@ -229,7 +227,7 @@ def test_every_kind_of_page_is_accessible(root: Page, s3: Any, accessible: Calla
 @pytest.mark.parametrize(
     "name", ["no-such-bucket", "%C3%A4 %F0%9F%98%80", "a%3Fversions", "%25", "a%00b", "%3Cscript%3E", ".."]
 )
-def test_a_bucket_that_does_not_exist_is_told_whatever_its_name(person: Person, name: str):
+def test_missing_bucket_is_reported_for_any_name(person: Person, name: str):
     for page in ("", "/policy", "/lifecycle", "/cors", "/limits", "/usage", "/delete", "/xml/acl"):
         answer = person.get(f"{person.address}/buckets/{name}/settings{page}")
         assert 400 <= answer.status_code < 500, (page, answer.status_code, answer.text)

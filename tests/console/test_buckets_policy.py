@@ -20,9 +20,7 @@ def s3(server: Server):
     return s3
 
 
-def test_a_wrong_place_is_marked_and_a_right_policy_tells_who_could_read(
-    root: Page, s3, accessible: Callable[[Page], None]
-):
+def test_policy_editor_marks_errors_and_previews_read_access(root: Page, s3, accessible: Callable[[Page], None]):
     root.goto(f"/console/buckets/{BUCKET}/settings/policy")
     everybody = root.get_by_role("row", name="Anonymous users")
     root.get_by_role("button", name="Public read for one folder").click()

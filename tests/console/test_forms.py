@@ -210,7 +210,7 @@ HEADERS = {
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_object_forms_change_only_what_was_edited(server, person, s3, seed):
+def test_object_forms_change_only_edited_fields(server, person, s3, seed):
     rng, raw, key = Random(seed), server.raw(), f"k{seed}"
     headers = {name: rng.choice(values) for name, values in HEADERS.items() if rng.random() < 0.6}
     with raw.connect() as connection:  # the signers of boto3 and RawClient do not sign arbitrary bytes

@@ -41,7 +41,7 @@ def keys(server, s3):
     )
 
 
-def test_user_who_may_not_list_buckets_sees_those_in_the_policy(server, s3, keys):
+def test_user_without_list_permission_sees_buckets_named_in_policy(server, s3, keys):
     person = Person(server, keys)
     page = person.first_page
     assert page.status_code == 200
@@ -138,7 +138,7 @@ def test_changes_in_the_console_are_audited_without_any_setting(server, s3):
     wait_until(lambda: "limited-hidden/jobs/delete" in person.get("live/audit?resource=limited-hidden").text)
 
 
-def test_names_that_differ_in_spaces_look_different():
+def test_names_that_differ_in_spaces_are_displayed_differently():
     keys = ["blank", "blank ", " blank", "blank  ", "a b", "a  b", "d /x", "d/x"]
     assert len({" ".join(names.shown(key).split()) for key in keys}) == len(keys)
 

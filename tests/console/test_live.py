@@ -11,9 +11,7 @@ from tests.support.waiting import wait_until
 NAME = 'ü <b>"it\'s" %2F 😀'
 
 
-def test_the_overview_moves_while_somebody_looks_and_shows_the_values_under_the_pointer(
-    root: Page, server: Server, accessible
-):
+def test_visible_overview_updates_and_shows_values_under_pointer(root: Page, server: Server, accessible):
     root.goto("/console/live")
     before = int(root.locator("#live-total dd").first.inner_text().replace(",", ""))
     s3 = server.client()
@@ -51,7 +49,7 @@ def test_failed_requests_are_found_with_their_stages_and_names_are_text(root: Pa
     accessible(root)
 
 
-def test_background_work_is_shown_and_who_changed_what(root: Page, server: Server, accessible):
+def test_background_work_and_audit_log_are_shown(root: Page, server: Server, accessible):
     root.goto("/console/live/work")
     expect(root.get_by_role("row", name=re.compile("garbage collection"))).to_contain_text("uploads in progress")
     accessible(root)

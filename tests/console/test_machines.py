@@ -33,7 +33,7 @@ def env(directory: Path, hosts: int, disks: int) -> tuple[ConsoleCluster, Callab
     return made, read
 
 
-def test_the_overview_of_250_disks_is_small_and_names_what_does_not_work(tmp_path: Path) -> None:
+def test_overview_of_250_disks_is_compact_and_names_failures(tmp_path: Path) -> None:
     cluster, read = env(tmp_path, 25, 10)
     assert "No disks are in use yet." in read("")
     cluster.add_all()
@@ -73,7 +73,7 @@ def test_the_overview_lists_database_members_and_the_last_backup(tmp_path: Path)
     assert "Last backup" in page
 
 
-def test_a_step_says_what_it_means_or_why_it_is_refused(tmp_path: Path) -> None:
+def test_layout_change_shows_its_effect_or_reason_for_rejection(tmp_path: Path) -> None:
     cluster, read = env(tmp_path, 3, 1)
     assert "0 % → changes to" not in read("/step?what=add")
     cluster.add_all()
@@ -95,7 +95,7 @@ def test_a_step_says_what_it_means_or_why_it_is_refused(tmp_path: Path) -> None:
     assert list(cluster.writer.state().placement.devices) == [1, 3]
 
 
-def test_the_picture_follows_while_people_look(
+def test_cluster_diagram_updates_while_page_is_open(
     tmp_path: Path, browser: Browser, accessible: Callable[[Page], None]
 ) -> None:
     cluster, _ = env(tmp_path, 7, 12)
@@ -121,7 +121,7 @@ def test_the_picture_follows_while_people_look(
         server.server_close()
 
 
-def test_managers_are_removed_and_a_mixed_cluster_says_what_is_left_to_upgrade(tmp_path: Path) -> None:
+def test_managers_can_be_removed_and_mixed_cluster_lists_pending_upgrades(tmp_path: Path) -> None:
     cluster, read = env(tmp_path, 3, 1)
     page = read("/managers")
     assert "manager-1 Leader" in page
@@ -147,7 +147,7 @@ def test_healing_is_slowed_down_paused_and_resumed(tmp_path: Path) -> None:
     assert not cluster.writer.state().placement.heal_settings("repair").paused
 
 
-def test_a_server_on_one_disk_says_what_its_loss_means(
+def test_single_disk_server_explains_effect_of_disk_loss(
     root: Page, server: Server, accessible: Callable[[Page], None]
 ) -> None:
     server.admin("gc", "pause")

@@ -242,7 +242,7 @@ def test_an_unreadable_object_has_a_page_and_is_not_counted_as_moved(server, s3,
     assert re.findall(r">(\d+ (?:of 1 succeeded|failed))<", page.text) == ["0 of 1 succeeded", "1 failed"]
 
 
-def test_running_job_is_shown_only_to_administrators_and_its_submitter_who_can_stop_it(server, person, s3, new_bucket):
+def test_running_job_is_visible_only_to_admins_and_submitter_and_can_be_stopped(server, person, s3, new_bucket):
     bucket = new_bucket()
     keys = user_with_policy(server, "deleter", {"Action": "s3:*", "Resource": "*"})
     admin = AdminClient(server.console, AdminCredentials(keys.access_key, keys.secret_key), "us-east-1")

@@ -158,7 +158,7 @@ def test_an_archive_breaks_off_when_an_object_cannot_be_read(person: Person, s3,
         person.fill(f"{bucket}/zip", prefix="", key=["a", "b", "c"])
 
 
-def test_a_link_works_for_everybody_until_it_expires(person: Person, s3, bucket: str):
+def test_shared_link_works_anonymously_until_it_expires(person: Person, s3, bucket: str):
     name = "a b+c&d=é.txt"
     put(s3, bucket, name)
     page = person.fill(f"{bucket}/object/share", key=name, seconds="300")
@@ -169,7 +169,7 @@ def test_a_link_works_for_everybody_until_it_expires(person: Person, s3, bucket:
     assert requests.get(link.replace("=300", "=900"), timeout=30).status_code == 403
 
 
-def test_deleting_a_folder_tells_what_can_be_restored(person: Person, s3, bucket: str):
+def test_folder_deletion_states_whether_objects_are_restorable(person: Person, s3, bucket: str):
     put(s3, bucket, "dir/a", "dir/b/c", "dirt", "one\ntwo")
     assert "deleted objects cannot be restored" in person.fill(f"{bucket}/delete", prefix="", folder="dir/").text
     person.fill(f"{bucket}/delete/start", prefix="", folder="dir/", key="one\ntwo")
@@ -220,7 +220,7 @@ def test_a_version_is_made_current_again(person: Person, s3, bucket: str):
     assert len(s3.list_object_versions(Bucket=bucket)["Versions"]) == 3
 
 
-def test_folders_are_renamed_and_copied_without_replacing_what_is_there(person: Person, s3, bucket: str):
+def test_folder_rename_and_copy_keep_existing_objects(person: Person, s3, bucket: str):
     put(s3, bucket, "old/a", "old/b", "new/b")
     moved = person.fill(f"{bucket}/copy/start", prefix="", folder="old/", to="new", do="move")
     assert "The destination already exists." in moved.text
@@ -287,7 +287,7 @@ def test_names_that_are_taken_are_found_among_others(person: Person, s3, bucket:
         ("asked-for-nothing%3Fversioning", "bucket does not exist"),
     ],
 )
-def test_what_cannot_be_shown_is_explained(person: Person, s3, path: str, reason: str):
+def test_page_explains_why_content_cannot_be_shown(person: Person, s3, path: str, reason: str):
     s3.create_bucket(Bucket="asked-for-nothing")
     put(s3, "asked-for-nothing", "own", SSECustomerAlgorithm="AES256", SSECustomerKey=b"k" * 32)
     answer = person.get(f"buckets/{path}")

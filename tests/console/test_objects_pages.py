@@ -35,7 +35,7 @@ def test_a_person_deletes_a_folder_and_brings_it_back(root: Page, server: Server
     assert s3.list_objects_v2(Bucket="regretted")["KeyCount"] == 30
 
 
-def test_a_person_looks_at_an_object_shares_it_and_restores_a_version(root: Page, server: Server, accessible):
+def test_user_views_and_shares_object_and_restores_version(root: Page, server: Server, accessible):
     s3 = server.client()
     s3.create_bucket(Bucket="looked-at", ObjectLockEnabledForBucket=True)
     for text in ("first text", "second text"):

@@ -20,7 +20,7 @@ def bucket(server: Server, request: pytest.FixtureRequest) -> str:
 
 
 @pytest.mark.timeout(300)  # a quarter of a gigabyte goes through browser, console and S3
-def test_a_large_upload_goes_on_after_a_reload(root: Page, server: Server, bucket: str, tmp_path: Path, accessible):
+def test_large_upload_resumes_after_reload(root: Page, server: Server, bucket: str, tmp_path: Path, accessible):
     film = tmp_path / "film ü.bin"
     with film.open("wb") as file:
         file.write(b"begin")
@@ -47,9 +47,7 @@ def test_a_large_upload_goes_on_after_a_reload(root: Page, server: Server, bucke
     assert server.client().list_multipart_uploads(Bucket=bucket).get("Uploads", []) == []
 
 
-def test_folders_are_uploaded_and_names_that_are_taken_are_asked_about(
-    root: Page, server: Server, bucket: str, tmp_path: Path
-):
+def test_folder_upload_prompts_for_existing_names(root: Page, server: Server, bucket: str, tmp_path: Path):
     s3, folder = server.client(), tmp_path / "photos"
     (folder / "deep").mkdir(parents=True)
     for number in range(100):

@@ -54,14 +54,14 @@ def test_a_program_gets_access_to_one_bucket_in_one_step(root: Page, server: Ser
     wait_until(lambda: not allowed(s3.put_object, Bucket="people-photos", Key="a", Body=b"x"))
 
 
-def test_what_a_failed_step_left_is_said_and_taken_back(signed_in: Client, server: Server):
+def test_failed_step_is_reported_and_rolled_back(signed_in: Client, server: Server):
     answer = send(signed_in, "/program", name="half", bucket="no/such bucket", level="read")
     assert "User half was created before this error occurred." in answer.text
     assert send(signed_in, "/users/half", do="delete").status_code == 303
     assert signed_in.get("/console/people/users/half").status_code == 404
 
 
-def test_what_ends_with_a_user_is_said_first(signed_in: Client, server: Server):
+def test_user_deletion_lists_its_consequences_first(signed_in: Client, server: Server):
     s3 = server.client(new_user(server, "worker", "s3:ListAllMyBuckets"))
     wait_until(lambda: allowed(s3.list_buckets))
     ends = re.compile(
@@ -71,7 +71,7 @@ def test_what_ends_with_a_user_is_said_first(signed_in: Client, server: Server):
     assert "Last used" in signed_in.get("/console/people/users/worker").text
 
 
-def test_groups_and_policies_say_what_a_user_may_do(signed_in: Client, server: Server):
+def test_groups_and_policies_determine_user_permissions(signed_in: Client, server: Server):
     maria = server.client(new_user(server, "maria"))
     server.client().create_bucket(Bucket="people-shared")
     assert send(signed_in, "/groups", name="staff").headers["location"].startswith("/console/people/groups/staff")
@@ -87,7 +87,7 @@ def test_groups_and_policies_say_what_a_user_may_do(signed_in: Client, server: S
     assert "no-such-policy" in re.search(r'role="alert">(.*?)<', answer.text)[1]
 
 
-def test_a_wrong_policy_keeps_its_text_and_says_what_is_wrong(signed_in: Client):
+def test_invalid_policy_keeps_its_text_and_shows_error(signed_in: Client):
     send(signed_in, "/new-policy", name="mine", document='{"Version": "2012-10-17", "Statement": []}')
     wrong = '{"Version": "2012-10-17", "Statement": [{"Effect": "Perhaps", "Action": "<b>", "Resource": "*"}]}'
     answer = send(signed_in, "/policies/mine", do="save", document=wrong)
@@ -110,7 +110,7 @@ def test_a_role_is_made_for_the_directory_and_its_trust_changed(signed_in: Clien
     assert "Maximum session duration: 4 h" in signed_in.get("/console/people/roles/guest").text
 
 
-def test_everybody_changes_their_own_keys_and_sees_no_more_than_they_may(page: Page, server: Server, accessible):
+def test_users_manage_own_keys_and_see_only_permitted_pages(page: Page, server: Server, accessible):
     keys = new_user(server, "keyholder", "iam:ListAccessKeys", "iam:CreateAccessKey", "iam:DeleteAccessKey")
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto("/console/people")
@@ -129,7 +129,7 @@ def test_everybody_changes_their_own_keys_and_sees_no_more_than_they_may(page: P
     expect(page.get_by_role("row", name=made["Access key"])).to_have_count(0)
 
 
-def test_the_operator_looks_into_another_account(signed_in: Client):
+def test_operator_can_view_another_account(signed_in: Client):
     made = send(signed_in, "/accounts", name="tenant").text
     assert "New access key for tenant" in made
     answer = signed_in.post("/console/people/users?account=tenant", data={"csrf": csrf_of(signed_in), "name": "tina"})

@@ -55,7 +55,7 @@ def said(answer: requests.Response) -> str:
     return re.search(r'role="alert">(.*?)<', answer.text)[1]
 
 
-def test_a_person_signs_in_at_the_provider_and_comes_to_the_page_asked_for(page: Page, accessible):
+def test_provider_sign_in_redirects_to_requested_page(page: Page, accessible):
     page.goto("/console/people/keys")
     accessible(page)
     page.get_by_role("link", name="Company <login>").click()
@@ -71,7 +71,7 @@ def test_a_person_chooses_a_role(page: Page):
     expect(page.get_by_title("Signed in as guest/eve")).to_be_visible()
 
 
-def test_who_may_not_use_the_first_role_gets_the_next(client: Client, issuer: Issuer):
+def test_sign_in_uses_next_role_when_first_is_denied(client: Client, issuer: Issuer):
     issuer.person = BOB
     assert come_back(client).headers["location"] == "/console/buckets"
     assert "Signed in as guest/bob--b-" in client.get("/console/buckets").text
@@ -80,7 +80,7 @@ def test_who_may_not_use_the_first_role_gets_the_next(client: Client, issuer: Is
     assert "no role trusts this identity" in said(client.get(back.removeprefix(client.address)))
 
 
-def test_what_the_provider_says_is_told_in_words(client: Client, issuer: Issuer):
+def test_provider_error_is_shown_as_readable_message(client: Client, issuer: Issuer):
     issuer.person = {}
     assert said(come_back(client)).startswith("The identity provider denied access")
     issuer.person = EVE | {"exp": 1}
@@ -110,13 +110,13 @@ def test_the_way_back_works_once_and_only_in_the_browser_that_began(client: Clie
     assert not any(query[name][0] in cookie for name in ("state", "nonce", "code_challenge", "redirect_uri"))
 
 
-def test_nobody_is_sent_elsewhere(client: Client):
+def test_sign_in_ignores_external_redirect_and_rejects_unlisted_role(client: Client):
     assert come_back(client).status_code == 303
     client.get("/console/sign-in/provider", params={"next": "https://example.com/"})
     answer = client.get("/console/sign-in/provider", params={"role": "arn:aws:iam::111122223333:role/other"})
     assert "not listed in oidc_roles" in said(answer)
 
 
-def test_a_provider_in_trouble_is_told(client: Client, issuer: Issuer, monkeypatch: pytest.MonkeyPatch):
+def test_provider_failure_is_reported(client: Client, issuer: Issuer, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(issuer, "exchange", lambda *_: (503, {"error": "<b>"}))
     assert said(come_back(client)) == "The sign-in provider returned 503 without an ID token."

@@ -18,7 +18,7 @@ def test_the_address_of_the_admin_api_leads_to_the_console(page: Page):
     expect(page).to_have_title("Sign in · ZapFS")
 
 
-def test_a_person_signs_in_comes_to_the_page_asked_for_and_signs_out(page: Page, accessible):
+def test_user_signs_in_reaches_requested_page_and_signs_out(page: Page, accessible):
     page.goto("/console/buckets")
     accessible(page)
     expect(page.get_by_label("Access key")).to_have_value(DEVELOPMENT.access_key)  # --dev fills the form
@@ -30,7 +30,7 @@ def test_a_person_signs_in_comes_to_the_page_asked_for_and_signs_out(page: Page,
     expect(page).to_have_title("Sign in · ZapFS")
 
 
-def test_a_wrong_secret_is_told(page: Page):
+def test_wrong_secret_shows_error(page: Page):
     page.goto("/console/sign-in")
     page.get_by_label("Secret key").fill("wrong")
     page.get_by_role("button", name="Sign in").click()
@@ -94,7 +94,7 @@ def test_a_second_cookie_from_elsewhere_is_not_believed(signed_in: Client):
 
 
 @pytest.mark.parametrize("target", ["https://example.com/", "//example.com", "/console/\\example.com", "javascript:x"])
-def test_signing_in_never_leads_away(client: Client, target: str):
+def test_sign_in_never_redirects_to_another_site(client: Client, target: str):
     answer = client.post("/console/sign-in", data=FORM | {"next": target})
     assert answer.headers["location"] == "/console/"
 

@@ -104,7 +104,7 @@ def first_byte(store: Any, number: int) -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("length", LENGTHS)
-def test_what_was_put_is_read_back_whole_and_in_spans(any_store: Any, length: int) -> None:
+def test_stored_blob_is_readable_in_full_and_in_spans(any_store: Any, length: int) -> None:
     data = put(any_store, 1, length)
     with reading(any_store, 1, length) as reader:
         assert reader.length == length
@@ -128,7 +128,7 @@ def test_a_file_span_leads_to_the_same_bytes(any_store: Any, length: int) -> Non
             assert at in (start, end)
 
 
-def test_a_blob_nobody_put_is_missing(any_store: Any) -> None:
+def test_unknown_blob_is_missing(any_store: Any) -> None:
     with pytest.raises(Missing):
         first_byte(any_store, 1)
 
@@ -197,7 +197,7 @@ def test_many_are_deleted_at_once_but_those_being_read(store: Any) -> None:
     assert [name.blob_id for name in store.names()] == [name_of(3).blob_id]
 
 
-def test_names_tell_every_blob_with_its_chunk_and_attempt(any_store: Any) -> None:
+def test_names_lists_every_blob_with_chunk_and_attempt(any_store: Any) -> None:
     for number in range(3000):
         if number < 20 or number % 100 == 0:
             put(any_store, number, 10)
@@ -207,7 +207,7 @@ def test_names_tell_every_blob_with_its_chunk_and_attempt(any_store: Any) -> Non
     assert sorted(any_store.names(), key=by_id) == sorted(expected, key=by_id)
 
 
-def test_stats_count_what_is_alive(store: Any) -> None:
+def test_stats_count_live_blobs(store: Any) -> None:
     for number in range(4):
         put(store, number, 1000)
     store.delete(name_of(0).blob_id)

@@ -54,7 +54,7 @@ def test_an_acknowledged_command_is_there_after_reopening_with_every_field(write
     again.close()
 
 
-def test_a_repeated_command_id_answers_as_the_first_time_also_after_reopening(writer, tmp_path):
+def test_repeated_command_id_returns_first_outcome_even_after_reopening(writer, tmp_path):
     writer.submit(CreateAccount("c1", account(1)))
     assert writer.submit(CreateAccount("c2", account(1))) == TAKEN
     writer.close()
@@ -155,7 +155,7 @@ def test_a_change_that_cannot_be_written_leaves_the_old_state_in_force(tmp_path)
     assert StateFileFollower(tmp_path).state() == ClusterState()
 
 
-def test_what_was_acknowledged_before_a_kill_is_there_afterwards(tmp_path):
+def test_acknowledged_commands_survive_kill(tmp_path):
     """A process creates accounts and is killed in the middle; every acknowledged one must be there."""
     program = """
 import sys
@@ -223,7 +223,7 @@ def test_a_file_of_the_third_form_reads(tmp_path):
     assert state_file.StateCodec().decode(document) == state
 
 
-def test_what_a_later_release_wrote_is_refused_and_never_half_read(tmp_path):
+def test_state_from_later_release_is_rejected_entirely(tmp_path):
     whole = state_file.StateCodec().encode(full_state())
     later = whole.replace(b"zapfs-cluster 4", b"zapfs-cluster 6", 1)
     with pytest.raises(LaterRelease, match="format 6"):
@@ -233,7 +233,7 @@ def test_what_a_later_release_wrote_is_refused_and_never_half_read(tmp_path):
         state_file.StateCodec().decode(b"zapfs-cluster 4 " + blake3(body).hexdigest().encode() + b"\n" + body)
 
 
-def test_a_codec_that_saw_the_state_before_gives_what_a_fresh_one_gives():
+def test_reused_codec_gives_same_result_as_fresh_codec():
     kept_out, kept_in = state_file.StateCodec(), state_file.StateCodec()
     state = full_state()
     for number in range(20):

@@ -66,7 +66,7 @@ def test_every_field_of_a_placement_survives_the_file_and_a_large_cluster_s_stay
     assert state_file.StateCodec().decode(document) == state
 
 
-def test_maps_of_uneven_groups_and_of_more_devices_than_a_byte_tells_survive_too():
+def test_maps_with_uneven_groups_or_device_numbers_above_one_byte_round_trip():
     uneven = ((1, 2), (), (3,), (70_000, 1))
     many = tuple((number, number + 1) for number in range(1, 600, 2))
     for groups in (uneven, many, ()):

@@ -28,14 +28,14 @@ def cluster(request, tmp_path):
     manager.stop()
 
 
-def test_what_was_accepted_is_in_the_state_when_submit_returns(cluster: Cluster):
+def test_accepted_command_is_in_state_when_submit_returns(cluster: Cluster):
     for number in range(20):
         assert cluster.submit(CreateAccount(f"c{number}", account(number))) == Outcome()
         assert f"account-{number}" in cluster.state().accounts
         assert cluster.state().version == number + 1
 
 
-def test_a_refused_command_says_why_and_leaves_what_was_there(cluster: Cluster):
+def test_rejected_command_gives_reason_and_leaves_state_unchanged(cluster: Cluster):
     cluster.submit(CreateAccount("c1", account(1)))
     assert cluster.submit(CreateAccount("c2", account(1))) == TAKEN
     assert cluster.submit(DeleteAccount("c3", "nobody")).error == "NoSuchEntity"

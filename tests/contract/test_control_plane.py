@@ -96,7 +96,7 @@ def test_a_state_larger_than_a_message_comes_in_pieces(manager, client):
     late.close()
 
 
-def test_a_follower_begins_with_what_it_kept_and_asks_only_for_the_rest(manager, client, tmp_path):
+def test_follower_starts_from_saved_state_and_requests_only_changes(manager, client, tmp_path):
     mirror = StateFileMirror(tmp_path)
     assert mirror.load() is None
     mirror.start(lambda error: None)
@@ -135,7 +135,7 @@ def test_a_follower_ahead_of_restored_managers_does_not_mix_its_history_with_the
     client.close()
 
 
-def test_what_is_wrong_with_a_manager_is_said_once_until_one_was_followed_again(manager):
+def test_manager_error_is_logged_once_until_reconnection(manager):
     client, lines = follower(manager, "127.0.0.1:1", "127.0.0.1:2"), list[str]()
     manager.stop()
     client.start(on_trouble=lines.append)
@@ -150,7 +150,7 @@ def test_what_is_wrong_with_a_manager_is_said_once_until_one_was_followed_again(
     manager.start()
 
 
-def test_a_follower_that_stood_still_is_not_confirmed_until_it_hears_again(manager):
+def test_stalled_follower_is_unconfirmed_until_next_message(manager):
     channels = Channels(node_tls.create_identity(SECRET, "n"))
     managers = ManagerClient([manager.address], ClientIdentity("n", ""), channels, lambda: 0.0)
     now_s = [0.0]
@@ -164,7 +164,7 @@ def test_a_follower_that_stood_still_is_not_confirmed_until_it_hears_again(manag
     managers.close()
 
 
-def test_a_manager_that_hears_no_leader_is_left_for_one_that_does(manager):
+def test_manager_without_leader_is_abandoned_for_one_with_leader(manager):
     cut_off = Manager("manager-2")
     cut_off.log.leader = ""
     both = follower(cut_off, manager)
@@ -190,7 +190,7 @@ def test_fifty_followers_all_get_the_newest_state(manager, client):
 # --- proposing
 
 
-def test_a_proposal_whose_answer_was_lost_is_repeated_and_takes_effect_once(manager, client):
+def test_proposal_with_lost_response_is_retried_and_applied_once(manager, client):
     manager.log.lost = 2
     assert not client.submit(create(1)).error
     assert manager.book.state().version == 1
@@ -209,13 +209,13 @@ def test_a_proposal_goes_to_the_leader_that_the_others_name(manager):
     second.stop()
 
 
-def test_a_barrier_brings_what_was_acknowledged_before_it(manager, client):
+def test_barrier_delivers_previously_acknowledged_changes(manager, client):
     manager.authority.submit(create(1))
     client.read_barrier()
     assert client.state().version == 1
 
 
-def test_managers_come_and_go_by_steps_that_may_be_repeated(manager, client):
+def test_managers_are_added_and_removed_in_idempotent_steps(manager, client):
     seat = ManagerNode("manager-2", "127.0.0.1:7", "127.0.0.1:8")
     client.add_manager(ManagerNode("manager-1", manager.address, "127.0.0.1:1"))
     for _ in range(2):
@@ -260,7 +260,7 @@ def test_another_protocol_is_refused_with_one_line(manager):
     channels.close()
 
 
-def test_a_node_too_old_for_what_the_cluster_writes_is_refused_with_what_to_do(manager, client):
+def test_node_too_old_for_cluster_format_is_rejected_with_remedy(manager, client):
     client.submit(RaiseFormats("f", FORMATS))
     client.submit(create(1))
     channels = Channels(node_tls.create_identity(SECRET, "old"))
@@ -273,7 +273,7 @@ def test_a_node_too_old_for_what_the_cluster_writes_is_refused_with_what_to_do(m
     channels.close()
 
 
-def test_heartbeats_tell_each_nodes_release_and_managers_tell_theirs(manager, client):
+def test_nodes_and_managers_report_their_releases(manager, client):
     client.send_heartbeat(NodeReport("node-1", "file", 1))
     assert client.health()["node-1"].release == control.own_release()
     client.submit(PutManagerAddress("m", "manager-1", manager.address))
@@ -314,7 +314,7 @@ def test_a_node_cannot_speak_for_another(manager, client):
     assert client.health() == {}
 
 
-def test_what_fails_in_taking_a_state_does_not_end_the_following(manager, client):
+def test_follower_continues_after_failing_to_apply_state(manager, client):
     taken: list[int] = []
 
     def take(state, _) -> None:
@@ -330,7 +330,7 @@ def test_what_fails_in_taking_a_state_does_not_end_the_following(manager, client
     clumsy.close()
 
 
-def test_what_is_no_command_reaches_no_log(manager):
+def test_invalid_command_is_not_appended_to_log(manager):
     channels = Channels(node_tls.create_identity(SECRET, "n"))
     with pytest.raises(grpc.RpcError) as caught:
         channels.call(

@@ -123,7 +123,7 @@ def admin(manager):
     made.close()
 
 
-def test_everything_of_the_lost_managers_is_there_and_their_followers_are_recognised(
+def test_restore_recovers_state_of_lost_managers_and_their_followers(
     manager: Manager, admin: RemoteCluster, tmp_path: Path
 ) -> None:
     lost = lost_state()
@@ -172,9 +172,7 @@ def test_a_follower_drops_the_state_of_an_earlier_restore_of_the_same_backup(
         gateway.close()
 
 
-def test_a_follower_that_was_away_while_its_empty_cluster_became_another_follows_it(
-    manager: Manager, admin: RemoteCluster
-) -> None:
+def test_disconnected_follower_follows_restore_of_its_empty_cluster(manager: Manager, admin: RemoteCluster) -> None:
     kept = admin.state()
     backups(admin).restore(backup_of(lost_state()))
     away = follower(manager, cluster_id=FRESH, node_id="away")
@@ -183,9 +181,7 @@ def test_a_follower_that_was_away_while_its_empty_cluster_became_another_follows
     away.close()
 
 
-def test_a_restore_of_any_size_goes_through_commands_of_a_bounded_size_and_shows_at_its_end_only(
-    manager: Manager, admin: RemoteCluster
-) -> None:
+def test_restore_uses_bounded_commands_and_is_visible_only_at_end(manager: Manager, admin: RemoteCluster) -> None:
     lost = lost_state(users=1_200)
     pieces = split_into_pieces(lost, size_in_command)
     assert len(pieces) > 5
@@ -205,7 +201,7 @@ def test_a_restore_of_any_size_goes_through_commands_of_a_bounded_size_and_shows
 
 
 @pytest.mark.parametrize("unopened", ["", "the secret of AKU1 does not open"])
-def test_what_cannot_be_used_changes_nothing(manager: Manager, admin: RemoteCluster, unopened: str) -> None:
+def test_unusable_backup_changes_nothing(manager: Manager, admin: RemoteCluster, unopened: str) -> None:
     before = manager.book.state()
     alone = replace(lost_state(), cluster_id="")
     document = backup_of(lost_state() if unopened else alone)

@@ -23,7 +23,7 @@ def manager():
     made.stop()
 
 
-def test_who_never_proves_itself_is_cut_off(manager):
+def test_unauthenticated_connection_is_closed(manager):
     host, _, port = manager.address.rpartition(":")
     with socket.create_connection((host, int(port))) as silent, socket.create_connection((host, int(port))) as slow:
         slow.sendall(b"\x16\x03\x01\x02\x00")  # the head of a ClientHello that never comes

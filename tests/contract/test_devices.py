@@ -53,7 +53,7 @@ def id_of(number: int) -> bytes:
 
 
 @pytest.mark.parametrize("length", LENGTHS)
-def test_what_is_put_is_read_whole(device: Any, length: int) -> None:
+def test_stored_blob_is_read_in_full(device: Any, length: int) -> None:
     data = put(device, 1, length)
     assert bytes(device.read_fragment(id_of(1))) == data
     with device.open(id_of(1), length) as reader:
@@ -81,14 +81,14 @@ def test_a_fragment_of_no_or_too_many_bytes_is_the_callers_mistake(device: Any, 
         device.put(name_of(1), memoryview(bytes(length)))
 
 
-def test_an_id_is_used_once_and_what_was_there_stays(device: Any) -> None:
+def test_reused_id_is_rejected_and_original_blob_is_kept(device: Any) -> None:
     data = put(device, 1)
     with pytest.raises(Conflict):
         device.put(name_of(1), memoryview(b"another"))
     assert bytes(device.read_fragment(id_of(1))) == data
 
 
-def test_what_is_not_there_is_missing(device: Any) -> None:
+def test_unknown_blob_is_missing(device: Any) -> None:
     with pytest.raises(Missing):
         device.read_fragment(id_of(1))
     with pytest.raises(Missing):
@@ -97,13 +97,13 @@ def test_what_is_not_there_is_missing(device: Any) -> None:
         reader.read(0, 1)
 
 
-def test_another_length_than_was_said_is_corrupt(device: Any) -> None:
+def test_unexpected_length_is_corrupt(device: Any) -> None:
     put(device, 1)
     with pytest.raises(Corrupt), device.open(id_of(1), 99) as reader:
         reader.read(0, 1)
 
 
-def test_verify_tells_the_length(device: Any) -> None:
+def test_verify_returns_blob_length(device: Any) -> None:
     put(device, 1, 70_000)
     assert device.verify(id_of(1)) == 70_000
 
@@ -142,7 +142,7 @@ def test_many_at_once_keep_to_themselves(device: Any) -> None:
     assert [bytes(each.value) for each in reading] == [payload_of(number, 1000 * number) for number in range(1, 30)]
 
 
-def test_stats_count_what_is_there(device: Any) -> None:
+def test_stats_count_stored_blobs(device: Any) -> None:
     for number in (1, 2):
         put(device, number, 5000)
     stats = device.stats()

@@ -103,7 +103,7 @@ def test_equal_ranges_of_fragments_give_the_same_range_of_another(data: int, par
         assert coder.rebuild(have, 0) == fragments[0][start:end]
 
 
-def test_what_does_not_fit_together_is_corrupt() -> None:
+def test_insufficient_or_inconsistent_fragments_are_corrupt() -> None:
     coder = codec_for(4, 2)
     fragments = dict(enumerate(coder.encode(bytes_of(5, 1_000))))
     few = {index: fragments[index] for index in (0, 1, 2)}
@@ -136,7 +136,7 @@ def fingerprint(data: int, parity: int) -> str:
 
 
 @pytest.mark.parametrize(("data", "parity"), sorted(KNOWN))
-def test_fragments_are_those_every_release_made(data: int, parity: int) -> None:
+def test_fragments_match_those_of_every_release(data: int, parity: int) -> None:
     assert fingerprint(data, parity) == KNOWN[(data, parity)]
 
 

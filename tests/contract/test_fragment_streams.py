@@ -65,7 +65,7 @@ def pieces(start: int, end: int, step: int = STEP) -> list[tuple[int, int]]:
         (0, MIB, STEP + 1, 2),
     ],
 )
-def test_what_was_announced_comes_in_one_response(far: Far, start: int, end: int, step: int, requests: int) -> None:
+def test_announced_range_arrives_in_one_response(far: Far, start: int, end: int, step: int, requests: int) -> None:
     for turn in (1, 2):  # the second one on the same connection
         with far.device.open(name_of(1).blob_id, LENGTH) as reader:
             assert reader.span(start, end - start) is None
@@ -75,7 +75,7 @@ def test_what_was_announced_comes_in_one_response(far: Far, start: int, end: int
     assert len(far.peer._idle) == 1
 
 
-def test_who_reads_elsewhere_or_leaves_early_gets_the_right_bytes(far: Far) -> None:
+def test_reader_that_seeks_or_stops_early_gets_correct_bytes(far: Far) -> None:
     with far.device.open(name_of(1).blob_id, LENGTH) as reader:
         reader.span(0, LENGTH)
         for at, length in ((0, STEP), (2 * STEP, STEP), (3 * STEP, 100), (3 * STEP, STEP), (7, 9), (0, 2 * STEP)):
@@ -146,7 +146,7 @@ def test_without_requests_no_memory_is_kept(far: Far) -> None:
 @pytest.mark.parametrize(
     "profile", [replicated_profile(9, "S", 2), erasure_coded_profile(9, "S", 2, 1)], ids=["two copies", "2+1"]
 )
-def test_what_is_damaged_on_a_device_is_replaced_while_it_is_read_and_reported(
+def test_damaged_fragment_is_substituted_during_read_and_reported(
     profile: Profile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "READ_HEDGE_S", 60.0)  # after a slow read, the damaged copy would be avoided

@@ -97,7 +97,7 @@ class TestAppend:
         assert (made.ref_id, made.part_count, made.size) == (begun.upload_id, 2, 10)
         assert [(one.number, one.start) for one in parts(store)] == [(7, 0), (8, 5)]
 
-    def test_readers_of_the_version_as_it_was_go_on(self, store: MetadataStore) -> None:
+    def test_existing_readers_continue_after_append(self, store: MetadataStore) -> None:
         old = store.commit(chunked(K, entry("a")))
         page = store.content_page(old.ref_id, 0)
         middle = store.append(appending(b"", "b"))

@@ -22,7 +22,7 @@ from tests.support.version_stacks import K, delete, fresh, put, queued, refuse, 
 
 
 class TestChecks:
-    def test_what_would_go_for_good_is_shown_and_a_refusal_leaves_no_trace(self, store: MetadataStore) -> None:
+    def test_check_sees_version_to_be_destroyed_and_rejection_changes_nothing(self, store: MetadataStore) -> None:
         null = put(store, b"null")
         with pytest.raises(S3Error):
             store.commit(fresh()._replace(replaced_check=refuse))
@@ -62,7 +62,7 @@ class TestChecks:
 
 
 class TestAnnouncing:
-    def test_tasks_are_queued_with_what_they_tell_of(self, enabled: MetadataStore) -> None:
+    def test_tasks_are_queued_atomically_with_their_change(self, enabled: MetadataStore) -> None:
         made = enabled.commit(fresh()._replace(announce=told(b"put ")))
         enabled.delete_current(BUCKET, K, marker(K), announce=told(b"marked "))
         enabled.delete_version(BUCKET, K, version_ref_of(made), announce=told(b"removed "))
@@ -145,7 +145,7 @@ class TestAmending:
         remove(store, top)
         assert store.current(BUCKET, K) == amended
 
-    def test_what_is_not_there_is_missing_and_is_not_asked(self, enabled: MetadataStore) -> None:
+    def test_changing_absent_version_raises_missing_without_callback(self, enabled: MetadataStore) -> None:
         def never(_: Version) -> Attributes:
             raise AssertionError
 

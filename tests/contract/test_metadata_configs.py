@@ -25,7 +25,7 @@ class TestBucketAmend:
         assert store.bucket_get("bucket") == wanted
         assert store.buckets_scan(OWNER, "", "", 10) == [wanted]
 
-    def test_a_bucket_is_created_with_what_it_is_given(self, store: MetadataStore) -> None:
+    def test_bucket_is_created_with_given_configurations(self, store: MetadataStore) -> None:
         made = replace(
             bucket("other", new_id()), versioning=Versioning.ENABLED, object_lock=True, configs={"acl": b"public"}
         )
@@ -77,7 +77,7 @@ class TestNamedConfigs:
             with pytest.raises(Missing):
                 ask(BUCKET, "metrics", "b")
 
-    def test_a_bucket_has_only_so_many_of_a_kind(self, store: MetadataStore) -> None:
+    def test_configurations_per_kind_are_limited(self, store: MetadataStore) -> None:
         for name in ("a", "b"):
             store.config_put(BUCKET, "metrics", name, b"", 2)
         store.config_put(BUCKET, "metrics", "b", b"again", 2)

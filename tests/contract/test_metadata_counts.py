@@ -32,7 +32,7 @@ def filled(store: MetadataStore) -> MetadataStore:
     return store
 
 
-def test_steps_of_any_size_add_up_to_what_is_there(filled: MetadataStore) -> None:
+def test_counting_steps_of_any_size_give_correct_total(filled: MetadataStore) -> None:
     exact = filled.gc_counts()
     assert exact == GcCounts(4, 2, 0, CHUNKS + 2, CHUNKS + SHARED + 2)
     wanted = {name: getattr(exact, name) for name in GcCounts.__slots__} | {EVENT_QUEUE: 6}
@@ -57,7 +57,7 @@ def test_content_bytes_count_every_page_and_repetition(store: MetadataStore, lim
     assert total == sum(each.length for each in (*repeated, entry("other")))
 
 
-def test_a_count_ends_where_it_is_told_to(filled: MetadataStore) -> None:
+def test_count_stops_at_given_bound(filled: MetadataStore) -> None:
     assert filled.gc_counts(3) == GcCounts(3, 2, 0, 3, 3)
     assert (filled.tasks_count(EVENT_QUEUE, 3), filled.tasks_count(EVENT_QUEUE), filled.tasks_count("others")) == (
         3,
@@ -66,7 +66,7 @@ def test_a_count_ends_where_it_is_told_to(filled: MetadataStore) -> None:
     )
 
 
-def test_few_rows_are_told_exactly_and_many_as_they_were_counted_last(
+def test_small_counts_are_exact_and_large_counts_are_cached(
     filled: MetadataStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "COUNT_EXACT_ROWS", 5)

@@ -22,7 +22,7 @@ def told(version: Version) -> dict[str, list[Task]]:
     return {EVENT_QUEUE: [Task(version.key, 0, b"")]}
 
 
-def test_current_versions_go_and_those_that_are_refused_stay(store: MetadataStore) -> None:
+def test_current_versions_are_deleted_unless_rejected(store: MetadataStore) -> None:
     for key in KEYS:
         store.commit(inline(key) if key < b"06" else chunked(key, entry(key.decode())))
     several = [DeleteCurrent(marker(key), announce=told) for key in KEYS]
@@ -50,7 +50,7 @@ def test_a_key_named_twice_is_found_as_the_first_left_it(store: MetadataStore) -
 
 
 @pytest.mark.parametrize("versioning", [Versioning.ENABLED, Versioning.SUSPENDED])
-def test_stacks_come_out_as_by_single_deletes(store: MetadataStore, versioning: Versioning) -> None:
+def test_batch_delete_leaves_same_versions_as_single_deletes(store: MetadataStore, versioning: Versioning) -> None:
     def stacked(prefix: bytes) -> list[tuple[bytes, VersionRef]]:
         """An object with a null version, two more and perhaps a marker."""
         placed = []
@@ -111,7 +111,7 @@ def test_uploads_end_together(store: MetadataStore) -> None:
     assert store.bucket_usage(BUCKET).part_bytes == 0
 
 
-def test_in_a_bucket_that_is_gone_each_is_told_so(store: MetadataStore) -> None:
+def test_each_delete_in_deleted_bucket_reports_missing(store: MetadataStore) -> None:
     refusals = store.delete_many(
         new_id(), [DeleteCurrent(marker(b"k", new_id())), DeleteVersion(b"k", NULL_VERSION_REF)]
     )

@@ -37,7 +37,7 @@ def test_a_chunk_others_refer_to_stays(store: MetadataStore) -> None:
     assert store.blobs_due(10_000, 10) == []
 
 
-def test_a_blob_that_was_there_first_wins_and_the_content_names_it(store: MetadataStore) -> None:
+def test_first_stored_blob_wins_and_is_referenced_by_content(store: MetadataStore) -> None:
     old, first, second = entry("old"), entry("new"), entry("new")
     made = store.commit(chunked(b"a", old))
     store.commit(chunked(b"b", first))
@@ -57,7 +57,7 @@ def test_a_move_to_a_chunk_that_is_live_needs_no_upload_and_to_one_that_is_not_c
     assert references(store) == {chunk("live"): 2}
 
 
-def test_a_move_of_what_the_content_does_not_name_changes_nothing(store: MetadataStore) -> None:
+def test_move_of_unreferenced_entry_changes_nothing(store: MetadataStore) -> None:
     old, new = entry("old"), entry("new")
     made = store.commit(chunked(b"a", old))
     for stranger in (entry("old"), entry("other"), new):
@@ -81,7 +81,7 @@ def test_a_move_done_twice_is_a_conflict_the_second_time(store: MetadataStore) -
     assert store.content_page(made.ref_id, 0).chunks == (new,)
 
 
-def test_what_was_moved_goes_with_its_version(store: MetadataStore) -> None:
+def test_moved_chunk_is_released_with_its_version(store: MetadataStore) -> None:
     old, new = entry("old"), entry("new")
     made = store.commit(chunked(b"a", old))
     store.chunk_move(move(made.ref_id, old, new))
@@ -92,7 +92,7 @@ def test_what_was_moved_goes_with_its_version(store: MetadataStore) -> None:
     assert sorted(store.blobs_due(10_000, 10)) == sorted([old.blob_id, new.blob_id])
 
 
-def test_a_replaced_blob_goes_and_the_chunk_lies_in_the_new_one_for_all_who_refer_to_it(store: MetadataStore) -> None:
+def test_replaced_blob_is_released_and_all_references_use_new_blob(store: MetadataStore) -> None:
     old, new = entry("old"), entry("old")
     made = store.commit(chunked(b"a", old))
     assert store.chunk_replace(old.chunk_id, old.blob_id, new.blob_id) == new.blob_id
@@ -116,7 +116,7 @@ def test_only_the_first_of_two_replacements_holds_and_the_other_is_queued(store:
     assert sorted(store.blobs_due(0, 10)) == sorted([old.blob_id, second.blob_id])
 
 
-def test_what_is_not_live_is_not_replaced(store: MetadataStore) -> None:
+def test_blob_that_is_not_live_is_not_replaced(store: MetadataStore) -> None:
     old, new, attempt = entry("old"), entry("old"), new_id()
     assert store.chunk_replace(old.chunk_id, old.blob_id, new.blob_id) is None
     store.intent_open(attempt, 500)

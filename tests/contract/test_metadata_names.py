@@ -15,7 +15,7 @@ from tests.support.metadata_values import BUCKET, OWNER, bucket, new_id
 NAMES = ["a", "A", "a ", "a  ", "a\t", "á", "a\u0301", "å", "b", "ß", "ss", "\U0001f600", "\U0001f601"]
 
 
-def test_configurations_of_names_that_look_alike_are_several(store: MetadataStore) -> None:
+def test_similar_names_have_separate_configurations(store: MetadataStore) -> None:
     for name in NAMES:
         store.config_put(BUCKET, "inventory", name, name.encode(), 100)
     assert {name: store.config_get(BUCKET, "inventory", name) for name in NAMES} == {n: n.encode() for n in NAMES}
@@ -47,7 +47,7 @@ def test_notes_queues_and_leases_of_such_names_are_several(store: MetadataStore)
     assert [name for name, _ in store.notes_scan("a", "", 100)] == sorted(n for n in NAMES if n.startswith("a"))
 
 
-def test_owners_that_look_alike_have_their_own_buckets(store: MetadataStore) -> None:
+def test_owners_with_similar_ids_have_separate_buckets(store: MetadataStore) -> None:
     other = bucket("other", new_id(), OWNER + " ")
     store.bucket_create(other)
     assert [one.name for one in store.buckets_scan(OWNER, "", "", 10)] == ["bucket"]

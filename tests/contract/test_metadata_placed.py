@@ -31,7 +31,7 @@ class TestPlaced:
         assert put(enabled).seq == 901
         assert enabled.bucket_usage(BUCKET) == enabled.bucket_recount(BUCKET)
 
-    def test_a_marker_hides_only_what_is_below_it(self, enabled: MetadataStore) -> None:
+    def test_marker_hides_only_older_versions(self, enabled: MetadataStore) -> None:
         below, above = place(enabled, 5), place(enabled, 20)
         hidden = place_marker(enabled, 10)
         assert enabled.current(BUCKET, K) == above
@@ -82,7 +82,7 @@ class TestPlaced:
         assert enabled.version(BUCKET, K, NULL_VERSION_REF) == top == enabled.current(BUCKET, K)
 
     @pytest.mark.parametrize("seed", range(4))
-    def test_whatever_the_order_every_version_is_found(self, enabled: MetadataStore, seed: int) -> None:
+    def test_every_version_is_found_in_any_insertion_order(self, enabled: MetadataStore, seed: int) -> None:
         chance = random.Random(seed)
         expected: dict[int, Version] = {}
         for step in range(60):

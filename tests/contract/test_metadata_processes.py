@@ -101,7 +101,7 @@ def acknowledged_in(directory: Path) -> list[bytes]:
     return [key for file in directory.glob("acknowledged-*") for key in file.read_bytes().split()]
 
 
-def test_what_was_acknowledged_survives_a_kill_and_others_go_on(path: Path) -> None:
+def test_acknowledged_writes_survive_kill_and_other_processes_continue(path: Path) -> None:
     context = multiprocessing.get_context("spawn")
     processes = [context.Process(target=commit_until_killed, args=(index, path)) for index in range(3)]
     for process in processes:
@@ -151,7 +151,7 @@ def test_writes_that_fail_are_refused_and_harm_nothing_and_work_again_later(path
     assert in_processes(run_into_the_limit, path, count=1) == [0]
 
 
-def test_a_full_database_says_full_and_goes_on_when_there_is_room(path: Path) -> None:
+def test_full_database_raises_full_and_resumes_when_space_is_freed(path: Path) -> None:
     store = SqliteStore(path)
     ((pages,),) = store._database._writer._db.execute("PRAGMA page_count").fetchall()
     store._database._writer._db.execute(f"PRAGMA max_page_count={pages + 20}")
@@ -166,9 +166,7 @@ def test_a_full_database_says_full_and_goes_on_when_there_is_room(path: Path) ->
     store.close()
 
 
-def test_a_lock_the_system_refuses_is_told_to_those_who_wait_and_the_next_try_works(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lock_failure_reaches_waiters_and_next_attempt_succeeds(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flock = fcntl.flock
 
     def refused(fd: int, how: int) -> None:

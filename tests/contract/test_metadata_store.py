@@ -40,17 +40,17 @@ class TestBuckets:
         store.bucket_create(made)
         assert store.bucket_get("other") == made
 
-    def test_a_name_is_taken_once_whoever_asks(self, store: MetadataStore) -> None:
+    def test_bucket_name_is_unique_across_owners(self, store: MetadataStore) -> None:
         with pytest.raises(Conflict):
             store.bucket_create(bucket("bucket", new_id(), "somebody else"))
 
-    def test_a_bucket_that_is_not_there_is_missing(self, store: MetadataStore) -> None:
+    def test_unknown_bucket_is_missing(self, store: MetadataStore) -> None:
         with pytest.raises(Missing):
             store.bucket_get("nowhere")
         with pytest.raises(Missing):
             store.bucket_delete(new_id())
 
-    def test_a_bucket_goes_only_when_versions_and_uploads_are_gone(self, store: MetadataStore) -> None:
+    def test_bucket_is_deletable_only_without_versions_and_uploads(self, store: MetadataStore) -> None:
         store.commit(inline(b"k"))
         with pytest.raises(Conflict):
             store.bucket_delete(BUCKET)
@@ -148,7 +148,7 @@ class TestVersions:
             store.content_page(first.ref_id, 0)
         assert store.versions_walk(None, 10) == [second]
 
-    def test_deleting_answers_what_was_there(self, store: MetadataStore) -> None:
+    def test_delete_returns_removed_version(self, store: MetadataStore) -> None:
         made = store.commit(inline(b"k"))
         assert store.delete_current(BUCKET, b"k", marker(b"k")) == Deletion(made)
         assert store.delete_current(BUCKET, b"k", marker(b"k")) == Deletion()
@@ -186,7 +186,7 @@ class TestScans:
             assert keys(store.currents_scan(BUCKET, b"", True, key, 100)) == self.EDGES[:at]
         assert keys(store.currents_scan(BUCKET, b"a", False, b"\xff", 2)) == [b"a\x00", b"a\xff"]
 
-    def test_a_scan_stays_in_its_bucket_and_carries_what_a_listing_shows(self, store: MetadataStore) -> None:
+    def test_scan_stays_in_bucket_and_returns_listing_fields(self, store: MetadataStore) -> None:
         other = new_id()
         store.bucket_create(bucket("other", other))
         store.commit(inline(b"theirs", bucket_id=other))
@@ -363,7 +363,7 @@ class TestGroupCommit:
         gevent.joinall(jobs)
         assert sum(job.exception is None for job in jobs) == 1
 
-    def test_closing_finishes_what_waits_and_refuses_what_comes(self, store: MetadataStore) -> None:
+    def test_close_finishes_pending_calls_and_rejects_new_ones(self, store: MetadataStore) -> None:
         jobs = [gevent.spawn(store.commit, inline(b"%d" % number)) for number in range(20)]
         gevent.sleep(0)
         store.close()
@@ -382,7 +382,7 @@ class TestGroupCommit:
 
 
 class TestUsage:
-    def test_what_a_bucket_holds_is_its_versions_and_their_bytes(self, store: MetadataStore) -> None:
+    def test_bucket_usage_counts_versions_and_bytes(self, store: MetadataStore) -> None:
         store.commit(inline(b"one", b"12345"))
         store.commit(inline(b"two", b"123"))
         store.commit(inline(b"one", b"1"))
@@ -391,7 +391,7 @@ class TestUsage:
         store.delete_current(BUCKET, b"two", marker(b"two"))
         assert store.bucket_usage(BUCKET) == store.bucket_recount(BUCKET) == Usage(1, 1)
 
-    def test_an_account_has_what_all_its_buckets_hold(self, store: MetadataStore) -> None:
+    def test_account_usage_sums_its_buckets(self, store: MetadataStore) -> None:
         other = bucket("other", new_id())
         store.bucket_create(other)
         store.commit(inline(b"one", b"12345"))
@@ -413,7 +413,7 @@ class TestUsage:
         store.upload_abort(second.upload_id)
         assert store.owner_usage(OWNER) == store.bucket_recount(BUCKET) == Usage(1, 5)
 
-    def test_a_bucket_made_anew_holds_nothing(self, store: MetadataStore) -> None:
+    def test_recreated_bucket_has_zero_usage(self, store: MetadataStore) -> None:
         store.commit(inline(b"one"))
         store.delete_current(BUCKET, b"one", marker(b"one"))
         store.bucket_delete(BUCKET)

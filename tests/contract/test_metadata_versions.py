@@ -60,7 +60,7 @@ class TestEnabled:
         with pytest.raises(Conflict):
             enabled.bucket_delete(BUCKET)
 
-    def test_what_lies_on_top_is_not_removed_as_a_noncurrent_version(self, enabled: MetadataStore) -> None:
+    def test_current_version_is_not_removed_as_noncurrent(self, enabled: MetadataStore) -> None:
         made = put(enabled)
         marker = delete(enabled).marker
         assert marker is not None
@@ -162,7 +162,7 @@ class TestEnabled:
 
 
 class TestNullVersion:
-    def test_what_was_there_before_versioning_becomes_the_null_version_below(self, store: MetadataStore) -> None:
+    def test_object_from_before_versioning_becomes_noncurrent_null_version(self, store: MetadataStore) -> None:
         old = store.commit(fresh(b"old"))
         assert old.version_id == NULL_VERSION
         assert data_of(store, old) == b"old"
@@ -177,7 +177,7 @@ class TestNullVersion:
             store.version(BUCKET, K, NULL_VERSION_REF)
 
     @pytest.mark.parametrize("covered", [False, True])
-    def test_suspended_replaces_the_null_version_wherever_it_lies(self, store: MetadataStore, covered: bool) -> None:
+    def test_suspended_write_replaces_null_version_at_any_position(self, store: MetadataStore, covered: bool) -> None:
         old = put(store, b"old")
         switch(store, Versioning.ENABLED)
         kept = [put(store, b"kept")] if covered else []
@@ -191,7 +191,7 @@ class TestNullVersion:
         with pytest.raises(Missing):
             store.content_page(old.ref_id, 0)
 
-    def test_suspended_keeps_what_versioning_stacked(self, enabled: MetadataStore) -> None:
+    def test_suspended_write_keeps_earlier_versions(self, enabled: MetadataStore) -> None:
         kept = put(enabled)
         switch(enabled, Versioning.SUSPENDED)
         null = put(enabled, b"null")
@@ -223,7 +223,7 @@ class TestNullVersion:
         with pytest.raises(Missing):
             enabled.version(BUCKET, K, NULL_VERSION_REF)
 
-    def test_a_null_marker_goes_when_a_null_version_comes(self, enabled: MetadataStore) -> None:
+    def test_null_version_replaces_null_marker(self, enabled: MetadataStore) -> None:
         switch(enabled, Versioning.SUSPENDED)
         delete(enabled)
         switch(enabled, Versioning.ENABLED)

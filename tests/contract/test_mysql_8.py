@@ -99,7 +99,7 @@ def test_a_user_logs_in_whether_the_server_remembers_it_or_not(server: sql_serve
             assert [is_encrypted(way) for _ in range(2)] == [expected] * 2
 
 
-def test_a_wrong_password_is_refused_and_told_to_nobody(url: str) -> None:
+def test_wrong_password_is_rejected_and_not_disclosed(url: str) -> None:
     with pytest.raises(Unavailable, match="Access denied") as told:
         MysqlStore(url.replace(quote(PASSWORD, safe=""), "hunter2"), 1)
     assert "hunter2" not in str(told.value)

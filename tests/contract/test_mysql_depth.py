@@ -65,7 +65,7 @@ def test_the_rows_asked_for_on_a_deep_stack_are_bounded(
     assert after - before < ROWS_MAX
 
 
-def test_the_scrub_goes_on_within_a_chunk_of_many_references(trips: Pipeline) -> None:
+def test_scrub_resumes_within_chunk_with_many_references(trips: Pipeline) -> None:
     before = asked(trips)
     background.references_scrub_step(trips, (chunk("c"), b"\x80" * 16), 10)
     assert asked(trips) - before < ROWS_MAX

@@ -118,9 +118,7 @@ def test_a_connection_lost_before_the_commit_is_not_noticed(store: MysqlStore, l
 
 
 @pytest.mark.parametrize("heard", [True, False])
-def test_a_connection_lost_in_the_commit_is_told_and_not_tried_again(
-    store: MysqlStore, line: Line, heard: bool
-) -> None:
+def test_connection_loss_during_commit_is_reported_and_not_retried(store: MysqlStore, line: Line, heard: bool) -> None:
     through = MysqlStore(line.url, 2)
     line.cut_at(b"COMMIT", heard=heard)
     with pytest.raises(Unavailable, match="unknown"):
@@ -209,7 +207,7 @@ def test_connections_the_server_ended_are_replaced_before_they_are_used(store: M
     assert store.gc_counts().intents == 1
 
 
-def test_transactions_that_run_into_each_other_all_come_through(store: MysqlStore) -> None:
+def test_conflicting_transactions_all_commit(store: MysqlStore) -> None:
     store.tasks_put("q", [])
 
     def both_ways(db: Any, forward: bool) -> None:
@@ -230,7 +228,7 @@ def test_transactions_that_run_into_each_other_all_come_through(store: MysqlStor
     mysql.drop_connection(observer)
 
 
-def test_who_waits_too_long_for_a_connection_is_told(store: MysqlStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_for_connection_times_out_with_error(store: MysqlStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mysql_pool, "SQL_POOL_SECONDS_MAX", 0.05)
     small = MysqlStore(sql_server.shared().url(), 1)
     blocker = sql_server.shared().connect()
@@ -274,7 +272,7 @@ def mortal() -> Iterator[sql_server.SqlServer]:
     made.end()
 
 
-def test_what_was_acknowledged_survives_the_server_and_the_pool_goes_on(mortal: sql_server.SqlServer) -> None:
+def test_acknowledged_writes_survive_server_crash_and_pool_reconnects(mortal: sql_server.SqlServer) -> None:
     store = MysqlStore(mortal.url(), 8)
     store.bucket_create(bucket())
     acknowledged: list[bytes] = []
@@ -335,7 +333,7 @@ def test_a_server_that_cannot_keep_the_promise_is_refused(
     MysqlStore(mortal.url(), 1).close()
 
 
-def test_nobody_who_answers_is_told_at_once_and_without_the_password(tmp_path: Path) -> None:
+def test_unreachable_server_is_reported_immediately_without_password(tmp_path: Path) -> None:
     for url in (
         f"mysql://user:hunter2@localhost/zapfs?socket={tmp_path / 'nothing'}",
         "mysql://user:hunter2@127.0.0.1:1/zapfs",

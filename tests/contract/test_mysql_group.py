@@ -83,7 +83,7 @@ def group():
         yield servers, listed
 
 
-def test_a_user_who_cannot_see_the_members_is_told_the_privilege(group):
+def test_error_names_privilege_needed_to_list_members(group):
     with pytest.raises(UnsupportedServer, match="SELECT on performance_schema"):
         MysqlStore(f"mysql://blind:x@{group[1]}/zapfs", 1)
 

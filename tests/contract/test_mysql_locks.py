@@ -83,7 +83,7 @@ def first() -> Iterator[First]:
 
 
 class TestChunks:
-    def test_a_chunk_somebody_refers_to_just_now_is_not_reclaimed(self, store: MetadataStore, first: First) -> None:
+    def test_concurrently_referenced_chunk_is_not_reclaimed(self, store: MetadataStore, first: First) -> None:
         shared = entry("shared")
         store.commit(chunked(b"old", shared))
         store.delete_current(BUCKET, b"old", marker(b"old"))
@@ -101,7 +101,7 @@ class TestChunks:
             first.then(store.commit, chunked(b"new", shared, uploaded=False))
         assert store.gc_counts().chunk_references == 0
 
-    def test_a_chunk_being_reclaimed_is_published_anew(self, store: MetadataStore, first: First) -> None:
+    def test_chunk_being_reclaimed_is_published_again(self, store: MetadataStore, first: First) -> None:
         old, new = entry("shared"), entry("shared")
         store.commit(chunked(b"old", old))
         store.delete_current(BUCKET, b"old", marker(b"old"))
@@ -146,9 +146,7 @@ class TestAttempts:
             first.then(store.pin, attempt, [entry("c").chunk_id])
         assert store.gc_counts().chunk_references == 0
 
-    def test_an_attempt_that_pins_just_now_is_given_up_with_what_it_pinned(
-        self, store: MetadataStore, first: First
-    ) -> None:
+    def test_abort_releases_concurrently_pinned_chunks(self, store: MetadataStore, first: First) -> None:
         attempt = new_id()
         store.intent_open(attempt, 500)
         first.does(references.pin, attempt, [entry("c").chunk_id])
@@ -214,7 +212,7 @@ class TestBuckets:
         with pytest.raises(Missing):
             first.then(store.commit, inline(b"k"))
 
-    def test_a_name_being_taken_is_taken(self, store: MetadataStore, first: First) -> None:
+    def test_concurrently_claimed_name_is_unavailable(self, store: MetadataStore, first: First) -> None:
         first.does(buckets.create, bucket("other", new_id()))
         with pytest.raises(Conflict):
             first.then(store.bucket_create, bucket("other", new_id()))

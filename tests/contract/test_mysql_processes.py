@@ -104,9 +104,7 @@ def barrier() -> Any:
     return multiprocessing.get_context("spawn").Barrier(GATEWAYS)
 
 
-def test_of_conditional_writers_of_a_key_that_is_not_there_one_wins_each_round(
-    url: str, store: MetadataStore, tmp_path: Path
-) -> None:
+def test_one_conditional_writer_of_absent_key_wins_each_round(url: str, store: MetadataStore, tmp_path: Path) -> None:
     store.bucket_amend(BUCKET, lambda one: replace(one, versioning=Versioning.ENABLED))
     together(race_versioned, url, tmp_path, 20, barrier())
     assert sum(int(name.read_text()) for name in tmp_path.glob("won-*")) == 20
@@ -210,7 +208,7 @@ def test_changes_of_one_bucket_by_several_gateways_lose_none(url: str, store: Me
     assert len(store.bucket_get("bucket").configs) == 15 * GATEWAYS
 
 
-def test_what_one_gateway_acknowledged_the_next_reads(url: str, store: MetadataStore) -> None:
+def test_write_acknowledged_by_one_gateway_is_visible_to_another(url: str, store: MetadataStore) -> None:
     other = MysqlStore(url, 2)
     for number in range(30):
         writer, reader = (store, other) if number % 2 else (other, store)
@@ -236,7 +234,7 @@ def hold_the_lease(index: int, url: str, told: Path, barrier: Any) -> None:
     store.close()
 
 
-def test_a_lease_nobody_had_goes_to_one_gateway(url: str, tmp_path: Path) -> None:
+def test_free_lease_is_granted_to_one_gateway(url: str, tmp_path: Path) -> None:
     together(hold_the_lease, url, tmp_path, barrier())
     assert sorted(int(name.name.split("-")[0]) for name in tmp_path.iterdir()) == list(range(30))
 

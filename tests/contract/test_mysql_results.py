@@ -55,7 +55,7 @@ def read_by_driver(connection: Any) -> list[tuple[list[Any], int]]:
 
 
 @pytest.mark.parametrize("size", [1_000_000, 5_003])
-def test_results_are_what_the_driver_reads(connection: Any, size: int) -> None:
+def test_results_match_those_of_driver(connection: Any, size: int) -> None:
     expected = read_by_driver(connection)
     connection._sock = Drops(connection._sock, size)
     for statements in (STATEMENTS, STATEMENTS, STATEMENTS[2:], STATEMENTS):  # known, and at other places
@@ -78,7 +78,7 @@ def test_a_value_longer_than_a_packet_is_whole(connection: Any) -> None:
     connection.cursor().execute("SET GLOBAL max_allowed_packet = 16777216")
 
 
-def test_what_is_behind_an_error_is_not_run_and_the_connection_goes_on(connection: Any) -> None:
+def test_statements_after_error_are_skipped_and_connection_stays_usable(connection: Any) -> None:
     statements = ["SELECT 1", "SELECT nothing", "INSERT INTO note (name, document) VALUES ('c', x'')"]
     with pytest.raises(pymysql.OperationalError, match="nothing"):
         run_statements(connection, ";".join(statements), statements)
@@ -87,9 +87,7 @@ def test_what_is_behind_an_error_is_not_run_and_the_connection_goes_on(connectio
 
 @pytest.mark.parametrize("first", ["SELECT 1", "DELETE FROM note"])
 @pytest.mark.parametrize("size", [1_000_000, 1])
-def test_an_answer_with_more_results_than_statements_ends_the_connection(
-    connection: Any, first: str, size: int
-) -> None:
+def test_response_with_more_results_than_statements_closes_connection(connection: Any, first: str, size: int) -> None:
     connection._sock = Drops(connection._sock, size)
     with pytest.raises(pymysql.OperationalError) as caught:
         run_statements(connection, f"{first};SELECT 2", ["one"])

@@ -168,7 +168,7 @@ def test_a_connection_in_use_during_the_switch_is_not_used_again(
     assert who(store) == b"second"
 
 
-def test_without_a_next_primary_callers_are_told_after_a_while_and_then_at_once(
+def test_without_new_primary_first_call_times_out_and_later_calls_fail_fast(
     store: MysqlStore, first: sql_server.SqlServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mysql_pool, "SQL_SWITCHOVER_SECONDS_MAX", 3)
@@ -182,7 +182,7 @@ def test_without_a_next_primary_callers_are_told_after_a_while_and_then_at_once(
     assert store.commit(inline(b"k")).seq == 1
 
 
-def test_connections_go_on_where_the_server_takes_no_more_of_them(
+def test_existing_connections_are_kept_when_server_rejects_new_ones(
     store: MysqlStore, switch: Switch, first: sql_server.SqlServer
 ) -> None:
     several(store)

@@ -70,7 +70,7 @@ def cipher(connection: mysql.Connection) -> str:
     return str(name)
 
 
-def test_a_server_that_proves_who_it_is_serves_a_store_over_tls(encrypting: sql_server.SqlServer) -> None:
+def test_store_works_over_tls_with_verified_server(encrypting: sql_server.SqlServer) -> None:
     url = f"{encrypting.url()}&ca={good(encrypting)}"
     assert cipher(mysql.connect(parse_mysql_url(url)))
     store = MysqlStore(url, 4)

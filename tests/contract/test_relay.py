@@ -48,7 +48,7 @@ def test_a_worker_s_command_takes_effect_and_it_reads_its_own_write(desk, worker
     assert "account-1" in worker.state().accounts
 
 
-def test_a_refusal_comes_back_in_the_submitter_s_words(desk, worker):
+def test_rejection_keeps_message_of_submitter(desk, worker):
     worker.submit(CreateAccount("c1", account(1)))
     assert worker.submit(CreateAccount("c2", account(1))) == TAKEN
     assert worker.submit(DeleteAccount("c3", "nobody")).error == "NoSuchEntity"
@@ -78,7 +78,7 @@ def test_many_workers_at_once_each_get_their_own_outcome(desk, tmp_path, writer)
     assert len(writer.state().accounts) == 40
 
 
-def test_without_the_submitter_a_worker_goes_on_reading_and_says_why_it_cannot_write(desk, worker, writer):
+def test_worker_without_submitter_serves_reads_and_explains_failed_writes(desk, worker, writer):
     worker.submit(CreateAccount("c1", account(1)))
     desk.close()
     with pytest.raises(Unavailable, match="control process"):
@@ -86,7 +86,7 @@ def test_without_the_submitter_a_worker_goes_on_reading_and_says_why_it_cannot_w
     assert "account-1" in worker.state().accounts
 
 
-def test_what_the_submitter_cannot_reach_is_told_to_the_worker(tmp_path, worker, writer, bugs):
+def test_submitter_passes_unavailability_to_worker(tmp_path, worker, writer, bugs):
     desk = local.CommandSocketServer(tmp_path, writer, bugs.append)
     writer.close()
     with pytest.raises(Unavailable, match="closed"):
@@ -104,7 +104,7 @@ def test_only_its_own_user_may_open_the_socket_and_a_new_submitter_takes_it_over
 
 
 @pytest.mark.parametrize("frame", [b"", b"\x00\x00", struct.pack(">I", 1 << 30), struct.pack(">I", 5) + b"nojso"])
-def test_a_malformed_frame_harms_nobody(desk, tmp_path, worker, frame):
+def test_malformed_frame_does_not_affect_other_clients(desk, tmp_path, worker, frame):
     with socket.socket(socket.AF_UNIX) as line:
         fd = os.open(tmp_path, os.O_RDONLY)
         line.connect(f"/proc/self/fd/{fd}/{local.SOCKET}")

@@ -42,7 +42,7 @@ def begun(tmp_path):
     return writer
 
 
-def test_one_more_user_writes_as_much_as_the_user_whatever_there_is(tmp_path, path):
+def test_bytes_written_for_new_user_do_not_depend_on_state_size(tmp_path, path):
     writer = begun(tmp_path)
     users(writer, range(100))
     document, before = path.read_bytes(), journal_path(path).stat().st_size
@@ -108,7 +108,7 @@ def test_the_document_before_is_complete_with_the_journal(tmp_path, path, small)
     assert StateFileFollower(tmp_path).state() == state
 
 
-def test_a_document_put_in_place_of_another_is_taken_as_it_is(tmp_path, path):
+def test_replaced_document_is_loaded_unchanged(tmp_path, path):
     """By an earlier release, or by an operator: what the journal has belongs to the other one."""
     writer = begun(tmp_path)
     users(writer, range(3))
@@ -163,7 +163,7 @@ for number in count(writer.state().version):
 
 
 @pytest.mark.system
-def test_what_was_acknowledged_before_a_kill_is_there_after_it(tmp_path):
+def test_acknowledged_changes_survive_kill(tmp_path):
     begun(tmp_path).close()
     follower, chance = StateFileFollower(tmp_path), random.Random(7)
     for _ in range(4):
@@ -185,9 +185,7 @@ def test_what_was_acknowledged_before_a_kill_is_there_after_it(tmp_path):
         writer._unlock()
 
 
-def test_a_disk_that_fails_in_the_middle_leaves_the_old_state_and_the_next_command_goes_through(
-    tmp_path, path, monkeypatch
-):
+def test_disk_failure_during_write_keeps_old_state_and_next_command_succeeds(tmp_path, path, monkeypatch):
     writer = begun(tmp_path)
     before, follower = writer.state(), StateFileFollower(tmp_path)
     sync = state_journal.os.fdatasync
@@ -207,7 +205,7 @@ def test_a_disk_that_fails_in_the_middle_leaves_the_old_state_and_the_next_comma
     assert set(follower.state().accounts["account-1"].users) == {"u2"}
 
 
-def test_a_document_that_cannot_be_written_anew_costs_nothing(tmp_path, path, small, monkeypatch):
+def test_failed_document_rewrite_loses_no_changes(tmp_path, path, small, monkeypatch):
     writer = begun(tmp_path)
     replace = state_file.replace_file
 
@@ -248,7 +246,7 @@ def test_followers_keep_up_with_a_writer_that_never_pauses(tmp_path, small):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_whatever_happens_readers_have_what_the_writer_has(tmp_path, small, seed):
+def test_readers_match_writer_after_any_sequence_of_events(tmp_path, small, seed):
     """Commands, restarts, readers that look now and then, and whole states of another origin, in any order."""
     chance, writer = random.Random(seed), StateFileWriter(tmp_path, create=True)
     writer.submit(CreateAccount("c1", account(1)))

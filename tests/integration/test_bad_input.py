@@ -343,7 +343,7 @@ def test_a_client_gone_in_the_middle_of_a_put_leaves_no_version(server: Server, 
     workers_answer(server, bucket)
 
 
-def test_a_half_closed_body_is_answered_incomplete(server: Server, bucket: str) -> None:
+def test_half_closed_request_gets_incomplete_body_error(server: Server, bucket: str) -> None:
     raw = server.raw()
     with raw.connect() as connection:
         connection.send_head("PUT", f"/{bucket}/{KEY}", raw.head("PUT", f"/{bucket}/{KEY}", {"content-length": "100"}))
@@ -367,7 +367,7 @@ def test_a_client_gone_in_the_middle_of_a_get_leaves_the_worker_free(server: Ser
     assert len(raw.call("GET", f"/{bucket}/big").body) == 20_000_000
 
 
-def test_many_connections_that_say_nothing_keep_nobody_waiting(server: Server, bucket: str) -> None:
+def test_idle_connections_do_not_delay_other_clients(server: Server, bucket: str) -> None:
     raw = server.raw()
     silent = [raw.connect() for _ in range(200)]
     try:

@@ -169,7 +169,9 @@ def test_an_unknown_device_is_unavailable_and_not_missing(env: InProcessFileHost
         ("POST", f"{PATH_PREFIX}/suspects?why=mood", b" 400 "),
     ],
 )
-def test_members_too_hear_one_line_for_nonsense(env: InProcessFileHost, method: str, rest: str, status: bytes) -> None:
+def test_malformed_request_of_member_gets_one_line_error(
+    env: InProcessFileHost, method: str, rest: str, status: bytes
+) -> None:
     said = heard(env, request(rest.replace("DEV", device_id(env)), method=method))
     assert status in said.split(b"\r\n")[0]
 
@@ -202,7 +204,7 @@ def test_of_the_smuggling_corpus_nothing_is_ever_carried_out(env: InProcessFileH
     assert [told for told in env.told if "smuggled" in told.target] == []
 
 
-def test_damage_on_the_device_is_told_as_such(tmp_path: Path) -> None:
+def test_device_damage_is_reported_as_corruption(tmp_path: Path) -> None:
     offload = ThreadPool(2)
     with hosting(tmp_path / "device") as env:
         device = RemoteDevice(device_id(env), env.peer(), offload)
@@ -229,7 +231,7 @@ def test_a_device_whose_directory_goes_away_is_down_and_the_other_serves(tmp_pat
         assert bytes(well.read_fragment(NAME.blob_id)) == BODY
 
 
-def test_a_full_device_says_so_and_the_other_takes_more(tmp_path: Path) -> None:
+def test_full_device_reports_full_and_other_accepts_writes(tmp_path: Path) -> None:
     offload = ThreadPool(2)
     full = guarded_at(tmp_path / "full", reserve_bytes=1 << 60)
     well = guarded_at(tmp_path / "well")
@@ -244,7 +246,7 @@ def test_a_full_device_says_so_and_the_other_takes_more(tmp_path: Path) -> None:
     offload.close()
 
 
-def test_a_host_that_is_gone_is_told_at_once_after_the_first_call(env: InProcessFileHost) -> None:
+def test_calls_to_dead_host_fail_fast_after_first_failure(env: InProcessFileHost) -> None:
     env.close()
     peer = env.peer()
     with pytest.raises(Unavailable, match="no connection"):

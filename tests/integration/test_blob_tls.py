@@ -107,7 +107,7 @@ def test_client_that_prefers_tls_follows_a_host_that_changes_its_mode(tmp_path: 
     assert len(fallbacks) == 2
 
 
-def test_host_that_requires_tls_refuses_plaintext_but_answers_health_probes(tmp_path: Path):
+def test_host_that_requires_tls_refuses_plaintext_except_health_probes(tmp_path: Path):
     with hosting(tmp_path, settings=node("require")) as host:
         with pytest.raises(Unavailable, match="403 this file host requires TLS"):
             round_trip(host, FileHostClient(host.address, node_identity(node("off"), print)))

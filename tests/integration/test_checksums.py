@@ -26,7 +26,7 @@ def given(algorithm: str, data: bytes) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_a_declared_checksum_is_stored_and_told_again(s3: Any, bucket: str, algorithm: str) -> None:
+def test_declared_checksum_is_stored_and_returned(s3: Any, bucket: str, algorithm: str) -> None:
     data = noise(100_000, 3)
     put = s3.put_object(Bucket=bucket, Key="k", Body=data, **given(algorithm, data))
     expected = value(algorithm, data)
@@ -50,7 +50,7 @@ def test_a_wrong_checksum_leaves_nothing(s3: Any, bucket: str, algorithm: str) -
 
 
 @pytest.mark.parametrize("algorithm", [name for name in ALGORITHMS if name != NOT_BY_SDK])
-def test_the_sdk_s_own_checksum_agrees_with_ours(s3: Any, bucket: str, algorithm: str) -> None:
+def test_sdk_checksum_matches_server_checksum(s3: Any, bucket: str, algorithm: str) -> None:
     data = noise(70_000, 4)
     put = s3.put_object(Bucket=bucket, Key="k", Body=data, ChecksumAlgorithm=algorithm)
     assert put[f"Checksum{algorithm}"] == value(algorithm, data)
@@ -62,7 +62,7 @@ KINDS += [(name, "FULL_OBJECT") for name in ("CRC32", "CRC32C", "CRC64NVME")]
 
 
 @pytest.mark.parametrize(("algorithm", "kind"), KINDS)
-def test_every_answer_about_parts_tells_the_same_checksums(s3: Any, bucket: str, algorithm: str, kind: str) -> None:
+def test_all_responses_report_same_part_checksums(s3: Any, bucket: str, algorithm: str, kind: str) -> None:
     pieces = [noise(PART, 5), noise(1_000, 6)]
     begun = s3.create_multipart_upload(
         Bucket=bucket, Key="m", ChecksumAlgorithm=algorithm, ChecksumType=kind, StorageClass="STANDARD"
@@ -105,7 +105,7 @@ def test_a_composite_upload_is_completed_with_the_checksums_of_its_parts(s3: Any
     s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [entry]})
 
 
-def test_what_comes_without_a_checksum_is_given_a_crc64nvme(server: Server, s3: Any, bucket: str) -> None:
+def test_upload_without_checksum_gets_crc64nvme(server: Server, s3: Any, bucket: str) -> None:
     plain = server.client(config=Config(request_checksum_calculation="when_required"))
     data = noise(30_000, 8)
     expected = (value("CRC64NVME", data), "FULL_OBJECT")

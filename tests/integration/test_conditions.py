@@ -17,14 +17,14 @@ def versioned(s3: Any, bucket: str) -> str:
     return bucket
 
 
-def test_a_cached_answer_is_renewed_with_its_lifetime(server: Server, s3: Any, bucket: str) -> None:
+def test_not_modified_response_includes_cache_lifetime(server: Server, s3: Any, bucket: str) -> None:
     etag = s3.put_object(Bucket=bucket, Key="k", CacheControl="max-age=60", ContentType="text/plain")["ETag"]
     answer = server.raw().call("GET", f"/{bucket}/k?response-expires=never", headers={"if-none-match": etag})
     assert (answer.status, answer.headers["cache-control"], answer.headers["expires"]) == (304, "max-age=60", "never")
     assert "content-type" not in answer.headers
 
 
-def test_a_date_to_come_is_no_condition(s3: Any, bucket: str) -> None:
+def test_future_date_condition_is_ignored(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k")
     tomorrow = datetime.now(UTC) + timedelta(days=1)
     s3.get_object(Bucket=bucket, Key="k", IfModifiedSince=tomorrow)
@@ -34,7 +34,7 @@ def test_a_date_to_come_is_no_condition(s3: Any, bucket: str) -> None:
 
 
 @pytest.mark.parametrize("etag", ["*", '"0123"'])
-def test_a_delete_that_names_an_etag_misses_what_is_not_there(s3: Any, bucket: str, etag: str) -> None:
+def test_conditional_delete_of_missing_key_is_404(s3: Any, bucket: str, etag: str) -> None:
     absent = {"Bucket": bucket, "Key": "k", "IfMatch": etag}
     for _ in ("without versions", "with versions"):
         with pytest.raises(ClientError) as caught:
@@ -62,7 +62,7 @@ def test_each_of_many_deletes_has_its_own_condition(s3: Any, bucket: str) -> Non
 
 
 @pytest.mark.parametrize("condition", [{"IfNoneMatch": '"0123"'}, {"IfMatch": "*"}])
-def test_what_no_write_can_ask_is_not_implemented(s3: Any, bucket: str, condition: dict[str, str]) -> None:
+def test_unsupported_write_condition_is_501(s3: Any, bucket: str, condition: dict[str, str]) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"kept")
     upload = {"Bucket": bucket, "Key": "k", "UploadId": s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]}
     part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]}
@@ -94,7 +94,7 @@ class Upload:
 
 
 @pytest.mark.parametrize("with_versions", [False, True])
-def test_an_upload_conflicts_with_what_happened_since_it_began(s3: Any, bucket: str, with_versions: bool) -> None:
+def test_upload_conflicts_with_changes_since_its_creation(s3: Any, bucket: str, with_versions: bool) -> None:
     if with_versions:
         versioned(s3, bucket)
     at = {"Bucket": bucket, "Key": "k"}

@@ -108,6 +108,6 @@ def told(worker, raw):
 
 
 @pytest.mark.parametrize("raw", [pytest.param(raw, id=name) for name, raw in CORPUS])
-def test_both_workers_give_the_same_answer(workers, raw):
+def test_both_workers_give_same_response(workers, raw):
     lean, stock = workers
     assert told(lean, raw) == told(stock, raw)

@@ -42,7 +42,7 @@ KEYS = [
 
 
 @pytest.mark.parametrize("key", KEYS, ids=lambda key: repr(key)[:24])
-def test_a_strange_key_comes_back_the_same_from_every_operation(server: Server, bucket: str, key: bytes) -> None:
+def test_unusual_key_is_returned_unchanged_by_every_operation(server: Server, bucket: str, key: bytes) -> None:
     raw, target = server.raw(), f"/{bucket}/{escape(key)}"
     assert raw.call("PUT", target, b"body of " + key).status == 200
     got = raw.call("GET", target)

@@ -77,7 +77,7 @@ def listed(s3: Any, keys: list[str]) -> str:
 
 @pytest.mark.parametrize("delimiter", ["", "/", "a", "-b", "é"])
 @pytest.mark.parametrize("prefix", ["", "a", "a/", "/", "é", "zz"])
-def test_every_page_size_gives_what_the_model_gives(
+def test_listing_matches_model_for_every_page_size(
     s3: Any, listed: str, keys: list[str], prefix: str, delimiter: str
 ) -> None:
     want = model(keys, prefix, delimiter, "")
@@ -87,7 +87,7 @@ def test_every_page_size_gives_what_the_model_gives(
 
 
 @pytest.mark.parametrize("delimiter", ["", "/"])
-def test_start_after_skips_what_the_model_skips(s3: Any, listed: str, keys: list[str], delimiter: str) -> None:
+def test_start_after_matches_model(s3: Any, listed: str, keys: list[str], delimiter: str) -> None:
     for after in [*keys[::25], "a/", "b0zzz", "~"]:
         page = s3.list_objects_v2(Bucket=listed, Delimiter=delimiter, StartAfter=after)
         found = [(one["Key"], False) for one in page.get("Contents", [])]
@@ -95,7 +95,7 @@ def test_start_after_skips_what_the_model_skips(s3: Any, listed: str, keys: list
         assert sorted(found, key=lambda entry: entry[0].encode()) == model(keys, "", delimiter, after), after
 
 
-def test_no_keys_asked_gives_no_keys_and_no_more(s3: Any, listed: str) -> None:
+def test_zero_limit_gives_no_keys_and_no_continuation(s3: Any, listed: str) -> None:
     page = s3.list_objects_v2(Bucket=listed, MaxKeys=0)
     assert (page["KeyCount"], page["IsTruncated"]) == (0, False)
 
@@ -107,7 +107,7 @@ def test_bad_listing_parameters_are_refused(s3: Any, listed: str) -> None:
         assert code_of(error) == ("InvalidArgument", 400), bad
 
 
-def test_an_entry_carries_what_clients_sync_by(s3: Any, bucket: str) -> None:
+def test_listing_entry_has_fields_used_for_sync(s3: Any, bucket: str) -> None:
     put = s3.put_object(Bucket=bucket, Key="k", Body=b"12345")
     (one,) = s3.list_objects_v2(Bucket=bucket, FetchOwner=True)["Contents"]
     assert (one["ETag"], one["Size"], one["StorageClass"]) == (put["ETag"], 5, "STANDARD")

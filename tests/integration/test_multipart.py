@@ -23,7 +23,7 @@ def add(s3: Any, upload: dict[str, str], number: int, data: bytes) -> dict[str, 
     return {"PartNumber": number, "ETag": s3.upload_part(**upload, PartNumber=number, Body=data)["ETag"]}
 
 
-def test_an_object_belongs_to_the_bucket_s_owner_whoever_completes_it(server: Server, s3: Any) -> None:
+def test_completed_object_belongs_to_bucket_owner_for_any_caller(server: Server, s3: Any) -> None:
     own = server.client(server.create_account("of-the-bucket"))
     own.create_bucket(Bucket="of-the-account")
     upload = begin(s3, "of-the-account")
@@ -81,7 +81,7 @@ def test_a_part_sent_again_replaces_the_first(s3: Any, bucket: str) -> None:
     assert s3.get_object(Bucket=bucket, Key="m")["Body"].read() == noise(200, 2)
 
 
-def test_a_completion_sent_again_answers_the_same(s3: Any, bucket: str) -> None:
+def test_repeated_completion_returns_same_response(s3: Any, bucket: str) -> None:
     upload = begin(s3, bucket)
     chosen = {"Parts": [add(s3, upload, 1, b"abc")]}
     first = s3.complete_multipart_upload(**upload, MultipartUpload=chosen)

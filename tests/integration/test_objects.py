@@ -35,7 +35,7 @@ def test_attributes_chosen_at_put_come_back_on_get_and_head(s3: Any, bucket: str
         assert {name: answer[name] for name in chosen} == chosen
 
 
-def test_response_overrides_change_only_this_answer(s3: Any, bucket: str) -> None:
+def test_response_overrides_apply_to_one_request_only(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentType="a/b")
     got = s3.get_object(Bucket=bucket, Key="k", ResponseContentType="c/d", ResponseCacheControl="no-store")
     assert (got["ContentType"], got["CacheControl"]) == ("c/d", "no-store")
@@ -167,7 +167,7 @@ def test_a_thousand_keys_are_deleted_in_one_request(s3: Any, bucket: str) -> Non
     assert code_of(error) == ("MalformedXML", 400)
 
 
-def test_buckets_come_and_go(s3: Any, bucket: str) -> None:
+def test_buckets_are_created_and_deleted(s3: Any, bucket: str) -> None:
     assert s3.head_bucket(Bucket=bucket)["ResponseMetadata"]["HTTPStatusCode"] == 200
     assert bucket in [one["Name"] for one in s3.list_buckets()["Buckets"]]
     assert s3.get_bucket_location(Bucket=bucket)["LocationConstraint"] is None

@@ -40,7 +40,7 @@ def test_versioning_is_off_then_enabled_then_suspended(s3: Any, bucket: str) -> 
     assert code_of(error) == ("IllegalVersioningConfigurationException", 400)
 
 
-def test_a_bucket_of_versions_alone_says_what_keeps_it(s3: Any, stacked: str) -> None:
+def test_bucket_not_empty_error_mentions_remaining_versions(s3: Any, stacked: str) -> None:
     s3.put_object(Bucket=stacked, Key="k", Body=b"")
     s3.delete_object(Bucket=stacked, Key="k")
     with pytest.raises(ClientError, match=r"BucketNotEmpty.*delete all versions"):
@@ -60,7 +60,7 @@ def test_each_version_is_read_tagged_and_deleted_by_its_id(s3: Any, stacked: str
     assert code_of(error) == ("NoSuchVersion", 404)
 
 
-def test_a_delete_marker_shows_itself_in_answers_and_listings(s3: Any, stacked: str) -> None:
+def test_delete_marker_appears_in_responses_and_listings(s3: Any, stacked: str) -> None:
     s3.put_object(Bucket=stacked, Key="k", Body=b"x")
     marker = s3.delete_object(Bucket=stacked, Key="k")
     assert marker["DeleteMarker"] is True
@@ -134,7 +134,7 @@ def test_an_old_version_is_copied_back(s3: Any, stacked: str) -> None:
     )
 
 
-def test_a_bucket_born_with_object_lock_keeps_what_is_locked(s3: Any) -> None:
+def test_bucket_created_with_object_lock_protects_locked_versions(s3: Any) -> None:
     name = f"locked-{next(_numbers)}"
     s3.create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
     held = s3.put_object(Bucket=name, Key="k", Body=b"x", ObjectLockLegalHoldStatus="ON")["VersionId"]

@@ -143,7 +143,7 @@ def test_a_presigned_url_expires_and_cannot_be_changed(server: Server, bucket: s
     assert (fetch(long).status, fetch(long).code) == (400, "AuthorizationQueryParametersError")
 
 
-def test_a_bucket_answers_under_its_virtual_host(server: Server, bucket: str) -> None:
+def test_bucket_is_served_at_its_virtual_host(server: Server, bucket: str) -> None:
     raw, key = server.raw(), f"/{bucket}"
     host = {"host": f"{bucket}.s3.test:{server.s3_port}"}
 
@@ -185,7 +185,7 @@ def test_continue_is_sent_only_after_the_caller_is_known(server: Server, bucket:
         ("PUT", "/k?uploadId=00&partNumber=1", {"transfer-encoding": "chunked"}),
     ],
 )
-def test_no_body_is_asked_of_a_caller_without_a_right_to_the_bucket(
+def test_body_is_not_requested_from_caller_without_bucket_access(
     server: Server, method: str, tail: str, framing_header: dict[str, str]
 ) -> None:
     raw, target = server.raw(), f"/no-such-bucket{tail}"
@@ -194,7 +194,7 @@ def test_no_body_is_asked_of_a_caller_without_a_right_to_the_bucket(
         assert connection.interim() == 404
 
 
-def test_pipelined_requests_are_answered_in_order(server: Server, bucket: str) -> None:
+def test_pipelined_requests_get_responses_in_order(server: Server, bucket: str) -> None:
     raw = server.raw()
     for number in range(5):
         raw.call("PUT", f"/{bucket}/{number}", b"%d" % number * 1000)
@@ -232,7 +232,7 @@ def test_a_signature_for_any_region_is_good(server: Server, bucket: str) -> None
         assert dataclasses.replace(server.raw(), region=region).call("HEAD", f"/{bucket}").status == 200
 
 
-def test_every_answer_carries_request_ids(server: Server, bucket: str) -> None:
+def test_every_response_has_request_ids(server: Server, bucket: str) -> None:
     raw = server.raw()
     answers = [raw.call("GET", target) for target in ("/", f"/{bucket}", f"/{bucket}/absent", "/no-such-bucket-here")]
     ids = [answer.headers["x-amz-request-id"] for answer in answers]

@@ -7,5 +7,5 @@ from tests.support.seeds import seeds
 
 
 @pytest.mark.parametrize("seed", seeds(24, quick=4))
-def test_whatever_happens_to_a_cluster_what_was_promised_is_whole_afterwards(seed):
+def test_acknowledged_data_is_fully_healed_after_random_faults(seed):
     run(seed, steps=100)

@@ -67,7 +67,7 @@ queries = st.builds(
 @pytest.mark.system
 @settings(max_examples=1500, deadline=None)
 @given(keys, queries)
-def test_a_page_is_what_a_naive_listing_gives(keys: list[bytes], query: ListingQuery) -> None:
+def test_page_matches_naive_listing(keys: list[bytes], query: ListingQuery) -> None:
     assert plain(list_page(Shelf(keys).scan, query)) == naive(keys, query)
 
 
@@ -107,7 +107,7 @@ def test_many_small_common_prefixes_are_read_in_batches() -> None:
     assert shelf.scans < 12
 
 
-def test_no_keys_asked_for_is_an_empty_page_that_is_not_truncated() -> None:
+def test_max_keys_zero_gives_empty_untruncated_page() -> None:
     assert plain(list_page(Shelf([b"a"]).scan, ListingQuery(keys_max=0))) == ([], [], False)
 
 
@@ -127,7 +127,7 @@ def test_a_prefix_that_ends_in_the_highest_byte_has_the_right_end() -> None:
 
 @settings(deadline=None)
 @given(st.binary(min_size=1, max_size=1024))
-def test_a_token_comes_back_as_the_name_it_was_made_of(name: bytes) -> None:
+def test_token_decodes_to_its_original_name(name: bytes) -> None:
     assert decode_token(encode_token(name)) == name
 
 

@@ -16,6 +16,6 @@ def test_no_interleaving_of_moves_loses_or_leaks() -> None:
 
 
 @pytest.mark.parametrize("mutant", get_args(Mutant))
-def test_the_checker_finds_what_each_mutant_of_a_move_breaks(mutant: Mutant) -> None:
+def test_checker_detects_each_mutant_of_move_protocol(mutant: Mutant) -> None:
     verdict = check(Moving(mutant))
     assert verdict.broken is not None or verdict.leaks, mutant

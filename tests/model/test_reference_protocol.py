@@ -31,7 +31,7 @@ MUTANTS: list[tuple[Mutant, int, int]] = [
 
 
 @pytest.mark.parametrize(("mutant", "pinned", "unpinned"), MUTANTS)
-def test_the_checker_finds_what_each_mutant_breaks(mutant: Mutant, pinned: int, unpinned: int) -> None:
+def test_checker_detects_each_mutant_of_reference_protocol(mutant: Mutant, pinned: int, unpinned: int) -> None:
     verdict = check(Protocol(pinned, unpinned, mutant))
     print(f"{mutant}: {verdict.broken} after {' > '.join(verdict.trace)} ({verdict.states} states)")
     assert verdict.broken is not None

@@ -17,6 +17,6 @@ def test_no_interleaving_of_replacements_loses_or_leaks(pinned: int, unpinned: i
 
 
 @pytest.mark.parametrize("mutant", get_args(Mutant))
-def test_the_checker_finds_what_each_mutant_of_a_replacement_breaks(mutant: Mutant) -> None:
+def test_checker_detects_each_mutant_of_replacement_protocol(mutant: Mutant) -> None:
     verdict = check(Replacing(1, 1, mutant))
     assert verdict.broken is not None or verdict.leaks, mutant

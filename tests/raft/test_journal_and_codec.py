@@ -40,13 +40,13 @@ def written(tmp_path):
     return tmp_path
 
 
-def test_what_was_synced_is_there_after_a_restart_with_term_and_vote(written):
+def test_synced_entries_term_and_vote_survive_restart(written):
     log = log_of(written)
     assert [entry[1:] for entry in log[:]] == [(1, 0), (2, 1), (3, 1), (4, 1)]
     assert (log.getCurrentTerm(), log.getVotedForNodeId()) == (1, "a")
 
 
-def test_what_was_cut_stays_cut_after_a_restart(written):
+def test_log_truncation_survives_restart(written):
     log = log_of(written)
     log.truncate_from(3)
     log.add(b"\x00other", 3, 2)
@@ -90,7 +90,7 @@ def test_a_journal_that_is_missing_beside_a_vote_is_refused(written):
         log_of(written)
 
 
-def test_a_changed_snapshot_is_refused_and_never_taken_for_none(written):
+def test_altered_snapshot_is_rejected_instead_of_treated_as_absent(written):
     data = raft_log.encode_snapshot(Snapshot(3, 1, MEMBERS, b"state"))
     for at in range(len(data)):
         (written / raft_log.SNAPSHOT_NAME).write_bytes(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
@@ -98,12 +98,12 @@ def test_a_changed_snapshot_is_refused_and_never_taken_for_none(written):
             log_of(written)
 
 
-def test_a_log_older_than_a_leaders_snapshot_begins_anew_after_it(written):
+def test_log_older_than_leader_snapshot_restarts_after_snapshot(written):
     (written / raft_log.SNAPSHOT_NAME).write_bytes(raft_log.encode_snapshot(Snapshot(9, 2, MEMBERS, b"state")))
     assert [entry[1:] for entry in log_of(written)[:]] == [(9, 2)]
 
 
-def test_an_empty_directory_needs_to_be_told_how_to_begin(tmp_path):
+def test_empty_directory_requires_bootstrap_or_join(tmp_path):
     with pytest.raises(NotBootstrapped, match="--join"):
         open_log(DirectoryDisk(tmp_path), die, StartMode.RESUME, MEMBERS)
 
@@ -204,12 +204,12 @@ def framed(head, tail=b""):
         (200_000).to_bytes(4, "little") + b"[" * 200_000,
     ],
 )
-def test_what_is_no_message_is_refused(data):
+def test_invalid_message_is_rejected(data):
     with pytest.raises(raft_log.BadMessage):
         raft_log.decode_message(data)
 
 
-def test_another_source_of_the_library_is_refused_and_says_what_to_do(tmp_path):
+def test_unexpected_library_source_is_rejected_with_remedy(tmp_path):
     with pytest.raises(WrongLibrary, match="pip install"):
         pysyncobj_pin.verify(tmp_path, pysyncobj_pin.VERSION)
     with pytest.raises(WrongLibrary, match=r"0\.3\.18 is installed"):

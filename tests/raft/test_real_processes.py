@@ -37,7 +37,7 @@ def wait_until_met(leader, *others):
         time.sleep(0.02)
 
 
-def test_all_are_killed_at_once_and_every_acknowledged_command_is_there(members):
+def test_acknowledged_commands_survive_killing_all_members(members):
     acknowledged = {}
     for cycle in range(2):
         leader = leader_of(members)
@@ -53,7 +53,7 @@ def test_all_are_killed_at_once_and_every_acknowledged_command_is_there(members)
     assert {text: at for at, text in enumerate(operations) if text in acknowledged} == acknowledged
 
 
-def test_the_leader_is_killed_and_another_goes_on(members):
+def test_new_leader_takes_over_after_leader_is_killed(members):
     first = leader_of(members)
     acknowledged = proposed(first, ["a", "b", "c"])
     first.kill()

@@ -34,7 +34,7 @@ def test_no_acknowledged_command_is_lost_and_no_two_machines_differ(seed):
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
-def test_the_simulation_notices_a_hardening_that_is_taken_back(mutant):
+def test_simulation_detects_removed_hardening(mutant):
     with mutated(mutant), pytest.raises(Violation):
         run(SEEDS_THAT_NOTICE[mutant])
 

@@ -157,7 +157,7 @@ def test_users_and_their_keys_are_kept(endpoints, stored):
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_a_clusters_nodes_and_managers_go_on_from_the_control_state(release, tmp_path):
+def test_nodes_and_managers_resume_from_released_control_state(release, tmp_path):
     """What a node kept of it, and the snapshot in a manager's log, are the same document."""
     unpack(release / "data.tar.xz", tmp_path)
     directory = tmp_path / "data" / "cluster"

@@ -143,7 +143,7 @@ def until(holds: Callable[[], bool], what: str, seconds: float = 600) -> None:
     waiting.wait_until(holds, seconds, describe=lambda: what, interval_s=0.5)
 
 
-def test_the_image_serves_with_no_rights_and_keeps_what_it_stored(engine: Engine) -> None:
+def test_image_serves_unprivileged_and_persists_data(engine: Engine) -> None:
     rights = ("--read-only", "--read-only-tmpfs=false", "--tmpfs=/tmp", "--cap-drop=ALL", "--user=12345:0")
     limits = ("--cpus=1", "--memory=1g", "--publish=127.0.0.1:8082:8082")
     engine.podman("run", "--detach", "--name=one", *rights, *limits, "localhost/zapfs")

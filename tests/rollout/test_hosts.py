@@ -34,7 +34,7 @@ def test_hosts_are_machines_of_their_own(run: Run) -> None:
     assert first.ssh(f"mount {disk} /disk && cat /disk/file /root/file").split() == ["kept", "kept"]
 
 
-def test_what_a_killed_run_left_is_removed_by_the_next() -> None:
+def test_next_run_removes_leftovers_of_killed_run() -> None:
     begin = (
         "import os; from tests.rollout.hosts import Run;"
         "Run(f'test-{os.getpid()}').boot(1, disks=1); os.kill(os.getpid(), 9)"

@@ -61,7 +61,7 @@ def test_an_upgrade_fails_no_request(cluster: Inventory, tmp_path: Path) -> None
     assert cluster.play("upgrade.yml").changes == []
 
 
-def test_a_release_that_does_not_start_is_taken_back(cluster: Inventory, tmp_path: Path) -> None:
+def test_release_that_fails_to_start_is_rolled_back(cluster: Inventory, tmp_path: Path) -> None:
     broken = "\n\ndef run(settings: Settings) -> int:\n    raise SystemExit('it cannot start')\n"
     release = make_release(tmp_path, "90.2", broken)
     with clients(cluster, ENDPOINT):

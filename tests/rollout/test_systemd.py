@@ -84,7 +84,7 @@ def reader(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reade
     return reader
 
 
-def test_the_server_answers_once_systemd_calls_it_started_and_the_journal_has_no_secret(reader: Reader) -> None:
+def test_server_responds_once_started_and_journal_has_no_secret(reader: Reader) -> None:
     secret = reader.client("echo $AWS_SECRET_ACCESS_KEY").strip()
     assert len(secret) == 40
     assert secret not in reader.host.ssh("journalctl --no-pager")
@@ -98,7 +98,7 @@ def test_the_units_are_valid_and_confine_their_services(reader: Reader) -> None:
     reader.host.ssh(f"systemd-analyze security --offline=true --threshold=20 {units}")
 
 
-def test_a_wrong_setting_is_told_and_not_tried_again(reader: Reader) -> None:
+def test_invalid_setting_is_reported_without_restart(reader: Reader) -> None:
     reader.host.ssh("echo 'nonsense = 1' >> /etc/zapfs/server.toml")
     assert "nonsense: no such setting" in reader.host.ssh(
         f"zapfs health --config /etc/zapfs/server.toml 2>&1; systemctl restart {UNIT} 2>&1; true"
@@ -160,7 +160,7 @@ def test_no_connection_is_refused_while_the_server_restarts_or_is_killed(reader:
 
 
 @pytest.mark.parametrize("whom", ["$main", "$(pgrep --parent $main | head -n 1)"], ids=["front", "child"])
-def test_a_server_that_hangs_is_started_anew(reader: Reader, whom: str) -> None:
+def test_hung_server_is_restarted(reader: Reader, whom: str) -> None:
     reader.host.ssh(
         f"mkdir -p {OVERRIDES} && printf '[Service]\\nWatchdogSec=20\\n' > {OVERRIDES}/watchdog.conf && "
         f"systemctl daemon-reload && systemctl restart {UNIT}"
@@ -178,7 +178,7 @@ def test_a_check_by_root_leaves_nothing_that_the_server_cannot_open(reader: Read
     assert reader.host.ssh("find /var/lib/zapfs -not -user zapfs") == ""
 
 
-def test_after_a_start_by_root_the_journal_has_the_command_that_mends_it(reader: Reader) -> None:
+def test_journal_shows_repair_command_after_start_as_root(reader: Reader) -> None:
     by_hand = "zapfs server --config /etc/zapfs/server.toml > /dev/null 2>&1 &"
     ready = "until zapfs health --config /etc/zapfs/server.toml 2> /dev/null; do sleep 0.2; done"
     reader.host.ssh(f"systemctl stop {UNIT}; {by_hand} {ready}; kill $!; wait; systemctl start {UNIT}", check=False)
@@ -187,7 +187,7 @@ def test_after_a_start_by_root_the_journal_has_the_command_that_mends_it(reader:
     reader.host.ssh(f"{command} && systemctl start {UNIT}")
 
 
-def test_keys_in_files_of_root_are_used_and_seen_by_nobody_else(reader: Reader) -> None:
+def test_root_owned_key_files_are_used_and_hidden_from_other_users(reader: Reader) -> None:
     reader.host.ssh(
         "cd /etc/zapfs/credentials && umask 077 && echo AKIAOFTHEOPERATOR222 > root_access_key && "
         f"echo known-to-the-operator > root_secret_key && systemctl restart {UNIT}"

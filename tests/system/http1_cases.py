@@ -24,7 +24,7 @@ def put(target="/echo", size=0, *, headers=b"", body=b""):
 
 
 class KeepAliveCases:
-    def test_pipelined_requests_are_answered_in_order(self, gunicorn):
+    def test_pipelined_requests_get_responses_in_order(self, gunicorn):
         raw = b"".join(request(f"/echo?n={number}") for number in range(50))
         answers = gunicorn.ask(raw, answers=50).answers
         assert [echoed(answer)["QUERY_STRING"] for answer in answers] == [f"n={number}" for number in range(50)]
@@ -44,7 +44,7 @@ class KeepAliveCases:
         assert [len(own) for own in turns] == [PIPELINED, PIPELINED]
         assert max(own[0] for own in turns) < min(own[-1] for own in turns), "one client was served to the end first"
 
-    def test_an_idle_connection_is_closed_without_a_word(self, gunicorn):
+    def test_idle_connection_is_closed_without_response(self, gunicorn):
         with gunicorn.connect() as client:
             begin = time.monotonic()
             client.sendall(request("/ignore"))
@@ -85,21 +85,21 @@ class BodiesCases:
         answer = gunicorn.ask(put("/lines", len(body), body=body), answers=1).answers[0]
         assert json.loads(answer.body) == ["one\n", "two\n", "three"]
 
-    def test_100_continue_comes_when_the_body_is_pulled(self, gunicorn):
+    def test_100_continue_is_sent_when_body_is_read(self, gunicorn):
         with gunicorn.connect() as client:
             client.sendall(put(size=5, headers=b"Expect: 100-Continue\r\n"))
             assert hear(client, answers=1).statuses == [100]
             client.sendall(b"hello" + request("/ignore"))
             assert hear(client, answers=2).statuses == [200, 200]
 
-    def test_no_100_continue_comes_for_a_body_nobody_wants(self, gunicorn):
+    def test_no_100_continue_is_sent_for_unread_body(self, gunicorn):
         with gunicorn.connect() as client:
             client.sendall(put("/ignore", 5, headers=b"Expect: 100-continue\r\n"))
             heard = hear(client)
             assert heard.statuses == [200]
             assert heard.answers[0].headers["connection"] == "close"
 
-    def test_100_continue_comes_before_the_answer_to_an_empty_body(self, gunicorn):
+    def test_100_continue_precedes_response_to_empty_body(self, gunicorn):
         with gunicorn.connect() as client:
             for _ in range(2):
                 client.sendall(put(headers=b"Expect: 100-continue\r\n"))
@@ -111,12 +111,12 @@ class BodiesCases:
         old = b"PUT /echo HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\nhello"
         assert gunicorn.ask(old).statuses == [200]
 
-    def test_a_client_that_goes_away_in_the_body_harms_nobody(self, gunicorn):
+    def test_disconnect_during_body_does_not_affect_other_clients(self, gunicorn):
         with gunicorn.connect() as client:
             client.sendall(put(size=1000, body=b"half"))
         assert gunicorn.ask(request("/ignore"), answers=1).statuses == [200]
 
-    def test_a_client_that_ends_its_half_in_the_body_hears_why(self, gunicorn):
+    def test_client_that_half_closes_during_body_gets_error(self, gunicorn):
         with gunicorn.connect() as client:
             client.sendall(put(size=1000, body=b"half"))
             client.shutdown(socket.SHUT_WR)
@@ -196,7 +196,7 @@ class AnswersCases:
         content = gunicorn.span.read_bytes()
         assert answer.body == (b"head:" + content if target == "/span" else content)
 
-    def test_an_answer_without_length_is_chunked_or_ends_with_the_connection(self, gunicorn):
+    def test_response_without_length_is_chunked_or_ends_with_connection(self, gunicorn):
         expected = b"".join(b"piece %d\n" % number for number in range(5))
         assert gunicorn.ask(request("/stream"), answers=1).answers[0].body == expected
         old = gunicorn.ask(b"GET /stream HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
@@ -210,7 +210,7 @@ class AnswersCases:
         assert "set-cookie" not in heard.answers[0].headers
 
     @pytest.mark.parametrize("target", ["/fail-late", "/fail-stream", "/short", "/span-too-long"])
-    def test_an_answer_that_breaks_in_the_middle_never_looks_whole(self, gunicorn, target):
+    def test_interrupted_response_never_appears_complete(self, gunicorn, target):
         heard = gunicorn.ask(request(target))
         assert heard.closed
         assert not any(answer.whole for answer in heard.answers)
@@ -220,7 +220,7 @@ class AnswersCases:
         assert heard.closed
         assert [answer.body for answer in heard.answers] in ([b"four"], [])
 
-    def test_a_failing_close_does_not_spoil_a_whole_answer(self, gunicorn):
+    def test_failing_close_does_not_affect_complete_response(self, gunicorn):
         heard = gunicorn.ask(request("/fail-close"))
         assert [answer.body for answer in heard.answers] == [b"fine"]
         assert (gunicorn.directory / "close-failed").exists()
@@ -241,6 +241,6 @@ class AnswersCases:
         assert "secret" not in gunicorn.log.read_text()
         assert gunicorn.log.read_text().count("RuntimeError: the application fails before it answers") == before + 1
 
-    def test_the_client_s_address_is_the_socket_s_whatever_headers_say(self, gunicorn):
+    def test_client_address_comes_from_socket_and_ignores_headers(self, gunicorn):
         spoofed = request("/address", headers=b"X-Forwarded-For: 10.1.1.1\r\nForwarded: for=10.1.1.1\r\n")
         assert gunicorn.ask(spoofed, answers=1).answers[0].body == b"127.0.0.1 http"

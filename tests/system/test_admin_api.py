@@ -98,7 +98,7 @@ def test_a_request_captured_on_its_way_to_s3_administers_nothing(server, path):
 
 
 @pytest.mark.parametrize("token", ["none", "zapfs.AAAA", "é" * 5000])
-def test_what_is_no_bearer_token_is_answered_as_the_rfc_has_it(server, token):
+def test_invalid_bearer_token_gets_rfc_challenge(server, token):
     connection = http.client.HTTPConnection("127.0.0.1", server.admin_port, timeout=10)
     connection.request("GET", "/v1/accounts", headers={"Authorization": f"Bearer {token}".encode("latin-1")})
     answer = connection.getresponse()
@@ -166,7 +166,7 @@ def test_curl_administers_with_its_own_signature(server):
     assert json.loads(made.stdout)["name"] == "of-curl"
 
 
-def test_the_server_is_healthy_but_not_ready_while_its_s3_workers_do_not_answer(own_server):
+def test_server_with_unresponsive_s3_workers_is_healthy_but_not_ready(own_server):
     server = own_server(workers=1)
     manager = {pid for pid, parent in parents_of(server.worker_pids()).items() if parent == max(masters(server))}
     stopped = set(server.worker_pids()) - manager

@@ -29,7 +29,7 @@ WHEELS = [
         (["PROCESSOR=armv7l"], "the CPU architecture is armv7l"),
     ],
 )
-def test_an_unsupported_host_is_told_what_is_supported(lines: list[str], words: str) -> None:
+def test_error_for_unsupported_host_lists_supported_platforms(lines: list[str], words: str) -> None:
     problem = PLUGIN["host_problem"](DEBIAN | PLUGIN["parse_host"](lines), runs_zapfs=True)
     assert words in problem
     assert "Debian 12" in problem

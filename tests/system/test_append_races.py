@@ -37,7 +37,7 @@ def rename(raw: RawClient) -> None:
             assert answer.status in (200, 404, 503), answer.body
 
 
-def test_what_is_appended_while_an_object_is_renamed_is_never_lost(own_server: Callable[..., Server]) -> None:
+def test_append_during_rename_is_never_lost(own_server: Callable[..., Server]) -> None:
     raw = own_server(workers=2).raw()
     assert raw.call("PUT", "/log").status == 200
     acknowledged: list[bytes] = []

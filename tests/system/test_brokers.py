@@ -56,7 +56,7 @@ def test_events_reach_every_target_though_brokers_are_killed(brokers: tuple[Redi
         assert keys_of(broker.records(name)) == wanted
 
 
-def test_what_no_broker_took_is_no_delivery(brokers: tuple[Redis, Nats], server: Server) -> None:
+def test_event_not_accepted_by_broker_does_not_count_as_delivered(brokers: tuple[Redis, Nats], server: Server) -> None:
     until(lambda: "permissions violation" in waiting_reasons(server), server)
     until(lambda: "CERTIFICATE_VERIFY_FAILED" in waiting_reasons(server), server)
     assert "doubted" in waiting_reasons(server)

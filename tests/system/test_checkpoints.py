@@ -43,7 +43,7 @@ def test_server_is_recovered_from_two_of_four_disks_without_its_data_directory(t
         assert json.loads(server.admin("gc", "status", "--json"))["safety"]["paused"]
 
 
-def test_deleted_objects_come_back_and_what_is_lost_is_listed(tmp_path):
+def test_restore_recovers_deleted_objects_and_lists_losses(tmp_path):
     server, chance, objects = server_at(tmp_path, "server"), random.Random(1), Objects()
     with server:
         client = server.client()

@@ -33,7 +33,7 @@ def test_aws_cli_makes_copies_lists_syncs_presigns_and_removes(shell: Shell, tre
     shell.aws("s3", "rb", "s3://awscli")
 
 
-def test_aws_cli_carries_three_hundred_mebibytes_there_and_back(shell: Shell, tmp_path: Path) -> None:
+def test_aws_cli_round_trips_300_mib(shell: Shell, tmp_path: Path) -> None:
     big = tmp_path / "big"
     with big.open("wb") as file:
         for seed in range(LARGE_BYTES // (4 * MIB)):

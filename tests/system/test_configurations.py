@@ -43,9 +43,7 @@ PLAIN = {
 
 
 @pytest.mark.parametrize("kind", PLAIN)
-def test_a_configuration_comes_back_as_it_was_put_until_it_is_deleted(
-    client: Any, public_bucket: str, kind: str
-) -> None:
+def test_configuration_round_trips_until_deleted(client: Any, public_bucket: str, kind: str) -> None:
     argument, document, absent = PLAIN[kind]
     get, put = getattr(client, f"get_bucket_{kind}"), getattr(client, f"put_bucket_{kind}")
     with pytest.raises(ClientError) as caught:
@@ -60,7 +58,7 @@ def test_a_configuration_comes_back_as_it_was_put_until_it_is_deleted(
     assert code_of(caught) == absent
 
 
-def test_what_a_bucket_always_has_is_told_before_it_is_put(client: Any, public_bucket: str) -> None:
+def test_default_configurations_are_returned_before_first_put(client: Any, public_bucket: str) -> None:
     assert client.get_bucket_request_payment(Bucket=public_bucket)["Payer"] == "BucketOwner"
     client.put_bucket_request_payment(Bucket=public_bucket, RequestPaymentConfiguration={"Payer": "Requester"})
     assert client.get_bucket_request_payment(Bucket=public_bucket)["Payer"] == "Requester"
@@ -173,7 +171,7 @@ def test_an_emptied_tag_set_is_none(client: Any, public_bucket: str) -> None:
     assert code_of(caught) == "NoSuchTagSet"
 
 
-def test_a_log_may_be_asked_for_before_its_bucket_lets_it_in(client: Any, public_bucket: str) -> None:
+def test_logging_can_be_configured_before_target_bucket_permits_it(client: Any, public_bucket: str) -> None:
     client.create_bucket(Bucket=f"{public_bucket}-logs")
     enabled = {"TargetBucket": f"{public_bucket}-logs", "TargetPrefix": ""}
     client.put_bucket_logging(Bucket=public_bucket, BucketLoggingStatus={"LoggingEnabled": enabled})
@@ -187,7 +185,7 @@ def test_a_log_may_be_asked_for_before_its_bucket_lets_it_in(client: Any, public
 # --- other origins
 
 
-def test_answers_and_refusals_alike_tell_a_page_of_an_allowed_origin(
+def test_success_and_error_responses_have_cors_headers_for_allowed_origin(
     client: Any, public: Server, public_bucket: str
 ) -> None:
     rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["https://*.example"], "ExposeHeaders": ["ETag"]}
@@ -212,7 +210,7 @@ def test_answers_and_refusals_alike_tell_a_page_of_an_allowed_origin(
     assert "vary" not in browse(public, "GET", f"/{public_bucket}/k").headers
 
 
-def test_a_preflight_needs_no_signature_and_tells_strangers_nothing(
+def test_preflight_needs_no_signature_and_reveals_nothing_to_other_origins(
     client: Any, public: Server, public_bucket: str
 ) -> None:
     asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "PUT"}

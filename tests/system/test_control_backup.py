@@ -137,7 +137,7 @@ def test_a_new_master_key_takes_over_while_every_request_is_served(ground: Any) 
             old.unseal(*one)
 
 
-def test_backups_are_kept_on_schedule_and_the_oldest_go(ground: Any) -> None:
+def test_backups_follow_schedule_and_oldest_are_deleted(ground: Any) -> None:
     root, server, _ = ground
 
     def rolled() -> bool:

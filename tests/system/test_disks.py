@@ -118,7 +118,7 @@ def test_disks_mounted_at_each_others_paths_are_identified_by_id(tmp_path):
         assert read(server, "bucket", bodies) == bodies
 
 
-def test_with_two_disks_writes_go_on_after_the_loss_of_one(tmp_path):
+def test_writes_continue_after_loss_of_one_of_two_disks(tmp_path):
     with server_with(tmp_path, "a", "b") as server:
         (tmp_path / "a").rename(tmp_path / "away")
         assert eventually(lambda: "a is down" in server.admin_get("/ready")[1])

@@ -73,7 +73,7 @@ def test_a_big_object_takes_no_more_memory_than_any_other(server: Server) -> Non
         assert peak_kib < 160 * 1024
 
 
-def test_a_key_that_is_rotated_goes_on_and_one_that_is_disabled_stops(server: Server) -> None:
+def test_rotated_key_works_and_disabled_key_fails(server: Server) -> None:
     client = server.client()
     client.put_object(Bucket="sealed", Key="kms", Body=b"before", **SCHEMES["SSE-KMS"])
     server.admin("kms", "rotate", "wire")
@@ -90,7 +90,7 @@ def test_a_key_that_is_rotated_goes_on_and_one_that_is_disabled_stops(server: Se
         time.sleep(1.1)
 
 
-def test_a_bucket_encrypts_by_default_once_it_says_so(server: Server) -> None:
+def test_bucket_encrypts_by_default_once_configured(server: Server) -> None:
     client = server.client()
     client.create_bucket(Bucket="defaults")
     with pytest.raises(ClientError) as caught:

@@ -141,7 +141,7 @@ def refused(act, **parameters):
     return error.value.response
 
 
-def test_a_trace_says_who_what_why_and_how_long(env, bucket, reader):
+def test_trace_records_caller_operation_decision_and_duration(env, bucket, reader):
     got = env.server.client(reader).get_object(Bucket="explained", Key="a/key")
     assert len(got["Body"].read()) == 70_000
     status, trace = env.trace(got["ResponseMetadata"]["RequestId"])
@@ -158,7 +158,7 @@ def test_a_trace_says_who_what_why_and_how_long(env, bucket, reader):
     assert trace["seconds"] > 0
 
 
-def test_a_denied_callers_trace_and_answer_name_the_kind_of_policy(env, bucket, reader):
+def test_trace_and_response_of_denial_name_policy_kind(env, bucket, reader):
     answer = refused(env.server.client(reader).delete_object, Bucket="explained", Key="a/key")
     because = "because no identity-based policy allows the s3:DeleteObject action"
     assert answer["Error"]["Message"].endswith(because)
@@ -181,7 +181,7 @@ def test_a_trace_is_for_the_operators_account_and_its_own(env, bucket, reader):
     assert env.ask("GET", "/v1/requests/%2e%2e", credentials=alice)[0] == 404
 
 
-def test_what_is_foretold_is_what_is_served(env, bucket, reader):
+def test_simulated_decision_matches_real_request(env, bucket, reader):
     user = arn(env, "reader")
     question = {"principal": user, "action": "s3:GetObject", "resource": "arn:aws:s3:::explained/a/key"}
     status, told = env.ask("POST", "/v1/iam/simulate", question)
@@ -199,7 +199,7 @@ def test_what_is_foretold_is_what_is_served(env, bucket, reader):
     assert env.ask("POST", "/v1/iam/simulate", question | {"principal": "anonymous"})[1]["decision"] == "implicitDeny"
 
 
-def test_of_other_accounts_nothing_but_the_decision_is_foretold(env, bucket):
+def test_simulation_reveals_only_decision_for_other_accounts(env, bucket):
     bob = account(env, "bob")
     root = {one["name"]: one["account_id"] for one in env.ask("GET", "/v1/accounts")[1]["accounts"]}
     question = {"action": "s3:GetObject", "resource": "arn:aws:s3:::explained/a/key"}
@@ -255,7 +255,7 @@ def test_every_admin_query_and_s3_call_is_in_the_audit_log_in_its_order(env, buc
     assert env.hook.tokens == {f"Bearer {TOKEN}"}
 
 
-def test_a_file_moved_away_is_begun_anew(env, bucket):
+def test_rotated_log_file_is_recreated(env, bucket):
     aside = env.audit.with_suffix(".1")
     env.audit.rename(aside)
     asked = env.server.client().list_buckets()["ResponseMetadata"]["RequestId"]
@@ -303,7 +303,7 @@ def test_a_webhook_that_hangs_stalls_no_request(env, bucket):
     assert eventually(lambda: any(line["request_id"] == last for line in env.hook.lines))
 
 
-def test_a_killed_server_leaves_whole_lines_and_goes_on(env, bucket):
+def test_killed_server_leaves_complete_lines_and_resumes_logging(env, bucket):
     env.server.client().list_buckets()
     for pid in env.server.pids():
         assert pid > 1

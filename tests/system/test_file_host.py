@@ -50,7 +50,7 @@ def put(store: RemoteDevice, number: int, length: int) -> int | None:
     return number
 
 
-def test_what_was_acknowledged_survives_a_kill_in_the_middle_of_many_puts(host: BlobHost, offload: ThreadPool) -> None:
+def test_acknowledged_blobs_survive_kill_during_concurrent_puts(host: BlobHost, offload: ThreadPool) -> None:
     store = device(host, offload)
     greenlets = [gevent.spawn(put, store, number, MIB) for number in range(1, 41)]
     gevent.wait(greenlets, count=10)
@@ -90,7 +90,7 @@ def half_a_put(host: BlobHost, number: int) -> socket.socket:
     return client
 
 
-def test_a_device_that_goes_away_leaves_the_other_serving(host: BlobHost, offload: ThreadPool) -> None:
+def test_loss_of_one_device_leaves_other_serving(host: BlobHost, offload: ThreadPool) -> None:
     gone, well = device(host, offload, 0), device(host, offload, 1)
     assert put(gone, 1, 1000) == 1
     host.roots[0].rename(host.roots[0].with_name("elsewhere"))

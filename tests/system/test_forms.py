@@ -39,7 +39,7 @@ def test_a_signed_form_stores_its_file(client: Any, signer: Any, public: Server,
     assert seen.headers["location"].endswith(f"/{public_bucket}/up/a.txt")
 
 
-def test_what_follows_the_file_is_ignored(client: Any, public: Server, public_bucket: str) -> None:
+def test_fields_after_file_are_ignored(client: Any, public: Server, public_bucket: str) -> None:
     signed = client.generate_presigned_post(public_bucket, "k")
     headers, body = form(signed["fields"], b"data", "submit", "acl")
     assert browse(public, "POST", f"/{public_bucket}", headers, body).status == 204
@@ -68,7 +68,7 @@ def test_a_form_against_its_policy_is_refused(
         signer.head_object(Bucket=public_bucket, Key="k")
 
 
-def test_a_form_may_ask_for_its_answer(client: Any, public: Server, public_bucket: str) -> None:
+def test_form_can_select_its_success_response(client: Any, public: Server, public_bucket: str) -> None:
     for asked, status in (({"success_action_status": "201"}, 201), ({"success_action_redirect": "http://o/?a=1"}, 303)):
         signed = client.generate_presigned_post(public_bucket, "k", asked, [asked])
         headers, body = form(signed["fields"], b"data")

@@ -76,7 +76,7 @@ def test_helm_finds_nothing_to_complain_about() -> None:
 @pytest.mark.parametrize(
     "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "everything", "replicated"]
 )
-def test_kubernetes_accepts_what_is_rendered(values: dict[str, Any]) -> None:
+def test_kubernetes_accepts_rendered_manifests(values: dict[str, Any]) -> None:
     objects = helm.manifests(values)
     for each in objects:
         check = {"Certificate": certificate, "ServiceMonitor": service_monitor}.get(each["kind"])

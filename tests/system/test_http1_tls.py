@@ -56,7 +56,7 @@ class TestKeepAlive(KeepAliveCases):
 
 
 class TestBodies(BodiesCases):
-    test_a_client_that_ends_its_half_in_the_body_hears_why = None  # Python's TLS sockets cannot end one half
+    test_client_that_half_closes_during_body_gets_error = None  # Python's TLS sockets cannot end one half
 
 
 class TestSlowClients(SlowClientsCases):
@@ -64,21 +64,21 @@ class TestSlowClients(SlowClientsCases):
 
 
 class TestAnswers(AnswersCases):
-    def test_the_client_s_address_is_the_socket_s_whatever_headers_say(self, gunicorn):
+    def test_client_address_comes_from_socket_and_ignores_headers(self, gunicorn):
         spoofed = request("/address", headers=b"X-Forwarded-For: 10.1.1.1\r\nX-Forwarded-Proto: http\r\n")
         assert gunicorn.ask(spoofed, answers=1).answers[0].body == b"127.0.0.1 https"
 
 
 class TestHandshakes:
     @pytest.mark.parametrize("method", ["GET", "DELETE"])
-    def test_plain_http_is_told_to_use_https(self, gunicorn, method):
+    def test_plain_http_gets_error_that_suggests_https(self, gunicorn, method):
         with gunicorn.connect_plain() as client:
             client.sendall(request(method=method))
             heard = hear(client)
         assert heard.statuses == [400]
         assert b"https://" in heard.answers[0].body
 
-    def test_clients_that_say_nothing_hold_nobody_up(self, gunicorn):
+    def test_silent_clients_do_not_block_others(self, gunicorn):
         with contextlib.ExitStack() as stack:
             silent = [stack.enter_context(gunicorn.connect_plain()) for _ in range(40)]
             begun = stack.enter_context(gunicorn.connect_plain())
@@ -87,7 +87,7 @@ class TestHandshakes:
             assert gunicorn.ask(request("/ignore"), answers=1).statuses == [200]
             assert hear(silent[0]).closed
 
-    def test_what_is_no_handshake_ends_the_connection(self, gunicorn):
+    def test_invalid_handshake_closes_connection(self, gunicorn):
         with gunicorn.connect_plain() as client:
             client.sendall(b"\x16\x03\x01\x00\x05hello")
             assert hear(client).closed
@@ -101,7 +101,7 @@ class TestHandshakes:
             client.sendall(request("/ignore"))
             assert hear(client, answers=1).statuses == [200]
 
-    def test_two_requests_in_one_record_are_both_answered(self, gunicorn):
+    def test_two_requests_in_one_tls_record_both_get_responses(self, gunicorn):
         body = b"x" * 100
         both = put("/echo", 100, body=body) + request("/ignore")
         with gunicorn.connect() as client:

@@ -121,7 +121,7 @@ class TestTheEnd:
         finally:
             gunicorn.close()
 
-    def test_the_last_seat_is_for_a_newcomer_even_if_it_is_slow_to_ask(self, tmp_path):
+    def test_slow_new_client_keeps_last_connection_slot(self, tmp_path):
         gunicorn = Gunicorn(tmp_path, PATIENT, "--worker-connections", "3")
         try:
             with gunicorn.connect() as one, gunicorn.connect() as two, gunicorn.connect() as newcomer:

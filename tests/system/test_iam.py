@@ -45,7 +45,7 @@ def becomes(expected, act, **parameters):
     return in_a_row == 10
 
 
-def test_a_user_made_by_iam_does_what_its_policies_say(served):
+def test_iam_user_has_permissions_of_its_policies(served):
     iam = client(served, "iam")
     iam.create_user(UserName="ann", Path="/people/", Tags=[{"Key": "team", "Value": "red and blue"}])
     assert iam.get_user(UserName="ann")["User"]["Tags"] == [{"Key": "team", "Value": "red and blue"}]
@@ -70,7 +70,7 @@ def test_a_user_made_by_iam_does_what_its_policies_say(served):
     assert refusal(iam.get_user, UserName="ann") == "NoSuchEntity"
 
 
-def test_managed_policies_groups_and_roles_are_told_as_they_were_made(served):
+def test_managed_policies_groups_and_roles_round_trip(served):
     iam = client(served, "iam")
     arn = iam.create_policy(PolicyName="p", PolicyDocument=EVERYTHING, Description="d")["Policy"]["Arn"]
     iam.create_policy_version(PolicyArn=arn, PolicyDocument=EVERYTHING, SetAsDefault=True)

@@ -139,7 +139,7 @@ def test_a_user_made_by_aws_cli_at_one_gateway_serves_at_the_other(cluster: Clus
     assert "AccessDenied" in denied.stderr
 
 
-def test_gateways_without_managers_serve_with_what_they_have_and_say_since_when(cluster: Cluster) -> None:
+def test_gateways_without_managers_serve_cached_state_and_report_its_age(cluster: Cluster) -> None:
     keys = cluster.operator
     client = RawClient("127.0.0.1", cluster.kept["ports"]["gateway-1.s3_bind"], keys)
     assert ready(cluster, "gateway-1") == (200, "ready\n")

@@ -40,7 +40,7 @@ def served(tmp_path_factory):
         yield server
 
 
-def test_a_user_s_key_is_believed_within_a_second_and_its_buckets_are_the_account_s(served):
+def test_user_key_works_within_a_second_and_buckets_belong_to_account(served):
     client = served.client(KEYS)
     client.create_bucket(Bucket="of-the-team")
     listed = json.loads(served.admin("account", "list", "--json"))["accounts"]
@@ -63,7 +63,7 @@ def test_an_inactive_key_is_refused_as_an_unknown_one_until_it_is_active_again(s
         assert {code_of(served, keys) for _ in range(6)} == {code}
 
 
-def test_what_no_policy_allows_a_user_may_not(served):
+def test_user_is_denied_unless_policy_allows(served):
     keys = Credentials("AKNOBODYNOBODYNOBODY", "secret-of-nobody-0123456789abcdef01234567")
     served.admin("user", "create", "new", "--account", "team")
     served.admin("key", "create", "new", "--account", "team", *key_words(keys))
@@ -90,7 +90,7 @@ def administer(served: Server, keys: Credentials, method: str, path: str) -> int
         return connection.answer(method).status
 
 
-def test_a_user_of_the_operator_s_account_administers_what_its_policies_allow(served):
+def test_user_of_operator_account_administers_only_as_policies_allow(served):
     keys = Credentials("AKOPERATOROPERATOR00", "secret-of-an-operator-0123456789abcdef")
     served.admin("user", "create", "operator", "--account", "root")
     served.admin("key", "create", "operator", "--account", "root", *key_words(keys))
@@ -112,7 +112,7 @@ def test_a_user_of_another_account_administers_its_own_account_at_most(served):
     served.admin("user", "detach", "delegate", "--account", "team", "arn:aws:iam::aws:policy/AdministratorAccess")
 
 
-def test_a_boundary_takes_away_what_it_does_not_allow(served):
+def test_boundary_removes_permissions_outside_it(served):
     def may_create() -> bool:
         time.sleep(1.1)
         return served.raw(KEYS).call("PUT", "/bounded-bucket").status == 200
@@ -126,7 +126,7 @@ def test_a_boundary_takes_away_what_it_does_not_allow(served):
 
 
 @pytest.mark.parametrize("what", ["boundary", "tags", "inline-policies/all"])
-def test_a_request_that_forgets_its_field_takes_nothing_away(served, what):
+def test_request_with_missing_field_removes_nothing(served, what):
     path = f"/v1/iam/users/mia/{what}?account=team"
     head = {"host": f"127.0.0.1:{served.admin_port}"}
     signed = Signer(served.credentials, service="zapfs").sign("PUT", path, head, EMPTY_SHA256)

@@ -82,7 +82,7 @@ def test_an_environment_gets_the_package_zapfs_and_nothing_else(installed: Path)
     assert found == {"needed.pth", "zapfs", f"zapfs-{version}.dist-info"}
 
 
-def test_an_installed_server_keeps_what_is_stored(installed: Path, tmp_path: Path) -> None:
+def test_installed_server_persists_objects(installed: Path, tmp_path: Path) -> None:
     program = (str(installed / "bin/zapfs"),)
     with Server(tmp_path / "data", dev=True, zapfs=program, cwd=tmp_path) as server:
         assert server.raw().call("PUT", "/kept").status == 200

@@ -64,7 +64,7 @@ def test_a_due_key_is_destroyed_on_every_disk_and_an_old_deletion_is_reported(ow
     assert (scheduled["state"], scheduled["awaits_confirmation"]) == ("PendingDeletion", False)
 
 
-def test_a_server_without_devices_says_what_compression_needs(server):
+def test_server_without_devices_explains_compression_requirements(server):
     words = ["admin", "cluster", "profile", "STANDARD", "1", "--compression", "zstd"]
     done = server.launch_raw([*words, "--endpoint", f"http://127.0.0.1:{server.admin_port}", "--dev"])
     assert done.returncode == 1

@@ -111,7 +111,7 @@ def test_a_full_bucket_takes_no_more_and_has_room_again_after_a_delete(
     until_taken(lambda: client.put_object(Bucket=bucket, Key="other", Body=bytes(450)))
 
 
-def test_an_account_may_hold_so_many_objects_in_all_its_buckets(served: Server, client: Any, bucket: str) -> None:
+def test_object_quota_of_account_covers_all_its_buckets(served: Server, client: Any, bucket: str) -> None:
     held = admin(served, "GET", "/v1/buckets?account=tenant")[1]["buckets"]
     limit(served, "account", "tenant", {"objects": sum(one["objects"] for one in held) + 3})
     try:
@@ -124,9 +124,7 @@ def test_an_account_may_hold_so_many_objects_in_all_its_buckets(served: Server, 
         until_taken(lambda: client.put_object(Bucket=bucket, Key="one-more"))
 
 
-def test_parts_take_their_room_as_they_come_and_an_aborted_upload_gives_it_back(
-    served: Server, client: Any, bucket: str
-) -> None:
+def test_parts_count_toward_usage_until_upload_is_aborted(served: Server, client: Any, bucket: str) -> None:
     upload = client.create_multipart_upload(Bucket=bucket, Key="large")["UploadId"]
     of_upload = {"Bucket": bucket, "Key": "large", "UploadId": upload}
     parts = [client.upload_part(**of_upload, PartNumber=number, Body=bytes(5 << 20)) for number in (1, 2)]
@@ -167,9 +165,7 @@ def test_every_version_counts_and_a_refused_condition_does_not(served: Server, c
     until_taken(lambda: client.put_object(Bucket=bucket, Key="key", Body=bytes(60)))
 
 
-def test_who_asks_too_often_is_told_when_to_come_back(
-    served: Server, tenant: Credentials, client: Any, bucket: str
-) -> None:
+def test_rate_limited_request_gets_retry_after(served: Server, tenant: Credentials, client: Any, bucket: str) -> None:
     limit(served, "bucket", bucket, {"requests_per_s": 1})
     until_refused(lambda _: client.list_objects_v2(Bucket=bucket), "SlowDown")
     answers = [served.raw(tenant).call("GET", f"/{bucket}") for _ in range(20)]
@@ -221,7 +217,7 @@ def test_an_account_sees_its_own_buckets_and_limits_and_sets_none(
     assert bucket in [one["name"] for one in mine]
 
 
-def test_buckets_and_limits_are_listed_and_limits_go_again(served: Server, bucket: str) -> None:
+def test_buckets_and_limits_are_listed_and_limits_are_removed(served: Server, bucket: str) -> None:
     first = admin(served, "GET", "/v1/buckets?limit=1")[1]
     assert len(first["buckets"]) == 1
     second = admin(served, "GET", f"/v1/buckets?limit=100&after={first['next']}")[1]

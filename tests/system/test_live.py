@@ -106,7 +106,7 @@ def test_the_audit_log_is_searched(served):
     assert get(served, "audit", action="ListKmsKeys", since="2999-01-01")[1]["lines"] == []
 
 
-def test_background_work_is_shown_with_what_waits_for_it(served):
+def test_background_work_is_shown_with_its_backlog(served):
     def tasks():
         return {one["name"]: one for one in get(served, "work")[1]["tasks"]}
 

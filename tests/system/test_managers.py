@@ -22,7 +22,7 @@ def three(tmp_path_factory):
         yield made
 
 
-def test_a_killed_leader_costs_no_proposal_and_no_watcher_sees_what_was_before(three: Managers):
+def test_leader_kill_loses_no_proposal_and_watchers_never_regress(three: Managers):
     seen: list[int] = []
     watcher = three.client("watcher", on_state=lambda state, _: seen.append(state.version))
     proposer = three.client("proposer")
@@ -91,7 +91,7 @@ def beaten(client) -> bool:
     return True
 
 
-def test_without_a_quorum_reading_goes_on_and_writing_says_why_not(three: Managers):
+def test_without_quorum_reads_continue_and_writes_report_reason(three: Managers):
     leader = three.leader().start_face(*(one.address for one in three.all.values()))
     assert eventually(lambda: leader.ask("/ready")[0] == 200)
     others = [one for one in three.all.values() if one is not leader]
@@ -113,7 +113,7 @@ def test_without_a_quorum_reading_goes_on_and_writing_says_why_not(three: Manage
     assert leader.admin("account", "create", "later").returncode == 0
 
 
-def test_a_manager_is_replaced_by_the_command_line_and_again_says_so(three: Managers):
+def test_command_line_replaces_manager_and_reports_repetition(three: Managers):
     face = three.all["manager-1"]
     if face.face is None:
         face.start_face(*(one.address for one in three.all.values()))
@@ -156,7 +156,7 @@ def test_new_root_credentials_count_at_a_manager_that_follows(three: Managers):
     assert [key.access_key for key in client.state().accounts["root"].keys] == ["AKIANEWNEWNEW"]
 
 
-def test_a_manager_that_lost_its_disk_and_still_bears_bootstrap_begins_no_second_cluster(three: Managers):
+def test_wiped_manager_with_bootstrap_flag_starts_no_second_cluster(three: Managers):
     lost = three.all["manager-1"]
     client = three.client("heir")
     lost.kill()
@@ -169,7 +169,7 @@ def test_a_manager_that_lost_its_disk_and_still_bears_bootstrap_begins_no_second
     assert not client.submit(CreateAccount("heir", account(9_001))).error
 
 
-def test_a_first_manager_says_what_its_seed_made_and_where_generated_secrets_lie(tmp_path):
+def test_first_manager_reports_seeded_entities_and_path_of_generated_secrets(tmp_path):
     (tmp_path / "iam.toml").write_text('[[account]]\nname = "acme"\n')
     manager = Manager(tmp_path, "first").start(bootstrap="true", iam_seed=str(tmp_path / "iam.toml"))
     try:

@@ -228,7 +228,7 @@ def test_every_line_for_a_cluster_does_the_same_by_the_command_and_by_curl(root,
             assert shapes[0] == shapes[1], f"{line}\n{twin}"
 
 
-def test_a_token_that_was_made_is_as_good_as_the_key(sides, monkeypatch):
+def test_bearer_token_has_same_access_as_its_key(sides, monkeypatch):
     side, _ = sides
     use(side, monkeypatch)
     token = side.command("zapfs admin token --seconds 900")["token"]

@@ -208,7 +208,7 @@ def test_quota_is_set_enforced_and_cleared(pair):
     run_steps(pair, "quota clear @/small", "quota info @/small", "quota info @/missing")
 
 
-def test_info_and_stat_show_what_is_stored(pair):
+def test_info_and_stat_show_stored_usage(pair):
     side = pair.zapfs  # MinIO's figures are minutes old
     buckets = [bucket["Name"] for bucket in side.boto3().list_buckets()["Buckets"]]
     sizes = [each.size for bucket in buckets for each in side.sdk().list_objects(bucket, recursive=True)]

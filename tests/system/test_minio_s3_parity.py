@@ -334,7 +334,7 @@ def test_lifecycle_extensions_are_stored_and_refused_with_object_lock(pair):
     assert refusal == 1
 
 
-def test_listings_have_metadata_and_tags_for_callers_who_may_read_them(pair):
+def test_listings_have_metadata_and_tags_for_authorized_callers(pair):
     def listed(client):
         found = client.list_objects(bucket_name="described", include_user_meta=True, prefix="red")
         return [(entry.metadata.get("X-Amz-Meta-Colour"), dict(entry.tags or {})) for entry in found]

@@ -57,9 +57,7 @@ def of_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             yield scrape(server.admin_port)
 
 
-def test_every_metric_and_label_that_is_asked_for_exists(
-    of_server: str, tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_every_queried_metric_and_label_exists(of_server: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     found = exposed(of_server)
     root = tmp_path_factory.mktemp("nodes") / "cluster"
     with running(root):
@@ -70,7 +68,7 @@ def test_every_metric_and_label_that_is_asked_for_exists(
     assert [(name, labels) for name, labels in asked() if not labels <= found.get(name, set())] == []
 
 
-def test_a_server_says_of_itself_what_alerts_need(of_server: str) -> None:
+def test_server_exports_metrics_that_alerts_use(of_server: str) -> None:
     values = {(name, labels): float(value) for name, labels, value in SERIES.findall(of_server)}
     (ready,) = [labels for name, labels in values if name == "zapfs_ready"]
     assert re.fullmatch(r'release="[\d.]+",role="server"', ready)

@@ -44,7 +44,7 @@ def token_of(served: Server, keys: Credentials) -> str:
     return str(made["token"])
 
 
-def test_made_up_calls_meet_no_bug_and_every_answer_is_as_the_document_says(served):
+def test_generated_calls_hit_no_bug_and_responses_match_schema(served):
     calls = Calls(served)
     calls.make(150)
     assert calls.bad == []

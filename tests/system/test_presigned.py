@@ -85,7 +85,7 @@ def test_boto3_s_urls_carry_metadata_or_ask_for_it(server: Server, bucket: str, 
         assert code_of(caught) == ("404", 404)
 
 
-def test_links_of_the_public_may_say_anything_but_how_the_answer_looks(
+def test_anonymous_links_accept_any_query_except_response_overrides(
     public: Server, client: Any, public_bucket: str
 ) -> None:
     client.put_object(Bucket=public_bucket, Key="img.png", Body=b"image")

@@ -41,7 +41,7 @@ def test_minio_py_seals_parts_lists_versions_and_removes_them(server: Server) ->
     client.remove_bucket(bucket_name="minio-py")
 
 
-def test_obstore_creates_once_replaces_what_it_saw_and_uploads_in_parts(server: Server, bucket: str) -> None:
+def test_obstore_conditional_create_update_and_multipart_upload_work(server: Server, bucket: str) -> None:
     keys = server.credentials
     store = S3Store(
         bucket,

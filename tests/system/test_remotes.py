@@ -63,7 +63,7 @@ def test_bodies_go_both_ways_as_streams_with_signed_headers(remote: RemoteClient
     assert listed["Key"] == KEY
 
 
-def test_a_refusal_says_its_code(remote: RemoteClient, bucket: str, server: Server) -> None:
+def test_rejection_has_its_error_code(remote: RemoteClient, bucket: str, server: Server) -> None:
     with pytest.raises(RemoteRefusal) as refused:
         remote.call("head_object", Bucket=bucket, Key="absent")
     assert refused.value.is_missing
@@ -111,7 +111,7 @@ def stranger() -> Iterator[Callable[..., str]]:
 GOOD = b"<ListAllMyBucketsResult><Buckets><Bucket><Name>x</Name></Bucket></Buckets></ListAllMyBucketsResult>"
 
 
-def test_a_busy_remote_is_asked_again_and_a_strange_one_is_unavailable(stranger: Callable[..., str]) -> None:
+def test_busy_remote_is_retried_and_invalid_one_is_unavailable(stranger: Callable[..., str]) -> None:
     pauses: list[float] = []
     busy = client_of(stranger((503, b""), (500, b"<html>"), (200, GOOD)), pauses)
     assert busy.call("list_buckets")["Buckets"] == [{"Name": "x"}]

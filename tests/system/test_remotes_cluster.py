@@ -121,9 +121,7 @@ def fill(s3: Any, name: str) -> list[tuple[Any, ...]]:
     return stacks(s3, name)
 
 
-def test_moving_in_and_replication_go_on_when_the_gateway_that_works_on_them_is_killed(
-    site: Site, s3: Any, other: str
-) -> None:
+def test_migration_and_replication_resume_after_their_gateway_is_killed(site: Site, s3: Any, other: str) -> None:
     one, two = site.s3
     before, migration = fill(s3, "moving-in"), "/v1/migrations/moving"
     leases = "migration/moving", f"replication {other}"

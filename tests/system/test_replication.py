@@ -255,7 +255,7 @@ def test_a_replica_has_the_class_the_key_and_the_owner_of_its_rule(
         assert s3.get_object(Bucket=there, Key=name)["Body"].read() == b"data"
 
 
-def test_what_a_destination_refuses_is_failed_until_it_is_resynced(
+def test_version_rejected_by_destination_stays_failed_until_resync(
     server: Server, s3: Any, new_bucket: Callable[..., str]
 ) -> None:
     here, there = new_bucket(), new_bucket()

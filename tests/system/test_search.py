@@ -21,7 +21,7 @@ def photos(server):
     return "search-photos"
 
 
-def test_the_commands_of_the_manual_print_what_it_says(server, photos):
+def test_manual_commands_print_documented_output(server, photos):
     lines = re.findall(r"^zapfs admin (.*)$", (ROOT / "docs/search.md").read_text(), re.MULTILINE)
     printed = [server.admin(*shlex.split(line.replace("photos", photos))).splitlines() for line in lines]
     assert [[line.split()[-1] for line in output] for output in printed[:3]] == [

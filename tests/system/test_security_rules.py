@@ -99,9 +99,7 @@ BORNE_BY_A_QUERY = {
 
 
 @pytest.mark.parametrize("query", BORNE_BY_A_QUERY)
-def test_a_header_borne_by_a_presigned_query_means_what_the_header_would(
-    server: Server, bucket: str, query: str
-) -> None:
+def test_header_in_presigned_query_acts_like_real_header(server: Server, bucket: str, query: str) -> None:
     raw, code = server.raw(), BORNE_BY_A_QUERY[query]
     with raw.connect() as connection:
         host = {"host": connection.authority}
@@ -252,7 +250,7 @@ def test_a_form_upload_is_refused_until_its_policy_is_enforced(server: Server, b
     assert raw.call("GET", f"/{bucket}/k").status == 404
 
 
-def test_no_secret_and_no_signature_reaches_log_or_answer(server: Server, bucket: str) -> None:
+def test_logs_and_responses_contain_no_secret_or_signature(server: Server, bucket: str) -> None:
     """secrets never in logs, errors, listings or traces"""
     raw = server.raw()
     keys = server.create_account("whisperer")
@@ -276,7 +274,7 @@ def test_no_secret_and_no_signature_reaches_log_or_answer(server: Server, bucket
     assert [path for path, data in read_tree(server.data_dir).items() if keys.secret_key.encode() in data] == []
 
 
-def test_whether_a_bucket_exists_is_told_to_no_stranger_to_the_keys(server: Server, bucket: str) -> None:
+def test_bucket_existence_is_hidden_from_invalid_credentials(server: Server, bucket: str) -> None:
     """authentication comes before any answer that reveals whether a bucket exists"""
     raw = server.raw()
 

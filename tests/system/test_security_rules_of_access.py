@@ -125,7 +125,7 @@ UNKNOWN = {
 
 
 @pytest.mark.parametrize("kind", UNKNOWN)
-def test_what_is_not_understood_is_not_taken(server: Server, lists: str, kind: str) -> None:
+def test_unparsable_configuration_is_rejected(server: Server, lists: str, kind: str) -> None:
     """unparsable policy, lock or lifecycle = deny / keep; unknown elements are refused when the configuration is put"""
     for document in (UNKNOWN[kind], b"junk", b"\xff\xfe", b"{" * 1000, b"<a>" * 1000):
         answer = server.raw().call("PUT", f"/{lists}?{kind}", document)
@@ -209,7 +209,7 @@ EXPECTING = [
 
 
 @pytest.mark.parametrize(("method", "path"), EXPECTING)
-def test_no_body_is_asked_of_who_may_not_send_it(
+def test_body_is_not_requested_from_unauthorized_caller(
     server: Server, bucket: str, stranger: Credentials, method: str, path: str
 ) -> None:
     """`Expect: 100-continue` is answered only after authentication and authorisation"""
@@ -247,7 +247,7 @@ MEDDLING = [
 
 
 @pytest.mark.parametrize("meddling", MEDDLING)
-def test_neither_an_object_nor_its_absence_is_a_strangers_business(
+def test_unauthorized_caller_learns_neither_object_nor_its_absence(
     server: Server, lists: str, stranger: Credentials, meddling: tuple[str, str, bytes, dict[str, str]]
 ) -> None:
     """authorise the real action on the real resource"""
@@ -266,7 +266,7 @@ def test_neither_an_object_nor_its_absence_is_a_strangers_business(
     assert server.raw().call("GET", f"/{lists}/k").body == b"x"
 
 
-def test_nobody_creates_a_bucket_and_has_none(server: Server, nobody: Any) -> None:
+def test_anonymous_caller_cannot_create_or_list_buckets(server: Server, nobody: Any) -> None:
     """`Expect: 100-continue` is answered only after authentication and authorisation"""
     assert refusal(nobody.list_buckets) == "AccessDenied"
     with server.raw().connect() as connection, contextlib.suppress(Closed):
@@ -275,7 +275,7 @@ def test_nobody_creates_a_bucket_and_has_none(server: Server, nobody: Any) -> No
         assert connection.interim() == 403
 
 
-def test_nobody_is_let_in_by_lists_and_by_policies_alone(s3: Any, nobody: Any, lists: str) -> None:
+def test_anonymous_access_is_granted_only_by_acls_and_policies(s3: Any, nobody: Any, lists: str) -> None:
     """authentication comes before any answer that reveals whether a bucket exists"""
     assert refusal(lambda: nobody.get_object(Bucket=lists, Key="k")) == "AccessDenied"
     assert refusal(lambda: nobody.get_object(Bucket=lists, Key="no")) == "AccessDenied"
@@ -326,7 +326,7 @@ def test_no_condition_on_tags_is_met_by_tags_the_copy_does_not_get(s3: Any, buck
     assert s3.get_object_tagging(Bucket=bucket, Key="copy")["TagSet"] == []
 
 
-def test_nobody_adds_bytes_to_an_object_of_another_account(
+def test_append_to_object_of_another_account_is_denied(
     server: Server, s3: Any, lists: str, stranger: Credentials
 ) -> None:
     """what is in an object was written by its owner: who may only write beside it replaces it under their own name"""
@@ -341,7 +341,7 @@ def test_nobody_adds_bytes_to_an_object_of_another_account(
     assert theirs.get_object(Bucket=lists, Key="own")["Body"].read() == b"ab"
 
 
-def test_a_policy_for_whoever_signs_nothing_is_public(s3: Any, bucket: str, nobody: Any) -> None:
+def test_policy_for_anonymous_callers_counts_as_public(s3: Any, bucket: str, nobody: Any) -> None:
     """a public access block keeps everybody out, by whatever name a policy calls them"""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     condition = {"StringEquals": {"aws:userid": "anonymous"}}
@@ -352,7 +352,7 @@ def test_a_policy_for_whoever_signs_nothing_is_public(s3: Any, bucket: str, nobo
     assert refusal(lambda: nobody.get_object(Bucket=bucket, Key="k")) == "AccessDenied"
 
 
-def test_a_bucket_may_want_a_precondition_of_whatever_makes_an_object(server: Server, s3: Any, bucket: str) -> None:
+def test_bucket_can_require_precondition_on_every_object_write(server: Server, s3: Any, bucket: str) -> None:
     """a condition that is taken is asked: without it no object comes to be, in one request or by an upload"""
     condition = {"Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"}}
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, "Deny", "s3:PutObject", Condition=condition))

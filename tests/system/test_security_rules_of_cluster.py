@@ -106,7 +106,7 @@ ADMIN = [
 
 
 @pytest.mark.parametrize(("port", "method", "target", "content"), ADMIN)
-def test_who_is_not_root_administers_no_part_of_a_cluster(
+def test_cluster_administration_requires_root(
     faces: Faces, port: str, method: str, target: str, content: dict[str, object] | None
 ) -> None:
     """internal, replication and admin headers from clients are refused or ignored; internal routes listen on their own
@@ -138,7 +138,7 @@ def test_a_manager_whose_name_or_address_is_none_is_refused_at_once(faces: Faces
     assert (answer.status, json.loads(answer.body)["error"]) == (400, "InvalidRequest"), answer
 
 
-def test_the_blob_port_answers_members_only_and_only_what_they_proved(faces: Faces) -> None:
+def test_blob_port_serves_only_requests_signed_by_members(faces: Faces) -> None:
     secret = base64.b64decode(faces.kept["cluster_secret"])
     key = blob_protocol.derive_cluster_key(secret, blob_protocol.KEY_PURPOSE)
     now = time.time_ns() // 1_000_000
@@ -171,7 +171,7 @@ def test_the_blob_port_answers_members_only_and_only_what_they_proved(faces: Fac
         assert asked("", "GET", target) == 401, target
 
 
-def test_the_control_port_answers_members_only(faces: Faces) -> None:
+def test_control_port_serves_only_members(faces: Faces) -> None:
     address = f"127.0.0.1:{faces.port('manager-1.grpc_bind')}"
     own, other = (
         node_tls.create_identity(secret, "file-1")
@@ -197,7 +197,7 @@ def test_the_control_port_answers_members_only(faces: Faces) -> None:
     assert set(codes.values()) == {"UNAVAILABLE"}
 
 
-def test_a_second_host_of_a_name_is_not_taken_and_the_first_is_found_where_it_was(faces: Faces, tmp_path: Path) -> None:
+def test_second_host_with_same_name_is_rejected_and_first_keeps_address(faces: Faces, tmp_path: Path) -> None:
     (tmp_path / "disk").mkdir()
     settings = tomllib.loads((faces.root / "file-1.toml").read_text())
     settings |= {"data_dir": str(tmp_path / "data"), "devices": [str(tmp_path / "disk")], "blob_bind": "127.0.0.1:0"}

@@ -106,7 +106,7 @@ def test_backup_is_restored_from_one_disk_to_four_and_through_s3_back_to_one(ori
         assert "orphaned blobs: 0" in zapfs(one, "fsck").stdout
 
 
-def test_backup_has_no_master_key_and_says_what_to_keep(original):
+def test_backup_omits_master_key_and_advises_keeping_it(original):
     text = key_of(original.server).read_bytes().strip()
     for path in original.backup.rglob("*"):
         for secret in (text, base64.b64decode(text), DEVELOPMENT.secret_key.encode()):

@@ -112,7 +112,7 @@ def test_a_directory_of_an_older_release_is_marked_as_this_ones(own_server):
 
 
 @pytest.mark.parametrize("role", ["manager", "metadata", "file"])
-def test_a_member_of_a_cluster_without_what_it_needs_is_refused_with_exit_code_2(tmp_path, role):
+def test_cluster_node_without_required_settings_exits_with_2(tmp_path, role):
     secret = {"ZAPFS_CLUSTER_SECRET": "A" * 43 + "="}
     binds = ["--managers", "127.0.0.1:1", "--s3-bind", "127.0.0.1:0", "--blob-bind", "127.0.0.1:0"]
     binds += ["--ops-bind", "127.0.0.1:0"]
@@ -378,7 +378,7 @@ def test_a_worker_that_dies_is_replaced_and_the_server_serves_on(own_server):
     assert server.client().list_buckets()["Buckets"] == []
 
 
-def test_health_answers_for_a_server_while_it_serves(own_server):
+def test_health_command_succeeds_while_server_runs(own_server):
     server = own_server()
     asked = server.launch_raw(["health", "--data-dir", str(server.data_dir)])
     assert (asked.returncode, asked.stdout, asked.stderr) == (0, "ready\n", "")

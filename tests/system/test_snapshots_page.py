@@ -9,7 +9,7 @@ from tests.support.server import ROOT, Server
 from tests.system.recovery_page import blocks, run_line
 
 
-def test_commands_of_the_page_do_what_it_says(tmp_path: Path) -> None:
+def test_page_commands_have_documented_effects(tmp_path: Path) -> None:
     install_aws(tmp_path)
     (tmp_path / "zapfs").write_text(f'#!/bin/sh\nexec {shlex.join(preloaded("zapfs"))} "$@"\n')
     (tmp_path / "zapfs").chmod(0o755)

@@ -129,7 +129,7 @@ def assumed(server, **more):
     return client(server, "sts", MIA).assume_role(RoleArn=ROLE, RoleSessionName="now", **more)
 
 
-def test_everybody_may_ask_who_they_are(served):
+def test_any_caller_can_get_caller_identity(served):
     told = client(served, "sts", MIA).get_caller_identity()
     assert (told["Account"], told["Arn"]) == (TEAM, f"arn:aws:iam::{TEAM}:user/mia")
     answer = assumed(served)
@@ -141,7 +141,7 @@ def test_everybody_may_ask_who_they_are(served):
     assert code(wrong.get_caller_identity) == "SignatureDoesNotMatch"
 
 
-def test_a_url_proves_who_one_is_and_does_nothing_else(served):
+def test_presigned_url_allows_only_get_caller_identity(served):
     sts = of(served, "sts", assumed(served))
     with urllib.request.urlopen(sts.generate_presigned_url("get_caller_identity", HttpMethod="GET")) as answer:
         assert b"assumed-role/reader/now" in answer.read()
@@ -200,7 +200,7 @@ def test_a_session_policy_narrows(served):
     assert code(of(served, "s3", bob).list_objects_v2, Bucket="team-bucket") == "AccessDenied"
 
 
-def test_who_is_not_trusted_is_refused_and_another_account_takes_the_role_it_is_offered(served):
+def test_untrusted_caller_is_denied_and_trusted_account_assumes_role(served):
     assert code(client(served, "sts", TOM).assume_role, RoleArn=ROLE, RoleSessionName="now") == "AccessDenied"
     answer = client(served, "sts", ZOE).assume_role(RoleArn=ROLE, RoleSessionName="zoe")
     read = of(served, "s3", answer).get_object(Bucket="team-bucket", Key="k")
@@ -215,7 +215,7 @@ def test_sessions_for_oneself_make_no_sessions_and_administer_nothing(served):
     assert of(served, "sts", own).assume_role(RoleArn=ROLE, RoleSessionName="then")["Credentials"]
 
 
-def test_what_is_malformed_is_told_with_sts_s_codes(served):
+def test_malformed_requests_get_sts_error_codes(served):
     sts = client(served, "sts", MIA)
     assert code(sts.assume_role, RoleArn=ROLE, RoleSessionName="a b") == "ValidationError"
     assert code(sts.assume_role, RoleArn=ROLE, RoleSessionName="now", DurationSeconds=3_601) == "ValidationError"

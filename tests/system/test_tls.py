@@ -97,7 +97,7 @@ def test_a_certificate_is_replaced_during_a_download(server):
     assert len(server.expiries()) == len(NAMES)
 
 
-def test_zapfs_admin_trusts_its_machine_s_server_without_being_told_how(server):
+def test_admin_command_trusts_local_server_without_configuration(server):
     """The certificate is for another name than the address, and signed by an unknown authority."""
     assert "root" in admin(server).stdout
     by_address = admin(server, "--endpoint", f"https://127.0.0.1:{server.admin_port}")

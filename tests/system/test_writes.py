@@ -195,7 +195,7 @@ def writer(tmp_path_factory, server):
 
 
 @pytest.mark.parametrize("write", [each for each in WRITES if each is not CONSOLE_MOVE], ids=lambda write: write.name)
-def test_an_operation_does_what_its_row_says(writer, write):
+def test_operation_matches_its_inheritance_table_row(writer, write):
     source, bucket, key = getattr(writer, write.name.replace(" ", "_"))(f"write-{write.name}".replace(" ", "-"))
     s3 = writer.s3
     s3.put_object(Bucket=bucket, Key="later", Body=b"")  # its event and its replica follow those of the write

@@ -52,7 +52,7 @@ def test_no_exemption_for_a_clock_is_left_over():
     assert [n for n, (allowed, _) in exemptions.CLOCKS.items() if not allowed <= reads_chance_or_clock(ROOT / n)] == []
 
 
-def test_no_name_of_os_is_taken_for_granted_that_the_pythons_of_conda_forge_and_uv_lack():
+def test_os_names_missing_in_conda_forge_and_uv_pythons_are_guarded():
     assert [name_of(path) for path in files() if re.search(RARE_IN_OS, path.read_text())] == []
 
 
@@ -118,13 +118,13 @@ def test_no_test_is_skipped_or_expected_to_fail_without_a_reason():
     assert found == set(exemptions.SKIPS)
 
 
-def test_the_package_says_the_version_the_changelog_is_at():
+def test_package_version_is_in_changelog():
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     headings = re.findall(r"^## \[([^\]]+)\]", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
     assert version in headings
 
 
-def test_make_without_a_word_shows_the_words():
+def test_make_without_target_lists_targets():
     shown = subprocess.run(["make"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     for word in ("install", "run", "test", "test-system", "lint", "bench", "s3-tests", "clean"):
         assert f"make {word}" in shown

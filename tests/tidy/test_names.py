@@ -11,7 +11,7 @@ from tests.tidy.source import ROOT, files, files_of_tests, imported, name_of, no
 BANNED = {"utils", "util", "helpers", "helper", "common", "misc", "base", "manager", "managers"}
 
 
-def test_no_module_has_a_name_that_says_nothing():
+def test_no_module_has_a_generic_name():
     wrong = [name_of(path) for path in files() if path.stem in BANNED]
     assert wrong == []
 
@@ -26,7 +26,7 @@ def test_no_class_calls_itself_a_base():
     assert wrong == []
 
 
-def test_every_module_says_what_it_knows():
+def test_every_module_has_a_docstring():
     wrong = [name_of(path) for path in files() if path.read_text().strip() and not ast.get_docstring(tree(path))]
     assert wrong == []
 
@@ -40,7 +40,7 @@ def test_every_test_is_named_by_a_sentence():
     assert wrong == []
 
 
-def test_every_test_file_says_what_it_holds():
+def test_every_test_file_has_a_docstring():
     wrong = [name_of(p) for p in files_of_tests() if p.stem.startswith("test_") and not p.read_text().startswith('"""')]
     assert wrong == []
 

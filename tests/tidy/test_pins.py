@@ -41,12 +41,12 @@ def test_every_line_of_the_requirements_is_an_exact_pin():
     assert loose == []
 
 
-def test_what_the_server_needs_is_pinned_to_the_last_package():
+def test_all_server_dependencies_are_pinned():
     assert needed(pinned("requirements.txt")) - pinned("requirements.txt") == set()
 
 
 @pytest.mark.parametrize("files", [FILES[:2], pytest.param(FILES, marks=pytest.mark.system)], ids=["quick", "all"])
-def test_what_the_tests_need_is_pinned_to_the_last_package(files):
+def test_all_test_dependencies_are_pinned(files):
     everything = set().union(*map(pinned, files))
     assert needed(everything) - everything == set()
 
@@ -62,6 +62,6 @@ def test_extras_are_pinned_as_in_the_tests_and_have_their_reason():
         assert needed(names) - pinned("requirements.txt") - names == set()
 
 
-def test_what_builds_the_package_is_pinned():
+def test_build_dependencies_are_pinned():
     requires = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
     assert [each for each in requires if "==" not in each] == []

@@ -45,7 +45,7 @@ def test_every_action_of_the_service_model_is_classified_once() -> None:
     assert SUPPORTED_ACTIONS.keys() | UNSUPPORTED_ACTIONS == NAMES
 
 
-def test_the_page_of_coverage_says_what_the_table_says() -> None:
+def test_iam_coverage_page_is_current() -> None:
     assert PAGE.read_text() == page()
 
 

@@ -33,7 +33,7 @@ def test_the_methods_are_those_of_the_description():
     }
 
 
-def test_every_message_on_its_own_way_says_who_sends_it():
+def test_every_request_and_reply_has_a_header():
     for method in METHODS.values():
         for message in (method.request, method.reply):
             assert message.DESCRIPTOR.fields_by_name["header"].message_type.name == "Header"

@@ -43,7 +43,7 @@ def test_secrets_of_the_first_form_open_with_any_key():
         Sealer(NEW, os.urandom).unseal("A", of_first_form(OLD, "A", "secret"))
 
 
-def test_a_box_opens_what_was_sealed_for_its_purpose_and_with_the_same_words_only():
+def test_box_decrypts_only_with_same_purpose_and_context():
     sealer = Sealer(OLD, os.urandom)
     token = sealer.box("session").seal(b"who", b"bound")
     assert Sealer(NEW, os.urandom, (OLD,)).box("session").open(token, b"bound") == b"who"
@@ -69,7 +69,7 @@ def test_no_key_is_in_a_repr():
         assert repr(OLD)[2:-1] not in shown
 
 
-def test_a_changed_master_key_file_is_taken_over_and_said_once(tmp_path):
+def test_changed_master_key_file_is_loaded_and_logged_once(tmp_path):
     path = tmp_path / "master.keys"
     path.write_bytes(base64.b64encode(OLD))
     path.chmod(0o600)

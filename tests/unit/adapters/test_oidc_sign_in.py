@@ -50,7 +50,7 @@ def sign_in(provider: Provider, secret: str = "s e&cret") -> OidcSignIn:
     return OidcSignIn(OidcClient(ISSUER, "zapfs", secret, "openid email"), provider, lambda: 0.0)
 
 
-def test_the_secret_goes_where_the_provider_wants_it():
+def test_client_secret_is_sent_as_provider_requires():
     in_header, in_form, public = (
         Provider(),
         Provider(token_endpoint_auth_methods_supported=["client_secret_post"]),
@@ -88,7 +88,7 @@ def test_the_address_keeps_the_providers_own_query_and_the_configuration_is_fetc
         (Provider(answer={"id_token": token(nonce="other")}), "another sign-in"),
     ],
 )
-def test_an_answer_that_cannot_be_trusted_is_refused(provider: Provider, said: str):
+def test_untrusted_response_is_rejected(provider: Provider, said: str):
     with pytest.raises(IdentityRefused, match=said.replace("(", r"\(").replace(")", r"\)")):
         sign_in(provider).identity(ATTEMPT, "code")
 

@@ -35,7 +35,7 @@ def test_another_master_key_does_not_open_it():
         sealer(8).unseal("AKIA1", sealer().seal("AKIA1", SECRET))
 
 
-def test_no_altered_byte_goes_unnoticed():
+def test_every_altered_byte_is_detected():
     one = sealer()
     sealed = one.seal("AKIA1", "12345678")
     for index in range(len(sealed)):

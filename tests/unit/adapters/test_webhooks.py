@@ -95,7 +95,7 @@ def test_new_certificates_of_the_system_are_believed_at_once(pem, tmp_path, cont
 
 
 @pytest.mark.parametrize("status", [301, 307, 404, 500])
-def test_everything_but_a_2xx_is_no_delivery(status):
+def test_only_2xx_counts_as_delivery(status):
     with Hook() as hook:
         hook.answer = lambda handler: hook.say(handler, status, b"", Location="/elsewhere")
         with pytest.raises(Unavailable, match=str(status)):
@@ -103,7 +103,7 @@ def test_everything_but_a_2xx_is_no_delivery(status):
         assert len(hook.taken) == 1
 
 
-def test_a_target_that_closes_its_connections_or_says_much_is_served_all_the_same():
+def test_target_that_closes_connections_or_sends_long_responses_gets_events():
     with Hook() as hook:
         webhooks = WebhookClient()
         for answer in (
@@ -117,7 +117,7 @@ def test_a_target_that_closes_its_connections_or_says_much_is_served_all_the_sam
         assert len(hook.taken) == 6
 
 
-def test_nobody_is_waited_for_longer_than_the_bound(monkeypatch):
+def test_delivery_never_exceeds_timeout(monkeypatch):
     monkeypatch.setattr(limits, "DELIVERY_SECONDS_MAX", 0.3)
     with Hook() as hook:
         released, answered = threading.Event(), []

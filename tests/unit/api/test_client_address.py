@@ -14,7 +14,7 @@ def origin(peers, remote, **headers):
     return environ["REMOTE_ADDR"], environ["wsgi.url_scheme"] == "https"
 
 
-def test_nobodys_word_is_taken_without_a_trusted_proxy():
+def test_forwarding_headers_are_ignored_without_trusted_proxy():
     told = {"x_forwarded_for": "203.0.113.9", "x_forwarded_proto": "https"}
     assert origin(TrustedProxies(), "192.0.2.1", **told) == ("192.0.2.1", False)
     assert origin(PROXIES, "192.0.2.1", **told) == ("192.0.2.1", False)
@@ -34,11 +34,11 @@ def test_nobodys_word_is_taken_without_a_trusted_proxy():
         ("[2001:db8::1]:4711", "2001:db8::1"),
     ],
 )
-def test_a_trusted_proxy_names_the_client_and_the_client_names_nobody(passed, client):
+def test_only_trusted_proxy_can_set_client_address(passed, client):
     assert origin(PROXIES, "10.0.0.7", x_forwarded_for=passed)[0] == client
 
 
-def test_only_a_trusted_proxy_says_that_the_way_was_secure():
+def test_only_trusted_proxy_can_declare_connection_secure():
     assert origin(PROXIES, "::1", x_forwarded_proto="https") == ("::1", True)
     assert origin(PROXIES, "::ffff:10.0.0.1", x_forwarded_proto="http, https") == ("::ffff:10.0.0.1", True)
     assert origin(PROXIES, "10.0.0.1", x_forwarded_proto="https, http")[1] is False

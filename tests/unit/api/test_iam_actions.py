@@ -30,7 +30,7 @@ def test_a_user_is_made_found_without_case_renamed_and_deleted(env):
     assert env.refused("GetUser", UserName="bea") == "NoSuchEntity"
 
 
-def test_who_is_meant_without_a_name_is_who_asks(env):
+def test_omitted_user_name_defaults_to_caller(env):
     assert env.ask("GetUser")["User"]["Arn"] == f"arn:aws:iam::{TEAM}:root"
     assert env.ask("GetUser", "AKIAMIA")["User"]["UserName"] == "mia"
     keys = env.ask("ListAccessKeys", "AKIAMIA")["AccessKeyMetadata"]
@@ -52,7 +52,7 @@ def test_keys_of_root_are_roots_alone(env):
     assert env.now.accounts["team"].keys == before
 
 
-def test_who_has_no_policy_may_nothing_and_learns_nothing(env):
+def test_user_without_policy_is_denied_and_learns_nothing(env):
     assert env.denied("CreateUser", "AKIATOM", UserName="x")
     assert env.denied("GetUser", "AKIATOM", UserName="mia")
     assert env.denied("GetUser", "AKIATOM", UserName="nobody")
@@ -62,13 +62,13 @@ def test_who_has_no_policy_may_nothing_and_learns_nothing(env):
     assert env.denied("AddUserToGroup", "AKIATOM", UserName="tom", GroupName="g")
 
 
-def test_the_last_use_of_a_key_is_told_if_it_is_known(env):
+def test_last_key_use_is_reported_if_known(env):
     told = env.ask("GetAccessKeyLastUsed", AccessKeyId="AKIAMIA")
     assert (told["UserName"], told["AccessKeyLastUsed"]["LastUsedDate"]) == ("mia", "1970-01-01T00:00:05.000Z")
     assert "LastUsedDate" not in env.ask("GetAccessKeyLastUsed", AccessKeyId="AKIATOM")["AccessKeyLastUsed"]
 
 
-def test_nobody_acts_on_another_account(env):
+def test_caller_cannot_act_on_another_account(env):
     assert env.refused("GetUser", "AKIAOTHER", UserName="mia") == "NoSuchEntity"
     assert env.refused("DeleteAccessKey", "AKIAOTHER", AccessKeyId="AKIAMIA") == "NoSuchEntity"
     assert env.refused("GetAccessKeyLastUsed", "AKIAOTHER", AccessKeyId="AKIAMIA") == "NoSuchEntity"
@@ -84,7 +84,7 @@ def test_the_operators_root_acts_by_iam_in_its_own_account_only(env):
     assert env.refused("GetUser", "AKIAROOT", UserName="mia") == "NoSuchEntity"
 
 
-def test_a_session_policy_narrows_what_may_be_administered(env):
+def test_session_policy_restricts_administration(env):
     """CVE-2025-62506: what a restricted session makes is restricted as it is."""
     narrow = assumed(env, policy=allow("s3:*"))
     assert env.denied_call("CreateAccessKey", env.by(narrow), UserName="mia")
@@ -100,7 +100,7 @@ def test_sessions_made_for_the_asking_administer_nothing(env):
         assert env.denied_call("ListUsers", call)
 
 
-def test_a_boundary_holds_whatever_its_bearer_gives_itself(env):
+def test_boundary_limits_self_granted_permissions(env):
     env.ask("CreatePolicy", PolicyName="edge", PolicyDocument=allow(["s3:*", "iam:PutUserPolicy"]))
     edge = f"arn:aws:iam::{TEAM}:policy/edge"
     env.ask("PutUserPermissionsBoundary", UserName="mia", PermissionsBoundary=edge)
@@ -110,7 +110,7 @@ def test_a_boundary_holds_whatever_its_bearer_gives_itself(env):
     assert env.refused("DeletePolicy", PolicyArn=edge) == "DeleteConflict"
 
 
-def test_who_may_make_users_within_a_boundary_makes_no_others(env):
+def test_delegated_admin_creates_users_only_with_required_boundary(env):
     env.ask("CreatePolicy", PolicyName="edge", PolicyDocument=allow("s3:*"))
     edge = f"arn:aws:iam::{TEAM}:policy/edge"
     bounded = {"StringEquals": {"iam:PermissionsBoundary": edge}}
@@ -152,7 +152,7 @@ def test_conditions_ask_for_tags_and_for_the_policy_attached(env):
         assert env.denied("CreateUser", "AKIATOM", UserName="y", **tags)
 
 
-def test_a_user_moved_to_another_path_must_be_ones_own_there_too(env):
+def test_moving_user_requires_permission_on_new_path(env):
     env.set_user("tom", inline={"a": allow("iam:*", f"arn:aws:iam::{TEAM}:user/mine/*")})
     env.ask("CreateUser", "AKIATOM", UserName="x", Path="/mine/")
     assert env.denied("UpdateUser", "AKIATOM", UserName="x", NewPath="/yours/")
@@ -187,7 +187,7 @@ def test_built_in_policies_are_listed_and_stay_as_they_are(env):
     assert [one["UserName"] for one in users] == ["tom"]
 
 
-def test_what_is_malformed_is_refused(env):
+def test_malformed_parameters_are_rejected(env):
     assert env.refused("CreateUser") == "ValidationError"
     assert env.refused("CreateUser", UserName="a/b") == "ValidationError"
     assert env.refused("CreateUser", UserName="a", Path="x") == "ValidationError"
@@ -200,7 +200,7 @@ def test_what_is_malformed_is_refused(env):
     assert caught.value.code == "NotImplemented"
 
 
-def test_a_secret_is_told_once_and_everything_else_in_the_details(env):
+def test_secret_is_returned_once_and_details_contain_all_other_fields(env):
     made = env.ask("CreateAccessKey", UserName="tom")["AccessKey"]
     env.ask("CreateGroup", GroupName="g")
     env.ask("AddUserToGroup", GroupName="g", UserName="TOM")
@@ -232,7 +232,7 @@ def test_no_provider_s_claims_pass_for_condition_keys_of_the_system_s_own(env):
     assert env.ask("CreateOpenIDConnectProvider", Url="https://aws.example.com")
 
 
-def test_nobody_in_particular_has_no_account(env):
+def test_caller_with_unknown_account_is_denied(env):
     call = env.call("AKIAMIA")
     stranger = call.caller._replace(account_id="000000000000", principal=Principal("user", "", "000000000000"))
     assert env.denied_call("ListUsers", call._replace(caller=stranger))

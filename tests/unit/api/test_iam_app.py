@@ -79,7 +79,7 @@ def text(document, name):
     return document.findtext(f".//{{urn:x}}{name}") or document.findtext(f".//{name}")
 
 
-def test_a_signed_form_is_answered_with_its_result(asked):
+def test_signed_form_returns_its_result(asked):
     status, document = asked.ask("Who", Told="<ä & b>")
     assert status == 200
     assert document.tag == "{urn:x}WhoResponse"
@@ -99,14 +99,14 @@ def test_a_signed_form_is_answered_with_its_result(asked):
         ("Unknown", 400, "InvalidAction"),
     ],
 )
-def test_a_refusal_is_told_with_its_code(asked, action, status, code):
+def test_rejection_includes_error_code(asked, action, status, code):
     found, document = asked.ask(action)
     assert (found, text(document, "Code")) == (status, code)
     assert text(document, "Type") == ("Sender" if status < 500 else "Receiver")
     assert asked.noted[-1].error is not None
 
 
-def test_a_refusal_that_quotes_what_xml_cannot_hold_is_readable(asked):
+def test_error_quoting_invalid_xml_characters_is_parsable(asked):
     assert "operation \ufffd\ufffda\ufffd for" in text(asked.ask("\0\x1ba\uffff")[1], "Message")
 
 
@@ -126,7 +126,7 @@ def test_a_signature_of_another_service_secret_or_body_is_refused(asked):
     assert asked.send(body, with_hash)[0] in (400, 403)
 
 
-def test_nobody_may_ask_what_is_open_and_nothing_else(asked):
+def test_anonymous_caller_can_use_only_public_actions(asked):
     for action, status in (("Open", 200), ("Who", 403)):
         body = urlencode({"Action": action, "Version": VERSION}).encode()
         found, document = asked.send(body, {"content-type": FORM})
@@ -134,7 +134,7 @@ def test_nobody_may_ask_what_is_open_and_nothing_else(asked):
     assert text(document, "Code") == "MissingAuthenticationToken"
 
 
-def test_a_url_asks_only_what_a_url_may(asked):
+def test_presigned_url_is_limited_to_permitted_actions(asked):
     for action, status in (("Who", 200), ("Denied", 403), ("Open", 403)):
         url = f"http://localhost/?{urlencode({'Action': action, 'Version': VERSION})}"
         made = AWSRequest("GET", url, {"Host": "localhost"})
@@ -143,7 +143,7 @@ def test_a_url_asks_only_what_a_url_may(asked):
         assert asked.send(b"", {"Host": "localhost"}, "GET", target)[0] == status
 
 
-def test_a_form_is_bounded_and_says_everything_once(asked):
+def test_form_is_bounded_and_has_no_duplicate_fields(asked):
     assert asked.send(b"a" * (limits.QUERY_BODY_BYTES_MAX + 1), {"content-type": FORM})[0] == 413
     for wrong in (b"a=1&a=2", b"a=%ff", b"&".join(b"p%d=" % n for n in range(limits.QUERY_PARAMETERS_MAX + 1))):
         with pytest.raises(S3Error):

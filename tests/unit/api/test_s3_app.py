@@ -99,7 +99,7 @@ def failing(error):
     return handler
 
 
-def test_an_answer_bears_ids_and_a_record_holds_no_secret(ask):
+def test_response_has_ids_and_log_record_has_no_secret(ask):
     seen = ask(lambda request: Response(200, [("ETag", "x")], (b"body",), 4))
     assert (seen.status, seen.body) == ("200 OK", b"body")
     assert seen.headers["x-amz-request-id"] == "08090A0B0C0D0E0F"
@@ -113,7 +113,7 @@ def test_an_answer_bears_ids_and_a_record_holds_no_secret(ask):
 
 
 @pytest.mark.parametrize("length", [7, None])
-def test_a_record_counts_what_was_received_with_or_without_a_declared_length(ask, length):
+def test_record_counts_received_bytes_with_or_without_declared_length(ask, length):
     def handler(request):
         return Response(200, [("x-taken", str(request.http.body.receive(memoryview(bytearray(5)))))])
 
@@ -121,7 +121,7 @@ def test_a_record_counts_what_was_received_with_or_without_a_declared_length(ask
     assert (seen.headers["x-taken"], seen.records[0].bytes_in) == ("5", 5)
 
 
-def test_a_request_without_a_signature_is_nobodys(ask):
+def test_unsigned_request_is_anonymous(ask):
     def handler(request):
         assert request.call.caller is NOBODY
         raise S3Error("AccessDenied", reason="nobody")
@@ -131,7 +131,7 @@ def test_a_request_without_a_signature_is_nobodys(ask):
     assert seen.bugs == []
 
 
-def test_a_bad_signature_is_answered_before_anything_else(ask):
+def test_bad_signature_takes_precedence_over_other_errors(ask):
     for target in ("/bucket/key", "/bucket?no-such", "/bucket/%zz", "/bucket?session", "//x"):
         query = "&" if "?" in target else "?"
         target += query + "AWSAccessKeyId=AKIDNOBODY&Signature=AAAA&Expires=99999999999"
@@ -139,13 +139,13 @@ def test_a_bad_signature_is_answered_before_anything_else(ask):
         assert seen.records[0].code in ("InvalidAccessKeyId", "AccessDenied"), target
 
 
-def test_a_known_caller_is_told_what_is_wrong(ask):
+def test_authenticated_caller_gets_specific_error(ask):
     seen = ask(failing(AssertionError("no handler may run")), "GET", "/bucket?session")
     assert seen.records[0].code == "NotImplemented"
     assert b"CreateSession" in seen.body
 
 
-def test_policies_are_told_the_facts_of_a_request(ask):
+def test_policies_receive_request_context(ask):
     facts = []
 
     def handler(request):
@@ -183,7 +183,7 @@ def test_the_details_of_a_request_bear_no_signature(ask):
         (ZeroDivisionError("secret detail"), 500, "InternalError", True),
     ],
 )
-def test_every_failure_has_its_answer_and_only_bugs_are_reported(ask, error, status, code, is_bug):
+def test_every_failure_has_a_response_and_only_bugs_are_reported(ask, error, status, code, is_bug):
     seen = ask(failing(error))
     assert (int(seen.status[:3]), seen.records[0].code) == (status, code)
     assert f"<Code>{code}</Code>".encode() in seen.body
@@ -202,7 +202,7 @@ def test_a_refusal_of_head_and_not_modified_have_no_body(ask):
 
 
 @pytest.mark.parametrize("spans", [True, False])
-def test_a_streamed_answer_is_counted_and_closed_once(ask, spans):
+def test_streamed_response_is_counted_and_closed_once(ask, spans):
     closed = []
     pieces = iter([b"ab", memoryview(b"cde")])
     seen = ask(lambda request: Response(200, [], pieces, 5, lambda: closed.append(1)), spans=spans)
@@ -225,13 +225,13 @@ def test_a_stream_that_breaks_is_cut_closed_and_reported(ask):
     assert closed == [1]
 
 
-def test_a_probe_of_our_own_is_answered_and_leaves_no_record(ask):
+def test_internal_probe_is_served_and_not_logged(ask):
     seen = ask(None, target="/", sign=False, agent=PROBE_AGENT)
     assert (seen.status[:3], seen.records) == ("204", [])
 
 
 @pytest.mark.parametrize(("target", "agent"), [("/", "test"), ("/bucket/key", PROBE_AGENT)])
-def test_nobody_else_goes_unrecorded(ask, target, agent):
+def test_all_other_requests_are_logged(ask, target, agent):
     seen = ask(lambda request: Response(200), target=target, sign=False, agent=agent)
     assert [record.remote for record in seen.records] == ["192.0.2.1"]
 
@@ -246,7 +246,7 @@ def take_long():
         gevent.sleep(0.01)
 
 
-def test_a_copy_that_takes_long_begins_its_answer_before_the_client_gives_up(ask, monkeypatch):
+def test_slow_copy_starts_response_before_client_timeout(ask, monkeypatch):
     monkeypatch.setattr(limits, "RESPONSE_SILENCE_SECONDS_MAX", 0.01)
     document = f"{DECLARATION}<CopyObjectResult/>".encode()
 
@@ -262,7 +262,7 @@ def test_a_copy_that_takes_long_begins_its_answer_before_the_client_gives_up(ask
     assert [(record.operation, record.bytes_out) for record in seen.records] == [("CopyObject", len(seen.body))]
 
 
-def test_a_copy_that_fails_late_says_so_in_its_document(ask, monkeypatch):
+def test_late_copy_failure_is_reported_in_response_body(ask, monkeypatch):
     monkeypatch.setattr(limits, "RESPONSE_SILENCE_SECONDS_MAX", 0.01)
 
     def handler(request):
@@ -276,7 +276,7 @@ def test_a_copy_that_fails_late_says_so_in_its_document(ask, monkeypatch):
     assert [(record.status, record.code) for record in seen.records] == [(200, "SlowDown")]
 
 
-def test_a_copy_that_is_quick_is_answered_as_everything_else(ask):
+def test_fast_copy_gets_ordinary_response(ask):
     seen = copy(ask, failing(S3Error("NoSuchKey")))
     assert (seen.status[:3], seen.records[0].code) == ("404", "NoSuchKey")
 

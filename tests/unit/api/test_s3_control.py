@@ -29,7 +29,7 @@ BUCKET = BucketResource("bucket", OWNER.account_id)
 @pytest.mark.parametrize(
     ("method", "name"), [("GET", "ListTagsForResource"), ("POST", "TagResource"), ("DELETE", "UntagResource")]
 )
-def test_a_resource_is_named_by_its_arn_whatever_the_host(path: str, method: str, name: str) -> None:
+def test_resource_is_identified_by_arn_for_any_host(path: str, method: str, name: str) -> None:
     found = parse_operation(method, path, HEADERS, ("s3.test",))
     assert (found.name, found.bucket, found.key) == (name, "bucket", b"")
 
@@ -49,7 +49,7 @@ def test_a_bucket_may_be_called_like_the_version_of_that_api() -> None:
         ("GET", "/v20180820/configuration/publicAccessBlock", "NotImplemented"),
     ],
 )
-def test_what_is_not_there_is_refused_by_name(method: str, path: str, code: str) -> None:
+def test_unsupported_request_is_rejected_with_specific_code(method: str, path: str, code: str) -> None:
     with pytest.raises(S3Error) as caught:
         parse_operation(method, path, HEADERS, ())
     assert caught.value.code == code
@@ -128,7 +128,7 @@ def test_each_deed_has_its_permission_and_its_refusal_names_it(zapfs: InProcessS
     zapfs.buckets.create(zapfs.call(caller), "other", NewBucket())
 
 
-def test_policies_may_ask_for_the_tags_a_request_bears(zapfs: InProcessServer) -> None:
+def test_policies_can_test_request_tags(zapfs: InProcessServer) -> None:
     asks = {
         "StringEquals": {"aws:RequestTag/team": "blue"},
         "ForAllValues:StringEquals": {"aws:TagKeys": ["team", "x"]},

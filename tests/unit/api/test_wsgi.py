@@ -104,7 +104,7 @@ def test_a_broken_source_is_an_incomplete_body():
 
 
 @pytest.mark.parametrize(("status", "line", "told"), [(200, "200 OK", True), (204, "204 No Content", False)])
-def test_content_length_is_told_wherever_the_status_allows_one(status, line, told):
+def test_content_length_is_sent_when_status_allows_it(status, line, told):
     seen = []
     wsgi.send_head(Response(status, [("A", "b")], (b"xy",), 2), lambda *answer: seen.append(answer))
     assert seen == [(line, [("A", "b"), *([("Content-Length", "2")] if told else [])])]

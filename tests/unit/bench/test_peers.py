@@ -35,7 +35,7 @@ def test_a_store_is_beside_the_fastest_and_beside_the_fastest_that_syncs():
     assert lines[13] == "| PUT | 100 | 2.0 | 100 |"
 
 
-def test_stores_that_are_not_there_or_do_not_start_are_told_and_left_out(tmp_path: Path, capsys):
+def test_missing_or_failing_stores_are_reported_and_omitted(tmp_path: Path, capsys):
     kinds = [kind("Absent", "no-such-program"), kind("Broken", "sh", "-c", "echo no disk; exit 1")]
     with contextlib.ExitStack() as stack:
         assert guests(kinds, tmp_path, 1.0, stack) == []
@@ -52,7 +52,7 @@ def test_processes_of_a_store_end_with_it(tmp_path: Path):
     assert [process.returncode for process in peer.processes] == [-9]
 
 
-def test_a_store_that_is_gone_is_told_and_has_no_figures(tmp_path: Path, capsys, monkeypatch):
+def test_dead_store_is_reported_without_figures(tmp_path: Path, capsys, monkeypatch):
     monkeypatch.setattr(Side, "_fill", lambda _: None)
     monkeypatch.setattr(os, "sync", lambda: None)
     guest = Guest(kind("Gone"), Peer(tmp_path), 0.1)
@@ -86,12 +86,12 @@ def ask(port: int, **expected: int) -> int:
 
 
 @pytest.mark.parametrize("pieces", [(HEAD + b"3\r\nabc\r\n0\r\n\r\n",), (HEAD, b"3\r\nabc\r\n0\r", b"\n\r\n")])
-def test_an_answer_in_chunks_ends_with_the_last_one(pieces):
+def test_chunked_response_ends_at_last_chunk(pieces):
     with answering(*pieces) as port:
         assert ask(port) == 1
 
 
-def test_an_answer_in_chunks_is_refused_without_its_last_or_where_its_length_counts():
+def test_chunked_response_is_rejected_if_truncated_or_length_is_required():
     with answering(HEAD, b"3\r\nabc\r\n") as port, pytest.raises(WrongAnswer, match="closed"):
         ask(port)
     with answering(HEAD, b"3\r\nabc\r\n0\r\n\r\n") as port, pytest.raises(WrongAnswer, match="200"):

@@ -35,13 +35,13 @@ def nothing_set(monkeypatch):
         monkeypatch.delenv(f"ZAPFS_{name}", raising=False)
 
 
-def test_a_server_that_does_not_answer_is_exit_code_3(tmp_path, monkeypatch, capsys):
+def test_unreachable_server_exits_with_3(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("ZAPFS_PROFILES", profiles(tmp_path / "p.toml", PROFILE))
     assert main(["admin", "user", "list", "--profile", "home"]) == 3
     assert "http://127.0.0.1:1 is unreachable" in capsys.readouterr().err
 
 
-def test_the_way_to_a_server_that_listens_elsewhere_is_told_where_none_was_given(monkeypatch, capsys):
+def test_connection_error_suggests_endpoint_if_none_was_given(monkeypatch, capsys):
     monkeypatch.setenv("ZAPFS_TOKEN", "any")
     monkeypatch.setenv("ZAPFS_ENDPOINT", "http://127.0.0.1:1")
     assert main(["admin", "user", "list"]) == 3
@@ -58,7 +58,7 @@ def test_the_way_to_a_server_that_listens_elsewhere_is_told_where_none_was_given
         (["admin", "account", "create", "alice", "--endpiont", "http://127.0.0.1:1"], "--endpoint"),
     ],
 )
-def test_a_flag_that_there_is_not_is_answered_with_the_one_that_may_be_meant(capsys, words, meant):
+def test_unknown_flag_suggests_similar_flag(capsys, words, meant):
     with pytest.raises(SystemExit, match="2"):
         main(words)
     assert f"(did you mean {meant}?)" in capsys.readouterr().err
@@ -156,7 +156,7 @@ def test_a_profile_that_is_not_to_be_used_is_refused(tmp_path, monkeypatch, caps
     assert words in capsys.readouterr().err
 
 
-def test_a_file_that_is_no_policy_is_asked_wrongly(tmp_path, monkeypatch, capsys):
+def test_invalid_policy_file_is_usage_error(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("ZAPFS_TOKEN", "any")
     (tmp_path / "bad.json").write_text("{")
     assert main(["admin", "policy", "create", "readers", str(tmp_path / "bad.json")]) == 2
@@ -173,14 +173,14 @@ def test_a_backup_overwrites_no_file(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.parametrize("endpoint", ["127.0.0.1:port", "ftp://a", "http://", "http://127.0.0.1:port", "http://a:0"])
-def test_an_endpoint_that_is_no_address_is_asked_wrongly(monkeypatch, capsys, endpoint):
+def test_invalid_endpoint_is_usage_error(monkeypatch, capsys, endpoint):
     monkeypatch.setenv("ZAPFS_TOKEN", "any")
     assert main(["admin", "user", "list", "--endpoint", endpoint]) == 2
     assert len(capsys.readouterr().err.splitlines()) == 1
 
 
 @pytest.mark.parametrize("words", [["limit", "set", "bucket"], ["limit", "show", "all", "photos"]])
-def test_limits_of_nobody_are_asked_wrongly(monkeypatch, capsys, words):
+def test_limit_command_without_valid_scope_exits_with_2(monkeypatch, capsys, words):
     monkeypatch.setenv("ZAPFS_TOKEN", "any")
     assert main(["admin", *words, "--endpoint", "http://127.0.0.1:1"]) == 2
     assert "invalid arguments" in capsys.readouterr().err
@@ -248,9 +248,7 @@ def http(status, content, *headers):
         (http("200 OK", "{}"), 0, ""),
     ],
 )
-def test_whoever_answers_instead_of_an_admin_face_is_told_of_in_a_line(
-    listener, monkeypatch, capsys, answer, code, words
-):
+def test_response_from_other_service_is_reported_in_one_line(listener, monkeypatch, capsys, answer, code, words):
     monkeypatch.setenv("ZAPFS_TOKEN", "any")
     answering(listener, answer)
     assert main(["admin", "user", "list", "--endpoint", address(listener)]) == code
@@ -277,7 +275,7 @@ def test_ctrl_c_ends_a_command_in_a_line_and_leaves_no_half_backup(tmp_path, lis
 
 
 @pytest.mark.parametrize(("out", "code", "words"), [("/dev/full", 1, "the command succeeded, but"), ("pipe", 141, "")])
-def test_an_answer_that_nobody_takes_is_no_wrong_question(listener, out, code, words):
+def test_output_failure_is_not_a_usage_error(listener, out, code, words):
     answering(listener, http("200 OK", '{"users": []}'))
     reader = None
     if out == "pipe":
@@ -295,7 +293,7 @@ def test_an_answer_that_nobody_takes_is_no_wrong_question(listener, out, code, w
     assert len(told.splitlines()) == bool(words)
 
 
-def test_tables_tell_bytes_as_amounts_and_milliseconds_as_moments():
+def test_tables_format_sizes_and_timestamps():
     rows = [{"name": "a", "bytes_live": 3 << 20, "bytes_per_s": 2048, "last_ms": 1_000, "on": True, "all": ["x", "y"]}]
     told = format_table(rows, ("name", "bytes_live", "bytes_per_s", "last_ms", "on", "all"))[1]
     assert re.split(r" {2,}", told) == ["a", "3.0 MiB", "2.0 KiB/s", "1970-01-01T00:00:01Z", "yes", "x,y"]
@@ -314,7 +312,7 @@ def answers(*transitions):
     return lambda: {"transition": told.pop(0) if len(told) > 1 else told[0]}
 
 
-def test_waiting_ends_when_some_answers_in_a_row_say_so_and_tells_each_step_once(capsys):
+def test_wait_needs_consecutive_confirmations_and_prints_each_step_once(capsys):
     pauses = []
     output.wait_until_done(answers(None, 20, 20, 60, None), output.transition_progress, "add", pauses.append)
     assert capsys.readouterr().err.splitlines() == [
@@ -325,7 +323,7 @@ def test_waiting_ends_when_some_answers_in_a_row_say_so_and_tells_each_step_once
     assert len(pauses) == 6
 
 
-def test_repair_waits_for_what_can_be_made_whole_only():
+def test_repair_waits_only_for_repairable_data():
     profile = {"full": 6, "reduced": 2, "critical": 0, "lost": 3, "unswept": 0}
     assert output.repair_progress({"profiles": [profile]}) == (0.75, "2 remaining")
     assert output.repair_progress({"profiles": [profile | {"reduced": 0}]}) is None

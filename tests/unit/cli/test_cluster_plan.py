@@ -64,7 +64,7 @@ def test_an_invalid_port_range_is_rejected(text: str, tmp_path: Path, capsys: py
     assert "is not a range of ports" in capsys.readouterr().err
 
 
-def test_what_was_planned_once_stays_and_more_may_be_added(tmp_path: Path) -> None:
+def test_existing_plan_is_kept_and_can_be_extended(tmp_path: Path) -> None:
     before = plan(tmp_path)
     after = plan(tmp_path, ClusterSize(managers=3, gateways=2, hosts=3, devices=2))
     kept = {member.node_id: member.settings for member in after.members}
@@ -74,7 +74,7 @@ def test_what_was_planned_once_stays_and_more_may_be_added(tmp_path: Path) -> No
     assert (tmp_path / "cluster.json").stat().st_mode & 0o777 == 0o600
 
 
-def test_members_may_be_advertised_where_something_stands_between(tmp_path: Path) -> None:
+def test_members_can_advertise_proxy_address(tmp_path: Path) -> None:
     made = plan(tmp_path, advertised="127.0.1.1", extra={FILE_HOST: {"scrub_days": 1}})
     host = tomllib.loads(made.of_kind(FILE_HOST)[0].config.read_text())
     assert host["advertise"] == host["blob_bind"].replace("127.0.0.1", "127.0.1.1")
@@ -88,7 +88,7 @@ def test_several_gateways_need_a_database_server(tmp_path: Path) -> None:
     assert "metadata_url" not in plan(tmp_path, ClusterSize(gateways=1), database=False).of_kind(GATEWAY)[0].settings
 
 
-def test_a_directory_of_somebody_else_or_in_use_is_refused(tmp_path: Path) -> None:
+def test_foreign_or_busy_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "theirs").mkdir()
     (tmp_path / "theirs" / "file").touch()
     with pytest.raises(CannotStart, match="not a cluster directory"):

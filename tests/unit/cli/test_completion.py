@@ -78,7 +78,7 @@ def test_a_role_is_offered_its_settings_and_rare_ones_after_a_letter(role: str) 
         ("zapfs nonsense ", []),
     ],
 )
-def test_what_fits_at_the_cursor_is_offered(line: str, found: list[str]) -> None:
+def test_completion_offers_matches_at_cursor(line: str, found: list[str]) -> None:
     assert offered([line])[0][: len(found) or None] == found
 
 
@@ -101,9 +101,7 @@ def test_zsh_completes_flags_where_a_name_can_stand_too() -> None:
 
 
 @pytest.mark.parametrize("arguments", [["completion"], ["completion", "tcsh"], ["completion", "Bash "]])
-def test_another_shell_is_refused_with_the_names_of_those_there_are(
-    arguments: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_unknown_shell_error_lists_choices(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         command.main(arguments)
     assert ended.value.code == 2

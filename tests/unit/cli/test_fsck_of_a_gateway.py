@@ -9,7 +9,7 @@ from app.operations.node.data_dir import DataDir
 from migrations.run import migrate_sqlite
 
 
-def test_a_check_that_no_file_host_would_answer_calls_nothing_corrupt(tmp_path, capsys):
+def test_unreachable_file_hosts_are_not_reported_as_corruption(tmp_path, capsys):
     directory = DataDir(tmp_path)
     os.close(data_dir.claim(tmp_path, "", 0))
     data_dir.create_directories(directory)

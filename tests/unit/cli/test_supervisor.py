@@ -18,7 +18,7 @@ class Asked(Probe):
         return self.answer
 
 
-def test_nobody_is_asked_after_the_first_that_is_not_content():
+def test_probing_stops_at_first_failure():
     asked: list[str] = []
     keeper = Asked(("127.0.0.1", 1), "keeper", answer="no device is in the layout", asked=asked)
     workers = Asked(("127.0.0.1", 2), "workers", asked=asked)
@@ -26,7 +26,7 @@ def test_nobody_is_asked_after_the_first_that_is_not_content():
     assert asked == ["keeper"]
 
 
-def test_all_are_asked_before_all_are_content():
+def test_readiness_requires_probing_every_process():
     asked: list[str] = []
     probes = [Asked(("127.0.0.1", number), str(number), asked=asked) for number in (1, 2)]
     assert first_failure(probes) is None

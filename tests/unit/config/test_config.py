@@ -58,7 +58,7 @@ def test_every_mistake_of_every_source_is_reported_at_once(tmp_path):
     assert "ZAPFS_WORKERS: must be between 1 and 64" in text
 
 
-def test_what_the_admin_command_reads_from_the_environment_stops_no_server():
+def test_admin_environment_variables_do_not_stop_server():
     names = ("ENDPOINT", "PROFILE", "PROFILES", "ACCESS_KEY", "SECRET_KEY", "SESSION_TOKEN", "TOKEN")
     assert resolve_settings({}, {f"ZAPFS_{name}": "any" for name in names}) == resolve_settings({}, {})
 
@@ -120,7 +120,7 @@ def test_byte_counts_take_binary_units():
     assert resolve_settings({}, {"ZAPFS_BUFFER_POOL_BYTES": "64MiB"}).buffer_pool_bytes == 64 << 20
 
 
-def test_the_plain_log_level_variable_counts_unless_ours_is_set():
+def test_unprefixed_log_level_applies_unless_zapfs_variable_is_set():
     assert resolve_settings({}, {"LOG_LEVEL": "DEBUG"}).log_level == "debug"
     assert resolve_settings({}, {"LOG_LEVEL": "DEBUG", "ZAPFS_LOG_LEVEL": "error"}).log_level == "error"
 
@@ -154,6 +154,6 @@ def test_object_ownership_is_one_that_buckets_can_have() -> None:
     assert Settings().object_ownership == acl.OWNERSHIPS[0]
 
 
-def test_processes_on_this_machine_reach_an_address_that_stands_for_all() -> None:
+def test_local_processes_can_reach_wildcard_address() -> None:
     hosts = ("0.0.0.0", "::", "10.0.3.1", "localhost")
     assert [Bind(host, 8082).local_host for host in hosts] == ["127.0.0.1", "::1", "10.0.3.1", "localhost"]

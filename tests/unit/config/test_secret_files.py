@@ -55,7 +55,7 @@ def test_a_secrets_file_that_cannot_be_used_is_named_and_not_quoted(
 
 
 @pytest.mark.parametrize("what", ["missing", "directory", "large"])
-def test_what_is_no_secrets_file_is_refused(tmp_path: Path, what: str) -> None:
+def test_invalid_secrets_file_is_rejected(tmp_path: Path, what: str) -> None:
     path = tmp_path / what
     if what == "directory":
         path.mkdir(mode=0o700)
@@ -65,7 +65,7 @@ def test_what_is_no_secrets_file_is_refused(tmp_path: Path, what: str) -> None:
         resolve_settings({}, {"ZAPFS_METRICS_TOKEN_FILE": str(path)})
 
 
-def test_systemds_credentials_are_found_and_come_after_everything_given(tmp_path: Path) -> None:
+def test_systemd_credentials_are_found_with_lowest_precedence(tmp_path: Path) -> None:
     secret_file(tmp_path / "iam_master_key", text(OLD) + "\n", 0o440)
     secret_file(tmp_path / "iam_master_keys_decrypt_only", f"{text(NEW)},{text(OLD)}")
     told = {"CREDENTIALS_DIRECTORY": str(tmp_path)}
@@ -100,7 +100,7 @@ def test_a_key_and_a_file_of_keys_at_once_are_refused(tmp_path: Path) -> None:
         resolve_settings({}, given)
 
 
-def test_sealers_and_their_boxes_go_on_with_the_keys_they_are_given() -> None:
+def test_sealers_and_boxes_use_reloaded_keys() -> None:
     sealer = Sealer(OLD, lambda count: bytes(count))
     box = sealer.box("session")
     secret, token = sealer.seal("A", "secret"), box.seal(b"who")

@@ -59,7 +59,7 @@ HOLDERS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("holder", HOLDERS)
-def test_who_holds_a_secret_does_not_show_it(holder: str) -> None:
+def test_repr_does_not_reveal_secrets(holder: str) -> None:
     shown = repr(HOLDERS[holder])
     assert not [secret for secret in (repr(RAW)[2:-1], TEXT.strip("="), RAW.hex()) if secret in shown]
 

@@ -22,7 +22,7 @@ def named(text: str) -> set[str]:
     return {name for name in SETTINGS if {flag_of(name), variable_of(name)} & terms}
 
 
-def test_the_page_of_settings_says_what_the_settings_say() -> None:
+def test_settings_page_is_current() -> None:
     assert reference.PAGE.read_text() == reference.settings_page(), "run `python -m app.config.reference`"
 
 

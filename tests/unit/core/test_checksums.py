@@ -47,7 +47,7 @@ def test_nothing_digests_to_its_published_value(algorithm: str) -> None:
 @pytest.mark.parametrize("algorithm", checksums.DIGEST_BYTES)
 @settings(max_examples=30, deadline=None)
 @given(pieces=st.lists(st.binary(max_size=3000), max_size=6))
-def test_pieces_digest_as_the_whole(algorithm: str, pieces: list[bytes]) -> None:
+def test_incremental_digest_equals_digest_of_whole(algorithm: str, pieces: list[bytes]) -> None:
     running = checksums.hasher(algorithm)
     for piece in pieces:
         running.update(memoryview(bytearray(piece)))

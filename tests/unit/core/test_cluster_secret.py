@@ -19,7 +19,7 @@ def test_a_purpose_has_its_own_key_for_good() -> None:
     assert KEY.hex() == "f5c3a0240afe8df273714d1b5b0093081ad1876d92a10bd8c5b2fcaed4194dd8"
 
 
-def test_a_member_is_believed() -> None:
+def test_cluster_member_is_authenticated() -> None:
     assert verify_request(KEY, sign_request(KEY, "n-1.a", NOW, SAID), NOW, SAID) == "n-1.a"
 
 

@@ -44,7 +44,7 @@ DATA = bytes(range(251)) * 800  # three frames and a short one
 
 
 @pytest.mark.parametrize("size", [0, 1, FRAME_BYTES - 1, FRAME_BYTES, FRAME_BYTES + 1, 3 * FRAME_BYTES])
-def test_what_was_sealed_opens_to_the_same_bytes(size):
+def test_encrypted_data_decrypts_to_same_bytes(size):
     data = (DATA * 2)[:size]
     stored = sealed(data)
     assert len(stored) == stored_size(size) == size + TAG_BYTES * frame_count(size)
@@ -99,7 +99,7 @@ def test_a_content_drawn_out_by_a_frame_does_not_open_as_a_longer_one():
 
 
 @pytest.mark.parametrize("stored", [b"", b"x", bytes(TAG_BYTES - 1), bytes(TAG_BYTES)])
-def test_what_is_no_frame_does_not_open_as_an_empty_content(stored):
+def test_invalid_frame_does_not_decrypt_as_empty_content(stored):
     if stored:
         with pytest.raises(Corrupt):
             opened(stored, 0)
@@ -144,7 +144,7 @@ def test_a_span_of_frames_opens_to_the_span_of_bytes(size, data):
 BINDING = KeyBinding("aws:kms", BUCKET, b"key", '{"a":"b"}')
 
 
-def test_a_wrapped_data_key_opens_under_its_binding_and_tells_its_keys_version():
+def test_wrapped_data_key_opens_with_its_binding_and_reports_key_version():
     wrapped = wrap_data_key(KEY, 7, BINDING, b"I" * 16, b"D" * 32)
     assert wrapping_version(wrapped) == 7
     assert unwrap_data_key(KEY, BINDING, wrapped) == b"D" * 32

@@ -31,7 +31,7 @@ def test_a_copy_from_the_middle_of_a_run_is_refused_although_it_has_advanced_sin
     assert "changed separately" in shortfall(drill, [FIRST.witness])
 
 
-def test_a_foreign_database_is_refused_whatever_its_floor():
+def test_foreign_database_is_rejected_with_any_floor():
     foreign = replace(SECOND, database_id="theirs", position=1 << 50, floor=1 << 49)
     assert "belongs to another server" in shortfall(foreign, [SECOND.witness])
 

@@ -234,7 +234,7 @@ def rules() -> list[dict[str, Any]]:
     return list(found["rules"])
 
 
-def test_each_alert_is_tested_and_has_a_line_of_what_to_do_where_its_runbook_leads() -> None:
+def test_each_alert_has_a_test_and_a_runbook_entry() -> None:
     names = [rule["alert"] for rule in rules()]
     assert sorted(names) == sorted({alert.split()[0] for alert in CASES})
     for rule in rules():

@@ -26,14 +26,14 @@ def ran(monkeypatch):
     return commands
 
 
-def test_root_has_what_is_missing_installed(ran, monkeypatch):
+def test_missing_packages_are_installed_as_root(ran, monkeypatch):
     monkeypatch.setattr(needs.os, "geteuid", lambda: 0)
     assert needs.main(["test-system"]) == 0
     assert [command[:2] for command in ran] == [["apt-get", "update"], ["apt-get", "install"]]
     assert ran[1][-1] == "curl"
 
 
-def test_others_are_told_the_one_line(ran, monkeypatch, capsys):
+def test_other_users_are_shown_install_command(ran, monkeypatch, capsys):
     monkeypatch.setattr(needs.os, "geteuid", lambda: 1000)
     assert needs.main(["test-system"]) == 1
     (line,) = capsys.readouterr().out.splitlines()
@@ -46,7 +46,7 @@ def test_a_machine_that_has_everything_is_left_alone(ran, capsys):
     assert (ran, capsys.readouterr().out) == ([], "")
 
 
-def test_of_a_package_that_would_start_a_service_only_the_program_is_taken():
+def test_only_program_is_extracted_from_package_that_would_start_service():
     missing = ["restic", "docker-registry", "s3fs"]
     lists, installed = needs.installation(missing)
     [(*_, taken)] = needs.extraction(missing)
@@ -95,7 +95,7 @@ def test_a_user_without_a_home_has_a_cache_directory(monkeypatch):
     assert needs.cache_directory().name == "zapfs-tests"
 
 
-def test_a_python_that_zapfs_does_not_run_on_is_never_taken(python, capsys):
+def test_unsupported_python_is_never_selected(python, capsys):
     python("3.10")
     assert needs.rank() == ""
     assert needs.main(["run"]) == 1

@@ -22,7 +22,7 @@ def test_a_directory_is_not_taken_for_another_members(tmp_path: Path, other: str
     claimed(tmp_path, "file host file-1")
 
 
-def test_a_servers_directory_is_no_members(tmp_path: Path) -> None:
+def test_server_directory_is_rejected_for_cluster_node(tmp_path: Path) -> None:
     claimed(tmp_path, "", "ab" * 16)
     with pytest.raises(CannotStart, match="belongs to a `zapfs server`, not to manager m1"):
         claimed(tmp_path, "manager m1")

@@ -47,7 +47,7 @@ def test_separate_directories_are_taken_also_new_ones(tmp_path, table):
         (("a", "my disk"), "is not mounted"),
     ],
 )
-def test_what_would_lose_two_disks_at_once_or_is_no_disk_is_refused(tmp_path, table, names, words):
+def test_paths_that_share_a_disk_or_are_not_disks_are_rejected(tmp_path, table, names, words):
     directories(tmp_path, "a/deeper", "my disk")
     (tmp_path / "link").symlink_to(tmp_path / "a")
     (tmp_path / "file").write_text("")

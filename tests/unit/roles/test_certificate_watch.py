@@ -75,7 +75,7 @@ def test_a_certificate_that_expires_soon_is_warned_of_once_a_day(authority, tmp_
 
 
 @pytest.mark.parametrize("days", [(-1, 30), (-9, -1)])
-def test_only_the_server_s_own_certificate_is_trusted_whatever_its_name_and_end(authority, tmp_path, days):
+def test_only_own_certificate_is_trusted_regardless_of_name_and_expiry(authority, tmp_path, days):
     files = authority.write(tmp_path, "server", "s3.example.com", days=days)
     own = files[0].read_text()
     assert greeted(files, own)

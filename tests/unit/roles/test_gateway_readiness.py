@@ -11,7 +11,7 @@ def sealer(key: bytes) -> Sealer:
     return Sealer(key * 32, lambda count: bytes(count))
 
 
-def test_a_gateway_whose_master_key_opens_nothing_is_not_ready_and_says_so() -> None:
+def test_gateway_with_wrong_master_key_reports_not_ready() -> None:
     sealed = AccessKey("AKROOT", sealer(b"a").seal("AKROOT", "secret"))
     root = Account("0" * 12, "f" * 64, "root", "", 1, (sealed,), root=True)
     state = ClusterState()

@@ -21,7 +21,7 @@ SECRET = {"ZAPFS_CLUSTER_SECRET": base64.b64encode(bytes(32)).decode()}
         ({"node_id": "m1", "bootstrap": "true", "join": "h:1"}, SECRET, "bootstraps a cluster or joins one"),
     ],
 )
-def test_a_manager_that_was_told_too_little_or_too_much_does_not_start(flags, environ, reason):
+def test_manager_with_missing_or_conflicting_options_does_not_start(flags, environ, reason):
     with pytest.raises(InvalidSetting, match=reason):
         manager_bootstrap.own_member(resolve_settings(flags, environ))
 
@@ -37,7 +37,7 @@ def test_a_manager_is_reached_at_its_binds_or_at_the_host_it_advertises():
     )
 
 
-def test_a_manager_with_a_log_goes_on_with_it_whatever_it_is_told_to_join(tmp_path):
+def test_manager_with_existing_log_ignores_join_option(tmp_path):
     directory = tmp_path / "raft"
     directory.mkdir()
     (directory / "journal").write_bytes(b"")

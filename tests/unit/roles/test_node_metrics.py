@@ -47,7 +47,7 @@ node.log.flush()
 """
 
 
-def test_a_node_tells_which_tasks_do_not_finish_and_all_that_it_knows_without_its_database(tmp_path: Path) -> None:
+def test_node_reports_stalled_tasks_and_metrics_without_database(tmp_path: Path) -> None:
     environment = os.environ | {"PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
     command = [sys.executable, "-c", NODE, str(tmp_path)]
     ran = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True)

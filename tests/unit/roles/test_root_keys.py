@@ -53,7 +53,7 @@ def deactivate(command_id: str, access_key: str) -> SetKeyActive:
 @pytest.mark.system
 @pytest.mark.parametrize("how", [delete, deactivate])
 @pytest.mark.parametrize("options", [{"given": None}, {"given": ROOT}, DEV], ids=["generated", "given", "dev"])
-def test_a_key_that_was_rotated_away_stays_so_over_restarts(tmp_path, options, how):
+def test_rotated_key_stays_revoked_after_restarts(tmp_path, options, how):
     old = begin(tmp_path, **options)
     new = replaced(tmp_path, old.access_key, how)
     wanted = keys_of(tmp_path)
@@ -87,7 +87,7 @@ def test_another_secret_makes_another_pair(tmp_path):
     assert begin(tmp_path, changed) == changed
 
 
-def test_credentials_that_go_from_the_settings_stay_in_force(tmp_path):
+def test_credentials_removed_from_settings_stay_valid(tmp_path):
     begin(tmp_path, None)
     for given in (ROOT, None, None):
         assert begin(tmp_path, given) == ROOT
@@ -153,7 +153,7 @@ def test_a_restore_does_not_bring_a_rotated_key_back(tmp_path):
     assert begin(directory.root, OTHER) == OTHER
 
 
-def test_what_a_manager_that_joined_was_given_counts_once_it_changes(tmp_path):
+def test_root_key_setting_of_joined_manager_applies_once_changed(tmp_path):
     begin(tmp_path)
     forget(tmp_path)
     writer = StateFileWriter(DataDir(tmp_path).cluster)

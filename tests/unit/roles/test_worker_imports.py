@@ -35,7 +35,7 @@ GATEWAY = "app.cli.command, app.cli.serve.cluster_gateway, app.runtime.http1.wor
     ],
     ids=["file host worker", "file host agent", "gateway worker", "gateway agent", "manager core"],
 )
-def test_process_of_a_cluster_does_not_load_what_only_others_use(modules, unused):
+def test_cluster_process_does_not_import_modules_of_other_roles(modules, unused):
     """A process inherits the modules of its front process."""
     code = f"import sys, {modules}; print([name for name in {unused} if name in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
@@ -72,6 +72,6 @@ print("boto3" in sys.modules)
 """
 
 
-def test_what_only_reads_a_remote_does_without_boto3():
+def test_reading_remote_does_not_import_boto3():
     done = subprocess.run([sys.executable, "-c", READER_OF_A_REMOTE], cwd=ROOT, capture_output=True, text=True)
     assert done.stdout == "False\n", done.stderr

@@ -33,7 +33,7 @@ def test_greenlets_get_results_and_errors_of_their_own_coroutines(thread):
     assert [greenlet.get() for greenlet in waiting] == [2 * number for number in range(20)]
 
 
-def test_a_coroutine_nobody_waits_for_is_cancelled(thread):
+def test_abandoned_coroutine_is_cancelled(thread):
     begun, ended = threading.Event(), []
 
     async def hang():

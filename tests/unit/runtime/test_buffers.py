@@ -83,7 +83,7 @@ def test_the_size_in_use_is_kept_and_one_used_before_is_unmapped():
         assert again.view.obj is pages
 
 
-def test_trim_unmaps_what_is_idle():
+def test_trim_unmaps_idle_buffers():
     pool = BufferPool(64 * MIB)
     pool.take(1).give_back()
     pool.trim()
@@ -139,7 +139,7 @@ def test_a_large_request_is_not_overtaken_by_later_small_ones():
     assert order == ["large", "small"]
 
 
-def test_a_greenlet_killed_while_waiting_lets_the_next_in_line_go_on():
+def test_killed_waiter_unblocks_next_waiter():
     pool = BufferPool(MIB, wait_seconds_max=5)
     held = pool.take(64 * KIB)
     large = gevent.spawn(pool.take, MIB)
@@ -183,7 +183,7 @@ def test_memory_the_system_refuses_is_not_counted_as_lent(monkeypatch: pytest.Mo
         assert pool.lent_bytes == MIB
 
 
-def test_buffers_that_slow_clients_fill_give_way_and_are_whole_in_the_end(tmp_path, monkeypatch):
+def test_buffers_of_slow_clients_are_released_and_data_stays_intact(tmp_path, monkeypatch):
     monkeypatch.setattr("app.runtime.buffers.BUFFER_RECALL_SECONDS", 0.02)
     aside = SpillDirectory(tmp_path)
     pool = BufferPool(2 * CHUNK_BYTES_MAX, wait_seconds_max=5, spill_directory=aside)

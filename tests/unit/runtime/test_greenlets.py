@@ -10,7 +10,7 @@ from app.runtime import greenlets
 from app.runtime.greenlets import run_beside
 
 
-def test_a_call_that_waits_goes_on_beside_its_caller():
+def test_blocking_call_continues_concurrently_with_caller():
     seen, go = [], Event()
 
     def call(name):
@@ -28,7 +28,7 @@ def test_a_call_that_waits_goes_on_beside_its_caller():
     assert seen == ["caller goes on", "a begins", "b begins", "a ends", "b ends"]
 
 
-def test_an_exception_is_raised_where_the_answer_is_asked_for():
+def test_exception_is_raised_when_result_is_requested():
     def fail(late):
         if late:
             gevent.sleep(0)

@@ -8,7 +8,7 @@ import pytest
 from app.runtime.memory_file import create_memory_file
 
 
-def test_a_file_in_memory_keeps_what_is_written_and_is_not_inherited():
+def test_memory_file_keeps_data_and_is_not_inherited():
     fd = create_memory_file("kept")
     try:
         os.write(fd, b"words")

@@ -81,7 +81,7 @@ def test_a_killed_greenlet_dies_only_after_its_function_returned(offload):
     assert isinstance(victim.value, gevent.GreenletExit)
 
 
-def test_a_thousand_calls_from_a_hundred_greenlets_each_get_their_own_answer(offload):
+def test_concurrent_calls_each_get_their_own_result(offload):
     def ask(number):
         return [offload.call(pow, number, 2) for _ in range(10)]
 

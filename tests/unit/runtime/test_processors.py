@@ -24,7 +24,7 @@ def machine(root: Path, groups: str, **files: str) -> Path:
     return root
 
 
-def test_without_control_groups_it_is_what_the_process_is_bound_to(tmp_path: Path) -> None:
+def test_count_without_cgroups_follows_cpu_affinity(tmp_path: Path) -> None:
     assert processors.usable(tmp_path) == 8
 
 

@@ -15,7 +15,7 @@ from tests.support.waiting import until
 LENGTH = BLOCK_BYTES  # the smallest buffer that is kept
 
 
-def test_what_anyone_refers_to_is_left_alone_and_the_rest_is_used_again() -> None:
+def test_only_unreferenced_memory_is_reused() -> None:
     memory = ReusedMemory(10 * LENGTH)
     dice = random.Random(5)
     held: list[tuple[memoryview, int]] = []

@@ -36,7 +36,7 @@ def heard(manager: socket.socket) -> tuple[list[str], list[int]]:
     return text.decode().split("\n"), descriptors
 
 
-def test_a_status_is_one_line_whatever_a_remote_node_answered(manager: socket.socket) -> None:
+def test_status_is_one_line_for_any_remote_response(manager: socket.socket) -> None:
     service_manager.show_status("waiting: no leader\nMAINPID=1")
     assert heard(manager) == (["STATUS=waiting: no leader MAINPID=1"], [])
 
@@ -115,7 +115,7 @@ def port_of(listener: socket.socket) -> int:
     return port
 
 
-def test_a_passed_socket_is_used_for_its_address_whatever_its_name_and_place() -> None:
+def test_inherited_socket_is_matched_by_address_only() -> None:
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         done = Start("admin:zapfs-server.socket", one, other).run(S3=port_of(other), admin=port_of(one))
         assert done.stdout.split() == [f"4:{port_of(other)}", f"3:{port_of(one)}"], done.stderr
@@ -140,7 +140,7 @@ def test_sockets_meant_for_another_process_are_not_touched() -> None:
     assert service_manager.passed_sockets(environ) == []
 
 
-def test_an_address_in_use_may_become_free_and_is_no_wrong_setting() -> None:
+def test_address_in_use_is_transient_and_not_a_settings_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(CannotStart, match="in use") as caught:
         listeners.open_listeners({"S3": Bind("127.0.0.1", port_of(taken))}, BACKLOG, {})
     assert not isinstance(caught.value, InvalidSetting)
@@ -177,7 +177,7 @@ def test_a_child_that_never_runs_hangs_and_one_that_wakes_up_does_not(manager: s
 # --- commands of root beside a server of another user
 
 
-def test_root_goes_on_as_the_owner_of_a_server_s_directory(tmp_path: Path) -> None:
+def test_root_switches_to_owner_of_data_directory(tmp_path: Path) -> None:
     marker = tmp_path / "zapfs.json"
     marker.touch()
     if os.geteuid() == 0:

@@ -26,7 +26,7 @@ def test_a_task_is_called_again_and_again_until_it_is_stopped():
     assert len(calls) == seen
 
 
-def test_a_failure_is_reported_and_the_next_turn_comes_all_the_same():
+def test_failure_is_reported_and_next_run_still_happens():
     failures = []
 
     def fail():

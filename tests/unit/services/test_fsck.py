@@ -89,7 +89,7 @@ def test_an_encrypted_content_is_as_long_as_its_frames_and_has_no_md5_to_hold_it
     assert [found.kind for found in checked.report().findings] == ["corrupt"]
 
 
-def test_an_object_that_grew_is_whole_and_a_part_that_is_short_is_named(checked: Checked) -> None:
+def test_appended_object_is_intact_and_short_part_is_reported(checked: Checked) -> None:
     plain = b"P" * 16
     checked.store.bucket_create(bucket("plain", plain))
     ask = inline(b"k", b"one", plain)
@@ -108,7 +108,7 @@ def test_an_object_that_grew_is_whole_and_a_part_that_is_short_is_named(checked:
     assert [found.kind for found in checked.report().findings] == ["corrupt"]
 
 
-def test_a_chunk_nobody_can_be_asked_for_is_unreachable_and_not_corrupt(checked: Checked) -> None:
+def test_chunk_on_unreachable_hosts_is_not_reported_corrupt(checked: Checked) -> None:
     ask = chunked(b"k", entry("a"))
     checked.store.commit(ask._replace(version=ask.version._replace(version_id=new_id())))
     report = checked.report(Away())

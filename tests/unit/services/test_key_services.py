@@ -109,7 +109,7 @@ def test_reads_outlive_the_service_for_minutes_and_writes_do_not(env):
     assert [event for event, _ in env.told] == ["key service does not answer", "key service answers again"]
 
 
-def test_what_a_service_refuses_is_forgotten_at_once(env):
+def test_key_rejected_by_service_is_evicted_immediately(env):
     env.keys.create("a", holder=Holder("corp", "k"))
     env.keyring.kms_key("a")
     env.service.sick = KeyRefused("403")
@@ -121,7 +121,7 @@ def test_what_a_service_refuses_is_forgotten_at_once(env):
     assert refused.value.code == "KMS.KMSInvalidStateException"
 
 
-def test_a_service_is_asked_once_for_what_many_need_and_seldom_while_it_is_away(env):
+def test_service_calls_are_coalesced_and_back_off_during_outage(env):
     env.keys.create("a", holder=Holder("corp", "k"))
     env.service.asked = 0
     gevent.joinall([gevent.spawn(env.keyring.kms_key, "a") for _ in range(20)], raise_error=True)
@@ -183,7 +183,7 @@ def test_a_new_master_key_and_a_restore_leave_a_service_s_material_alone(env):
     assert StateCodec().decode(StateCodec().encode(env.now)).kms_keys == env.now.kms_keys
 
 
-def test_what_cannot_be_held_is_refused(env):
+def test_invalid_external_key_reference_is_rejected(env):
     for holder, code in (
         (Holder("corp", ""), "InvalidInput"),
         (Holder("", "k"), "InvalidInput"),
@@ -295,7 +295,7 @@ def test_aws_kms_is_asked_by_its_protocol_with_a_valid_signature(tmp_path):
             service.create("busy")
 
 
-def test_vault_is_asked_with_the_token_of_this_moment(tmp_path):
+def test_vault_request_uses_current_token(tmp_path):
     def answer(handler, body):
         if handler.headers["X-Vault-Token"] != "new":
             return 403, {"errors": ["1 error occurred:\n\t* permission denied\n\n"]}

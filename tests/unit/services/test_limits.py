@@ -68,7 +68,7 @@ def test_workers_share_a_rate_and_each_second_gives_as_much_again(tmp_path: Path
     assert set(workers[0].refused) == {("account", "requests")}
 
 
-def test_what_another_column_counts_is_taken_from_the_same_rate(tmp_path: Path) -> None:
+def test_requests_of_other_workers_count_toward_same_rate(tmp_path: Path) -> None:
     worker = Worker(tmp_path / "rates", state_of(bucket=Limits(requests_per_s=10)))
     assert worker.asks()
     at = worker.tally.cell("bucket/bucket")
@@ -98,13 +98,13 @@ def test_bytes_are_a_debt_that_the_next_pays_by_waiting(tmp_path: Path) -> None:
     assert worker.asks()
 
 
-def test_nobody_is_sent_away_for_more_than_a_minute(tmp_path: Path) -> None:
+def test_retry_after_is_at_most_one_minute(tmp_path: Path) -> None:
     worker = Worker(tmp_path / "rates", state_of(account=Limits(bytes_per_s=1)))
     worker.asks(1 << 40)
     assert worker.waits() == "60"
 
 
-def test_gateways_share_what_may_be_taken(tmp_path: Path) -> None:
+def test_gateways_share_rate_limit(tmp_path: Path) -> None:
     worker = Worker(tmp_path / "rates", state_of(account=Limits(requests_per_s=100)))
     MappedCounters(tmp_path / "rates", counts=False).set_gateway_count(2)
     assert sum(worker.asks() for _ in range(200)) == 25
@@ -160,7 +160,7 @@ def call_at(now_ms: int, caller: Caller = Caller(ALICE.account_id, ALICE.canonic
     return RequestContext(caller, "id", now_ms, RequestTrace())
 
 
-def test_a_worker_adds_what_it_wrote_to_what_it_read_within_the_last_second() -> None:
+def test_worker_adds_own_writes_to_usage_cached_within_last_second() -> None:
     store = Holds(Usage(5, 500))
     quotas = Quotas(store, lambda: state_of(bucket=Limits(bytes=1_000)), lambda *_: None)
     quotas.reserve(call_at(0), BUCKET, 300, 1)
@@ -172,7 +172,7 @@ def test_a_worker_adds_what_it_wrote_to_what_it_read_within_the_last_second() ->
     assert store.asked == 2
 
 
-def test_the_account_of_the_bucket_is_bound_whoever_writes() -> None:
+def test_quota_of_bucket_owner_applies_to_every_writer() -> None:
     refused: list[tuple[str, str]] = []
     state = state_of(account=Limits(objects=6))
     quotas = Quotas(Holds(Usage(6, 0)), lambda: state, lambda *told: refused.append(told))
@@ -182,12 +182,12 @@ def test_the_account_of_the_bucket_is_bound_whoever_writes() -> None:
     quotas.check(call_at(0), BUCKET, 10, 0)  # an append makes no object
 
 
-def test_what_the_system_writes_is_not_bounded() -> None:
+def test_system_writes_are_exempt_from_limits() -> None:
     quotas = Quotas(Holds(Usage(9, 9)), lambda: state_of(bucket=Limits(bytes=1)), lambda *_: None)
     quotas.reserve(call_at(0, SYSTEM), BUCKET, 300, 1)
 
 
-def test_a_bucket_made_anew_is_looked_at_anew() -> None:
+def test_usage_of_recreated_bucket_is_read_again() -> None:
     store = Holds(Usage(5, 500))
     quotas = Quotas(store, lambda: state_of(bucket=Limits(bytes=1_000)), lambda *_: None)
     quotas.reserve(call_at(0), BUCKET, 500, 1)

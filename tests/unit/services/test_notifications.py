@@ -73,7 +73,7 @@ def test_rules_choose_by_event_and_key(rules: str, event: str, key: bytes, wante
     assert told(rules, event, version(key)) == ([event] if wanted else [])
 
 
-def test_a_deletion_is_told_by_what_it_did() -> None:
+def test_delete_event_type_reflects_its_effect() -> None:
     asked = "ObjectRemoved:DeleteMarkerCreated"
     assert told(queue("ObjectRemoved:*"), asked, version(marker=True)) == [asked]
     assert told(queue("ObjectRemoved:*"), asked, version()) == ["ObjectRemoved:Delete"]
@@ -140,7 +140,7 @@ def desk(tmp_path: Path) -> Iterator[Desk]:
     desk.store.close()
 
 
-def test_a_record_leaves_the_queue_when_it_was_taken(desk: Desk) -> None:
+def test_record_leaves_queue_after_delivery(desk: Desk) -> None:
     desk.queue(b"a")
     assert desk.deliveries.run("one") == 1
     assert desk.taken[0]["awsRegion"] == "home"
@@ -182,9 +182,7 @@ def test_a_target_that_hangs_holds_up_no_other_and_gets_each_record_once(
     assert sorted(desk.keys()[7:]) == [f"slow{number}" for number in range(6)]
 
 
-def test_what_waits_behind_a_slow_target_is_sent_as_soon_as_it_has_time(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_events_behind_slow_target_are_sent_when_it_is_free(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DELIVERY_WAIT_SECONDS", 0.05)
     monkeypatch.setattr(limits, "DELIVERY_PAGE", 4)
     desk.awake.clear()
@@ -198,7 +196,7 @@ def test_what_waits_behind_a_slow_target_is_sent_as_soon_as_it_has_time(
     assert len(desk.keys()) == 12
 
 
-def test_a_sick_target_is_asked_for_one_record_at_its_time_however_many_wait(
+def test_failing_target_is_probed_with_one_record_regardless_of_backlog(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "DELIVERY_PAGE", 4)
@@ -214,7 +212,7 @@ def test_a_sick_target_is_asked_for_one_record_at_its_time_however_many_wait(
     assert desk.deliveries.run("one") == 20
 
 
-def test_a_record_nobody_took_in_time_is_dropped_and_told(desk: Desk) -> None:
+def test_expired_undelivered_record_is_dropped_and_reported(desk: Desk) -> None:
     desk.sick = True
     desk.queue(b"a")
     for _ in range(8):
@@ -224,7 +222,7 @@ def test_a_record_nobody_took_in_time_is_dropped_and_told(desk: Desk) -> None:
     assert len(desk.dropped) == 1
 
 
-def test_what_does_not_parse_is_dropped_and_stops_nothing(desk: Desk) -> None:
+def test_unparsable_record_is_dropped_without_blocking_queue(desk: Desk) -> None:
     desk.store.tasks_put(EVENT_QUEUE, [Task(bytes(16), 0, b"{")])
     desk.queue(b"a")
     desk.deliveries.run("one")

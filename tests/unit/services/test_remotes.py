@@ -29,7 +29,7 @@ def applied(*commands) -> tuple[ClusterState, str]:
     return state, error
 
 
-def test_a_remote_stays_while_a_storage_class_lies_there() -> None:
+def test_remote_used_by_storage_class_cannot_be_deleted() -> None:
     adding, tier = PutRemote("", SITE, new=True), PutTier("", COLD)
     assert applied(adding)[0].remotes == {"site-b": SITE}
     assert applied(adding, adding)[1] == "EntityAlreadyExists"
@@ -141,7 +141,7 @@ def test_a_remote_is_tried_before_it_is_added() -> None:
         {"authorities": "no certificate"},
     ],
 )
-def test_what_makes_no_remote_is_refused(wrong: dict) -> None:
+def test_invalid_remote_is_rejected(wrong: dict) -> None:
     with pytest.raises(CommandRefused) as refused:
         settings()[0].add("site-b", replace(GOOD, **wrong))
     assert refused.value.code == "InvalidInput"

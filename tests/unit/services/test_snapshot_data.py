@@ -107,7 +107,7 @@ def test_fsck_and_backups_read_a_database_from_before_snapshots(zapfs, tmp_path)
     assert list(newer_objects(copy_of(tmp_path, "new.db"), old)) == []
 
 
-def test_a_backup_has_held_chunks_and_a_restore_names_what_snapshots_lose(zapfs, tmp_path):
+def test_backup_has_held_chunks_and_restore_lists_snapshot_losses(zapfs, tmp_path):
     hold_everything(zapfs)
     collect(zapfs)
     path = copy_of(tmp_path, "copy.db")

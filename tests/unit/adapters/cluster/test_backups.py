@@ -90,7 +90,7 @@ class Shelf:
         del self.there[name]
 
 
-def test_one_is_made_each_interval_by_the_leader_and_strangers_files_stay() -> None:
+def test_leader_writes_one_backup_per_interval_and_keeps_foreign_files() -> None:
     shelf, now, leads = Shelf(), [NOW], [False]
     plan = BackupSchedule(3_600, 2, 0)
     snapshots = ScheduledBackups(shelf, lambda: (7, b"document"), plan, lambda: now[0], lambda: leads[0])
@@ -106,7 +106,7 @@ def test_one_is_made_each_interval_by_the_leader_and_strangers_files_stay() -> N
     assert (status.last_ms, status.failures, status.reason, len(status.kept)) == (NOW + 3 * 3_600_000, 0, "", 2)
 
 
-def test_a_target_that_fails_is_counted_told_and_tried_again() -> None:
+def test_failing_target_is_counted_reported_and_retried() -> None:
     shelf = Shelf()
     snapshots = ScheduledBackups(shelf, lambda: (7, b"document"), BackupSchedule(3_600, 2, 0), lambda: NOW)
     shelf.broken = True
@@ -127,7 +127,7 @@ def test_the_newest_stay_and_one_of_each_day() -> None:
     assert expired_backups(kept, BackupSchedule(1, 0, 0), NOW) == kept[1:]
 
 
-def test_a_directory_keeps_whole_files_of_their_owners_only(tmp_path: Path) -> None:
+def test_directory_stores_complete_files_with_owner_only_access(tmp_path: Path) -> None:
     target = DirectoryTarget(tmp_path / "made" / "at-need")
     assert list(target.list_backups()) == []
     target.put("one", b"document")

@@ -15,7 +15,7 @@ from app.core.errors import Corrupt
 
 @pytest.mark.system
 @pytest.mark.parametrize("kind", state_file.COMMAND_CLASSES.values(), ids=state_file.COMMAND_CLASSES)
-def test_every_command_comes_back_as_it_was(kind: type[Any]):
+def test_every_command_round_trips(kind: type[Any]):
     @settings(max_examples=10, deadline=None, suppress_health_check=[HealthCheck.too_slow])
     @given(st.from_type(kind))
     def there_and_back(command: Any) -> None:
@@ -43,7 +43,7 @@ def test_every_command_comes_back_as_it_was(kind: type[Any]):
         b'{"form":1,"kind":"Create","is":{"entity":"Account"},"command":{}}',
     ],
 )
-def test_what_is_no_command_of_this_release_is_refused(document: bytes):
+def test_unknown_command_is_rejected(document: bytes):
     with pytest.raises(Corrupt):
         state_file.decode_command(document)
 

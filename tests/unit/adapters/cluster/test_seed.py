@@ -49,7 +49,7 @@ def secret_of(state: ClusterState, access_key: str) -> str:
     return SEALER.unseal(access_key, key.sealed_secret)
 
 
-def test_the_example_seeds_everything_there_is(cluster: StateFileWriter, tmp_path: Path) -> None:
+def test_example_seeds_every_kind_of_entity(cluster: StateFileWriter, tmp_path: Path) -> None:
     (tmp_path / "backup-job.secret").write_text("a-secret-in-a-file\n")
     (tmp_path / "backup-job.secret").chmod(0o600)
     said = sown(cluster, tmp_path, EXAMPLE.read_text())
@@ -81,7 +81,7 @@ def test_a_second_start_changes_nothing(cluster: StateFileWriter, tmp_path: Path
 
 
 @pytest.mark.parametrize("earlier_release", [False, True])
-def test_who_was_deleted_is_not_seeded_again(cluster: StateFileWriter, tmp_path: Path, earlier_release: bool) -> None:
+def test_deleted_identity_is_not_seeded_again(cluster: StateFileWriter, tmp_path: Path, earlier_release: bool) -> None:
     text = ALICE + 'keys = [{access_key = "AKIALEAKED", secret_key_file = "leaked"}]\n'
     (tmp_path / "leaked").write_text("a-secret-that-leaked")
     (tmp_path / "leaked").chmod(0o600)
@@ -94,7 +94,7 @@ def test_who_was_deleted_is_not_seeded_again(cluster: StateFileWriter, tmp_path:
     assert set(cluster.state().accounts) == {"root"}
 
 
-def test_a_seeding_that_was_cut_short_goes_on_at_the_next_start(cluster: StateFileWriter, tmp_path: Path) -> None:
+def test_interrupted_seeding_resumes_at_next_start(cluster: StateFileWriter, tmp_path: Path) -> None:
     sown(cluster, tmp_path, ALICE)
     alice = cluster.state().accounts["acme"].users["alice"]
     (tmp_path / "data" / "secrets" / "seeding").touch()
@@ -144,7 +144,9 @@ def test_a_seed_that_is_not_there_is_refused(cluster: StateFileWriter, tmp_path:
         control_plane.apply_seed(cluster, SEALER, CLOCK_AND_IDS, settings, print)
 
 
-def test_roles_may_trust_who_is_made_after_them_and_nobody_who_is_not(cluster: StateFileWriter, tmp_path: Path) -> None:
+def test_roles_can_trust_later_seed_entries_but_not_unknown_principals(
+    cluster: StateFileWriter, tmp_path: Path
+) -> None:
     def text(trusted: str) -> str:
         trust = {"Effect": "Allow", "Principal": {"AWS": trusted}, "Action": "sts:AssumeRole"}
         role = f"[[account.role]]\nname = \"r\"\ntrust = '{json.dumps({'Statement': [trust]})}'\n"

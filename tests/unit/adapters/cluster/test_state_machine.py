@@ -29,7 +29,7 @@ def test_an_entry_gives_the_version_it_made_and_its_outcome():
     assert (version, outcome.error) == (2, "EntityAlreadyExists")
 
 
-def test_a_repeated_entry_answers_alike_and_makes_neither_version_nor_delta():
+def test_repeated_entry_has_same_outcome_without_new_version_or_delta():
     made = ControlStateMachine(no_halt)
     told: list[int] = []
     made.watch(lambda: told.append(made.state().version))
@@ -52,7 +52,7 @@ def test_deltas_make_of_an_older_state_the_newest():
         assert state == made.state()
 
 
-def test_whoever_is_too_far_behind_or_ahead_is_sent_everything():
+def test_follower_too_far_behind_or_ahead_gets_full_state():
     made = ControlStateMachine(no_halt)
     for number in range(CONTROL_DELTAS_KEPT + 2):
         made.apply(entry(number % 3))
@@ -67,7 +67,7 @@ def test_whoever_is_too_far_behind_or_ahead_is_sent_everything():
     assert restored.entries_since(made.state().version) == []
 
 
-def test_a_restored_machine_goes_on_as_the_one_it_was_taken_from():
+def test_restored_state_machine_behaves_like_original():
     made, restored = ControlStateMachine(no_halt), ControlStateMachine(no_halt)
     for number in range(3):
         made.apply(entry(number))

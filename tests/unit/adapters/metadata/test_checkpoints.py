@@ -50,7 +50,7 @@ def database(tmp_path: Path) -> Iterator[Database]:
     os.close(made.turn)
 
 
-def test_a_log_copied_whole_is_not_copied_again_while_commits_go_on(database: Database) -> None:
+def test_fully_copied_log_is_not_copied_again_during_commits(database: Database) -> None:
     one, another = (Checkpointer(database.path, f"{database.path}.commit") for _ in range(2))
     database.commit(20)
     one._step()
@@ -79,7 +79,7 @@ def test_a_log_that_a_reader_keeps_from_starting_over_is_copied_beside_commits(d
     checkpointer.close()
 
 
-def test_the_index_tells_what_the_log_has_and_whether_it_is_copied(database: Database) -> None:
+def test_wal_index_reports_log_size_and_copy_progress(database: Database) -> None:
     checkpoint = connect(database.path)
     index = WalIndex(database.path)
     seen = []
@@ -95,7 +95,7 @@ def test_the_index_tells_what_the_log_has_and_whether_it_is_copied(database: Dat
     checkpoint.close()
 
 
-def test_commits_go_on_while_a_busy_log_is_copied(database: Database) -> None:
+def test_commits_continue_while_busy_log_is_copied(database: Database) -> None:
     checkpointer = Checkpointer(database.path, f"{database.path}.commit")
     database.commit(20)
     for _ in range(5):

@@ -44,7 +44,7 @@ def path(tmp_path: Path) -> Path:
     return path
 
 
-def test_what_the_first_release_wrote_is_read_as_it_was(path: Path) -> None:
+def test_first_release_data_is_read_unchanged(path: Path) -> None:
     migrate_sqlite(path)
     store = SqliteStore(path)
     attributes = Attributes({"content-type": "text/plain"}, {"who": "me"}, "COLD", {"t": "1"})

@@ -9,7 +9,7 @@ from app.adapters.metadata.mysql_dialect import literal, render_statement, trans
 from app.config.values import metadata_url
 
 
-def test_values_stand_where_their_marks_were() -> None:
+def test_values_replace_their_placeholders() -> None:
     assert render_statement("SELECT a FROM t WHERE b = ? AND c > ?", (b"\x00'", "it's")) == (
         r"SELECT a FROM t WHERE b = x'0027' AND c > 'it\'s'"
     )
@@ -19,7 +19,7 @@ def test_values_stand_where_their_marks_were() -> None:
     )
 
 
-def test_a_value_is_never_taken_for_a_mark_or_a_name() -> None:
+def test_value_is_never_parsed_as_placeholder_or_name() -> None:
     assert render_statement("SELECT ?, ?", ("? :key key", b"?")) == "SELECT '? :key key', x'3f'"
 
 
@@ -31,18 +31,18 @@ def test_values_become_literals(value: object, text: str) -> None:
     assert literal(value) == text
 
 
-def test_what_no_column_takes_is_a_mistake_of_ours() -> None:
+def test_unsupported_literal_type_raises_type_error() -> None:
     with pytest.raises(TypeError):
         literal(1.5)
 
 
-def test_an_insert_that_may_be_there_already_touches_nothing() -> None:
+def test_insert_of_existing_row_changes_nothing() -> None:
     assert render_statement("INSERT INTO t (a, b) VALUES (?, 0) ON CONFLICT DO NOTHING", (1,)) == (
         "INSERT INTO t (a, b) VALUES (1, 0) ON DUPLICATE KEY UPDATE a = a"
     )
 
 
-def test_a_conditional_update_assigns_the_column_it_looks_at_last() -> None:
+def test_conditional_update_assigns_tested_column_last() -> None:
     text = render_statement(references._PUBLISH, (b"c", "L", b"b", 3))
     assert text.endswith(
         "ON DUPLICATE KEY UPDATE blob_id = IF(chunk.state = 'W', VALUES(blob_id), blob_id), "
@@ -59,7 +59,7 @@ def test_rows_are_compared_in_a_way_that_is_a_range_of_the_index() -> None:
     )
 
 
-def test_a_lock_is_a_comment_to_sqlite_and_a_word_to_the_server() -> None:
+def test_lock_clause_is_comment_in_sqlite_and_keyword_in_mysql() -> None:
     assert "/*! FOR UPDATE */" in FOR_UPDATE
     assert render_statement(f"SELECT 1 FROM t{FOR_UPDATE}", ()).endswith(FOR_UPDATE)
 
@@ -85,7 +85,7 @@ class TestAddress:
         with pytest.raises(ValueError, match="only the parameters socket and ca"):
             parse_mysql_url("mysql://u:secret@db/zapfs?cs=/etc/db.pem")
 
-    def test_the_setting_takes_what_the_store_understands(self) -> None:
+    def test_setting_accepts_urls_that_store_supports(self) -> None:
         for url in ("mysql://u:p%40w@db/zapfs?ca=/etc/db.pem", "mysql://root@localhost/zapfs?socket=/run/mysqld/s"):
             assert parse_mysql_url(metadata_url(url)).database == "zapfs"
         for url, name in ("mysql://u@[fd00::1]:3307/my-zapfs", "my-zapfs"), ("mysql://u@[::1]/%C3%BC%20%25", "ü %"):

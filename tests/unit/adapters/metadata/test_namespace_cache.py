@@ -62,7 +62,7 @@ def test_absence_is_not_remembered(pair: tuple[BucketCache, BucketCache]) -> Non
     assert pair[0].get("name", table.look_up) == bucket(1)
 
 
-def test_a_change_nobody_told_of_is_seen_after_the_bound(
+def test_unannounced_change_is_seen_after_cache_expiry(
     pair: tuple[BucketCache, BucketCache], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = 100.0
@@ -77,7 +77,7 @@ def test_a_change_nobody_told_of_is_seen_after_the_bound(
         pair[0].get("name", table.look_up)
 
 
-def test_what_is_remembered_is_bounded(pair: tuple[BucketCache, BucketCache], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cache_size_is_bounded(pair: tuple[BucketCache, BucketCache], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buckets, "BUCKETS_REMEMBERED_MAX", 1)
     table = Table()
     table.buckets = {"name": bucket(1), "other": bucket(2)}

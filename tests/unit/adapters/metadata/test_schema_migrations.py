@@ -76,7 +76,7 @@ def test_a_migration_that_fails_leaves_nothing_behind(tmp_path: Path, history: P
     assert migrate_sqlite(path, history) == 1
 
 
-def test_a_gap_a_bad_name_or_an_unfinished_statement_is_a_mistake_of_ours(tmp_path: Path, history: Path) -> None:
+def test_gap_bad_name_or_unfinished_statement_is_rejected(tmp_path: Path, history: Path) -> None:
     shutil.copy(history / "0001_one.sql", history / "0003_three.sql")
     with pytest.raises(MigrationError, match="numbered"):
         load_migrations("sqlite", history)
@@ -91,9 +91,7 @@ def test_a_gap_a_bad_name_or_an_unfinished_statement_is_a_mistake_of_ours(tmp_pa
         load_migrations("oracle", DIRECTORY)
 
 
-def test_a_file_that_could_never_shrink_is_made_anew_while_it_holds_little(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_small_file_without_auto_vacuum_is_rebuilt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "zapfs.db"
     with sqlite3.connect(path) as old:
         old.execute("CREATE TABLE before (a BLOB)")

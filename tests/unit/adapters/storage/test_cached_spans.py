@@ -51,7 +51,7 @@ def test_blocks_are_read_ahead_unless_they_were_sent_lately(tmp_path, read_ahead
             assert read_ahead == [8, 12, 16, 16]
 
 
-def test_a_file_that_ends_too_early_is_not_taken_for_read(tmp_path):
+def test_truncated_file_is_not_treated_as_fully_read(tmp_path):
     device = device_at(tmp_path)
     with opened(device) as store:
         store.put(name_of(1), memoryview(payload_of(1, SIZE)))

@@ -37,7 +37,7 @@ def test_a_head_survives_the_round_trip(segment: SegmentHead, offset: int, head:
 
 
 @given(segments, pages, heads, st.data())
-def test_a_head_with_any_bit_flipped_is_no_head(
+def test_header_with_any_flipped_bit_is_invalid(
     segment: SegmentHead, offset: int, head: RecordHead, data: st.DataObject
 ) -> None:
     encoded = bytearray(storage_segments.encode_record_head(segment, offset, head))

@@ -31,7 +31,7 @@ SIZES = [0, 1, PAGE, DIRECT_BYTES_MIN - 1, DIRECT_BYTES_MIN, DIRECT_BYTES_MIN + 
 
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("offset", [0, 3 * PAGE])
-def test_what_was_written_is_read_back_whatever_its_size(fd: int, size: int, offset: int) -> None:
+def test_data_of_any_size_round_trips(fd: int, size: int, offset: int) -> None:
     head, data, end = b"h" * PAGE, aligned(size), b"z" * (-size % PAGE)
     file = DirectFile(fd)
     file.write_all([head, data, end, head, data], offset)
@@ -49,7 +49,7 @@ def test_memory_that_is_not_aligned_takes_the_way_through_the_cache(fd: int) -> 
     assert os.pread(fd, PAGE + len(data), 0)[PAGE:] == bytes(data)
 
 
-def test_a_failed_write_is_told(fd: int) -> None:
+def test_failed_write_is_reported(fd: int) -> None:
     reading = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY)
     file = DirectFile(reading)
     with pytest.raises(OSError, match="Bad file descriptor"):

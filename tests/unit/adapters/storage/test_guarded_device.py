@@ -57,9 +57,7 @@ def env(tmp_path: Path) -> Iterator[StallingDevice]:
     env.guarded.close()
 
 
-def test_a_device_that_hangs_is_down_until_it_answers_again(
-    env: StallingDevice, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hung_device_is_down_until_it_responds_again(env: StallingDevice, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DEVICE_CALL_SECONDS_MAX", 0.1)
     env.gate.clear()
     over = gevent.event.Event()
@@ -108,7 +106,7 @@ def test_a_directory_that_comes_back_is_opened_again_with_all_it_had(env: Stalli
     assert bytes(env.guarded.read_fragment(name_of(1).blob_id)) == bytes(DATA)
 
 
-def test_another_device_at_the_path_is_not_taken_for_the_one_it_was(env: StallingDevice, tmp_path: Path) -> None:
+def test_different_device_at_same_path_is_detected(env: StallingDevice, tmp_path: Path) -> None:
     other = guarded_at(tmp_path / "other")
     other.close()
     env.device.root.rename(tmp_path / "elsewhere")
@@ -125,7 +123,7 @@ def test_a_device_of_another_cluster_is_refused_and_not_touched(tmp_path: Path) 
     assert before == {path: path.read_bytes() for path in (tmp_path / "device").rglob("*") if path.is_file()}
 
 
-def test_what_a_single_machine_stored_is_no_device_of_a_cluster(tmp_path: Path) -> None:
+def test_single_server_store_is_rejected_as_cluster_device(tmp_path: Path) -> None:
     with opened(device_at(tmp_path / "device")) as store:
         store.put(name_of(1), DATA)
     with pytest.raises(Conflict, match="single server"):
@@ -146,7 +144,7 @@ def test_a_device_prepared_before_its_cluster_was_known_is_claimed_later(tmp_pat
     assert recovery.read_marker(device) == recovery.claim_device(device, CLUSTER, "n1")
 
 
-def test_counting_that_takes_its_time_keeps_nobody_waiting_and_says_nothing_against_the_device(
+def test_slow_statistics_neither_block_callers_nor_mark_device_down(
     env: StallingDevice, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert env.guarded.stats().blobs == 0

@@ -20,7 +20,7 @@ def open_index(device):
     index.close()
 
 
-def test_what_a_read_writes_is_outside(device):
+def test_index_lock_file_links_to_lock_directory(device):
     recover(device)
     open_index(device)
     [lock] = device.locks.iterdir()

@@ -50,7 +50,7 @@ def said(device: RemoteDevice, what: str) -> object:
         ("verify", answered(b"", "zapfs-size: -1")),
     ],
 )
-def test_an_absurd_answer_is_an_unavailable_host(offload: ThreadPool, what: str, answer: bytes) -> None:
+def test_invalid_response_makes_host_unavailable(offload: ThreadPool, what: str, answer: bytes) -> None:
     server = StreamServer(("127.0.0.1", 0), lambda sock, _: (sock.recv(65_536), sock.sendall(answer), sock.close()))
     server.start()
     peer = FileHostClient(f"127.0.0.1:{server.server_port}", NodeIdentity(b"k" * 32, "n", lambda: 1, time.monotonic))

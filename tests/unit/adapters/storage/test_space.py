@@ -25,7 +25,7 @@ def unsupported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_space, "_libc", Libc())
 
 
-def test_space_is_taken_and_given_back(tmp_path: Path) -> None:
+def test_space_is_allocated_and_released(tmp_path: Path) -> None:
     with (tmp_path / "file").open("w+b") as file:
         assert disk_space.allocate(file.fileno(), 0, 1 << 20)
         assert (os.fstat(file.fileno()).st_size, os.fstat(file.fileno()).st_blocks * 512 >= 1 << 20) == (1 << 20, True)
@@ -33,14 +33,14 @@ def test_space_is_taken_and_given_back(tmp_path: Path) -> None:
         assert os.fstat(file.fileno()).st_blocks == 0
 
 
-def test_what_is_wrong_otherwise_is_raised(tmp_path: Path) -> None:
+def test_other_allocation_errors_are_raised(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with (tmp_path / "file").open("rb") as file, pytest.raises(OSError, match="Bad file descriptor"):
         disk_space.allocate(file.fileno(), 0, 4096)
 
 
 @pytest.mark.usefixtures("unsupported")
-def test_stores_work_where_no_space_can_be_taken(tmp_path: Path) -> None:
+def test_stores_work_without_space_preallocation(tmp_path: Path) -> None:
     with opened(device_at(tmp_path / "device")) as store:
         store.put(name_of(1), memoryview(payload_of(1, 50_000)))
         assert sum(path.stat().st_size for path in (tmp_path / "device" / "segments").iterdir()) < 100_000

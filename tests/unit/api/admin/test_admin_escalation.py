@@ -82,7 +82,7 @@ def env():
 EVERYTHING_BUT_IAM = {"Version": "2012-10-17", "Statement": [EVERYTHING]}
 
 
-def test_a_denial_for_whoever_has_a_boundary_or_a_tag_holds_on_every_path_to_them(env):
+def test_deny_by_boundary_or_tag_applies_to_every_user_endpoint(env):
     env.set_user("tom", boundary=BOUND, tags={"team": "red"})
     paths = (
         ("GET", "/v1/iam/users/tom", {}),
@@ -102,7 +102,7 @@ def test_a_denial_for_whoever_has_a_boundary_or_a_tag_holds_on_every_path_to_the
         assert env.ask("AKIAMIA", "GET", "/v1/iam/users/mia") == 200
 
 
-def test_new_users_have_the_tags_they_may_have_and_who_may_not_tag_makes_none_with_tags(env):
+def test_creating_tagged_user_requires_permission_for_those_tags(env):
     env.mia_may(deny("admin:*", Condition={"StringEquals": {"aws:RequestTag/role": "admin"}}))
     assert env.ask("AKIAMIA", "POST", "/v1/iam/users", username="a", tags={"role": "admin"}) == 403
     assert env.ask("AKIAMIA", "POST", "/v1/iam/users", username="a", tags={"role": "guest"}) == 201
@@ -111,21 +111,21 @@ def test_new_users_have_the_tags_they_may_have_and_who_may_not_tag_makes_none_wi
     assert env.ask("AKIAMIA", "POST", "/v1/iam/users", username="b") == 201
 
 
-def test_replacing_all_tags_takes_none_away_from_which_one_is_kept(env):
+def test_replacing_all_tags_cannot_remove_protected_tags(env):
     env.set_user("tom", tags={"locked": "yes"})
     env.mia_may(deny("admin:UntagUser", Condition={"ForAnyValue:StringEquals": {"aws:TagKeys": "locked"}}))
     assert env.ask("AKIAMIA", "PUT", "/v1/iam/users/tom/tags", tags={"role": "x"}) == 403
     assert env.ask("AKIAMIA", "PUT", "/v1/iam/users/tom/tags", tags={"role": "x", "locked": "yes"}) == 204
 
 
-def test_nobody_moves_or_renames_to_where_they_may_not(env):
+def test_move_and_rename_require_permission_on_destination(env):
     env.mia_may(allow(resource=[user_arn("tom"), user_arn("t/*")]))
     assert env.ask("AKIAMIA", "PATCH", "/v1/iam/users/tom", new_username="admin") == 403
     assert env.ask("AKIAMIA", "PATCH", "/v1/iam/users/tom", new_path="/admins/") == 403
     assert env.ask("AKIAMIA", "PATCH", "/v1/iam/users/tom", new_path="/t/") == 200
 
 
-def test_what_iam_denies_the_admin_face_does_not_do_instead(env):
+def test_admin_api_does_not_bypass_iam_denial(env):
     spared = text({"Effect": "Allow", "NotAction": ["iam:*", "organizations:*"], "Resource": "*"})
     for policy in (deny("iam:*"), deny("iam:CreateAccessKey"), spared):
         env.mia_may(policy)
@@ -134,7 +134,7 @@ def test_what_iam_denies_the_admin_face_does_not_do_instead(env):
     assert env.ask("AKIAMIA", "POST", "/v1/iam/users/tom/access-keys") == 201
 
 
-def test_only_the_operator_itself_changes_its_keys_whatever_its_users_may(env):
+def test_only_operator_can_change_operator_keys(env):
     root = "/v1/accounts/root/access-keys"
     assert env.ask("AKIAROOT", "POST", "/v1/iam/users", username="op") == 201
     env.set_user("op", "root", inline={"all": allow()}, keys=(AccessKey("AKIAOP", b"s"),))
@@ -158,7 +158,7 @@ def test_a_key_of_the_keyring_that_may_not_be_touched_is_not_touched_by_its_othe
     assert env.ask("AKIAOP", "GET", "/v1/kms/keys") == 200
 
 
-def test_a_token_dies_with_the_secret_it_was_made_for(env):
+def test_token_is_revoked_with_its_secret(env):
     old = env.bearers.mint(env.call("AKIAMIA").caller, "the secret before", 900).token
     assert env.ask_with(old, "GET", "/v1/iam/users") == 401
     assert env.ask("AKIAMIA", "GET", "/v1/iam/users") == 200
@@ -178,7 +178,7 @@ def test_a_token_that_is_good_pays_for_no_guesses_at_keys(env):
     assert answer.status_code == 429
 
 
-def test_what_is_no_token_or_no_longer_one_is_challenged(env):
+def test_invalid_or_expired_token_is_challenged(env):
     over = env.bearers.mint(env.call("AKIAMIA").caller, "secret of AKIAMIA", 900).token
     gone = env.bearers.mint(env.call("AKIAMIA").caller, "the secret before", 900).token
     env.now_ms += 900_000

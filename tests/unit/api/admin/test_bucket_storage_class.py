@@ -48,7 +48,7 @@ def asked(client: FlaskClient, method: str, bucket: str, body: object, key: Cred
     return answer.status_code, json.loads(answer.data or b"{}")
 
 
-def test_a_bucket_is_told_its_class_and_forgets_it_again(ask: Ask) -> None:
+def test_bucket_storage_class_is_set_and_deleted(ask: Ask) -> None:
     assert ask("GET", "bucket") == (200, {"storage_class": ""})
     assert ask("PUT", "bucket", {"storage_class": "COLD"}) == (204, {})
     assert ask("GET", "bucket") == (200, {"storage_class": "COLD"})
@@ -56,7 +56,7 @@ def test_a_bucket_is_told_its_class_and_forgets_it_again(ask: Ask) -> None:
     assert ask("GET", "bucket") == (200, {"storage_class": ""})
 
 
-def test_what_is_wrong_is_refused_in_one_line(ask: Ask) -> None:
+def test_invalid_request_is_rejected_in_one_line(ask: Ask) -> None:
     assert ask("PUT", "bucket", {"storage_class": "WARM"})[1]["error"] == "InvalidStorageClass"
     assert ask("PUT", "bucket", {})[1]["error"] == "InvalidRequest"
     assert ask("GET", "nowhere")[1]["error"] == "NoSuchBucket"

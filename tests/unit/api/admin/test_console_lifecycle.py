@@ -72,14 +72,14 @@ def test_dates_survive_too():
         ({"prefix": "x"}, "", "At least one action"),
     ],
 )
-def test_a_refusal_stands_at_its_field(form: dict[str, str], field: str, words: str):
+def test_error_is_shown_at_its_field(form: dict[str, str], field: str, words: str):
     with pytest.raises(WrongField) as refused:
         lifecycle_rules.rule_of({"enabled": "on", **form})
     assert refused.value.name == field
     assert words in refused.value.message
 
 
-def test_rules_are_told_in_words():
+def test_rules_are_described_in_prose():
     assert lifecycle_rules.scope(FULL) == "ä/, team = a=b, larger than 1.5 KiB, smaller than 1.0 GiB"
     assert lifecycle_rules.deeds(FULL)[-1] == "delete noncurrent versions after 9 days, except the newest 2"
     assert lifecycle_rules.sentence({"Rules": [rule(Expiration={"Days": 3})]}) == "All objects: delete after 3 days."

@@ -14,12 +14,12 @@ WHOLE = re.compile(r"""say\(\s*["']([\w.]+)["']\s*[,)]""")
 BEGUN = re.compile(r"""(?:say\(\s*f?|texts_below\(\s*)["']([\w.]+?)\.?(?:["']\s*[~)]|\{)""")
 
 
-def test_every_text_that_is_asked_for_exists():
+def test_every_used_text_exists():
     asked = {(path.name, key) for path in SOURCES for key in WHOLE.findall(path.read_text())}
     assert {each for each in asked if each[1] not in texts.texts()} == set()
 
 
-def test_every_text_is_asked_for():
+def test_every_text_is_used():
     source = "\n".join(path.read_text() for path in SOURCES)
     whole, begun = set(WHOLE.findall(source)), (*BEGUN.findall(source), "done")
     unused = [key for key in texts.texts() if key not in whole and not key.startswith(tuple(f"{b}." for b in begun))]

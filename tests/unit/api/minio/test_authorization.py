@@ -92,7 +92,7 @@ def test_route_is_allowed_by_its_minio_action_and_by_no_other(admin, route):
 
 
 @every_route
-def test_audit_log_gets_the_caller_and_tells_changes_from_reads(admin, route):
+def test_audit_log_records_caller_and_distinguishes_changes_from_reads(admin, route):
     assert send(admin, route, ROOT).status in (200, 204)
     operation, identity, error = admin.outcomes[-1]
     assert (identity.caller.access_key_id, error) == (ROOT, None)
@@ -141,7 +141,7 @@ def test_permission_for_own_keys_does_not_reach_other_parents(admin):
     assert admin.call("GET list-access-keys-bulk", "bob", all="true").status == 403
 
 
-def test_policy_arn_condition_limits_what_can_be_attached(admin):
+def test_policy_arn_condition_limits_attachable_policies(admin):
     attach = {"Effect": "Allow", "Action": "admin:AttachUserPolicy", "Resource": "*"}
     condition = {"ArnLike": {"iam:PolicyARN": "arn:aws:iam::*:policy/consoleAdmin"}}
     add_native_user(admin, "helpdesk", attach, {**attach, "Effect": "Deny", "Condition": condition})

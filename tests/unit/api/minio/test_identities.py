@@ -97,7 +97,7 @@ def test_service_account_expires(admin):
     assert admin.call("GET list-users", "robot").status == 403
 
 
-def test_editing_a_service_account_keeps_what_is_not_named(admin):
+def test_editing_service_account_keeps_omitted_fields(admin):
     admin.add_service_account("robot", ROOT, policy=policy_of(statement([READ])), name="backup")
     admin.ok("POST update-service-account", accessKey="robot", sealed={"newDescription": "nightly"})
     info = admin.ok("GET info-service-account", accessKey="robot")

@@ -255,7 +255,7 @@ def test_signed_frames_in_a_request_not_signed_by_version_4_are_refused() -> Non
         AwsChunkedBody(Bytes(b""), 0, AwsChunkedFraming.SIGNED)
 
 
-def test_unsigned_frames_are_no_way_round_signed_framing() -> None:
+def test_unsigned_frames_cannot_bypass_signed_framing() -> None:
     data = encode(b"x", AwsChunkedFraming.UNSIGNED_TRAILER, SEED)
     assert code(body(data, 1, AwsChunkedFraming.SIGNED)) == "InvalidRequest"
 

@@ -42,7 +42,7 @@ def test_a_parameter_stands_for_its_header(query: str, name: str, value: str) ->
         "Content-Type=text%2Fhtml&cache-control=no-store&Content-MD5=x",
     ],
 )
-def test_other_parameters_and_those_of_signatures_stand_for_none(query: str) -> None:
+def test_signature_and_other_parameters_do_not_become_headers(query: str) -> None:
     assert merge_query_headers(HEADERS, query) is HEADERS
 
 
@@ -70,7 +70,7 @@ def test_an_upload_s_checksum_counts_only_where_it_was_signed_as_a_header(signed
         "If-None-Match=%0A",
     ],
 )
-def test_what_contradicts_or_could_be_no_header_is_refused(query: str) -> None:
+def test_conflicting_or_invalid_query_header_is_rejected(query: str) -> None:
     with pytest.raises(S3Error) as caught:
         merge_query_headers(HEADERS, query)
     assert caught.value.code == "InvalidArgument"

@@ -71,7 +71,7 @@ def test_the_headers_a_url_was_made_for_are_covered() -> None:
         assert refused(changed).code == "SignatureDoesNotMatch"
 
 
-def test_a_bucket_named_by_the_host_is_part_of_what_is_signed() -> None:
+def test_virtual_host_bucket_is_signed() -> None:
     made = presigned("GET", "/key", auth_path="/bucket/key")
     check(made._replace(bucket_of_host="bucket"))
     assert refused(made._replace(bucket_of_host="other")).code == "SignatureDoesNotMatch"
@@ -107,7 +107,7 @@ def test_one_parameter_cannot_stand_for_two_headers() -> None:
 @pytest.mark.parametrize(
     "query", ["requestedBy=a", "1418795063", "Content-Type=a", "if-none-match=*", "x-id=GetObject"]
 )
-def test_what_chooses_nothing_may_be_added(query: str) -> None:
+def test_parameters_other_than_subresources_can_be_added_after_signing(query: str) -> None:
     check(added(presigned("GET", "/bucket/key"), query))
     check(added(signed("GET", "/bucket/key"), query))
 
@@ -169,7 +169,7 @@ def test_a_url_expires() -> None:
 
 
 @pytest.mark.parametrize("query", ["Signature=x", "Signature=x&Expires=1", "Signature=&Expires=1&AWSAccessKeyId=a"])
-def test_an_incomplete_claim_is_refused_not_taken_for_anonymous(query: str) -> None:
+def test_incomplete_credentials_are_rejected_instead_of_anonymous(query: str) -> None:
     assert refused(SignedRequest("GET", "/b/k", query, {})).code == "AccessDenied"
 
 
@@ -179,7 +179,7 @@ def test_a_malformed_expiry_is_refused() -> None:
         assert refused(request).message == "Invalid date (should be seconds since epoch)"
 
 
-def test_an_unknown_key_and_a_session_token_nobody_signed_are_refused() -> None:
+def test_unknown_key_and_unsigned_session_token_are_rejected() -> None:
     made = presigned("GET", "/bucket/key")
     assert refused(made, secret=None).code == "InvalidAccessKeyId"
     added = made._replace(headers=dict(made.headers) | {"x-amz-security-token": "t"})
@@ -224,7 +224,7 @@ def test_botocore_s_headers_verify(key: str, query: str) -> None:
     assert (claim.access_key, claim.presigned, claim.time_s) == (ACCESS_KEY, False, NOW)
 
 
-def test_a_date_of_amazon_s_stands_for_the_other() -> None:
+def test_amz_date_replaces_date_header() -> None:
     made = signed("PUT", "/bucket/key", {"x-amz-date": DATE, "x-amz-acl": "private"})
     assert check(made).dated == ""
     text = string_to_sign(made, check(made), "/bucket/key")

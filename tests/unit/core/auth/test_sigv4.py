@@ -244,14 +244,14 @@ def test_a_presigned_header_may_come_in_the_query_alone() -> None:
     assert refused(with_headers(alone, x_amz_acl="public-read")).code == "SignatureDoesNotMatch"
 
 
-def test_a_signed_header_that_is_no_amazon_s_must_come_itself() -> None:
+def test_signed_non_amz_header_must_be_sent_as_header() -> None:
     made = presigned("PUT", "/bucket/key?Content-MD5=a&If-None-Match=%2A", content_md5="a", if_none_match="*")
     check(made)
     for name in ("content_md5", "if_none_match"):
         assert refused(with_headers(made, **{name: None})).code == "SignatureDoesNotMatch"
 
 
-def test_a_presigned_request_may_tell_of_its_payload_unsigned() -> None:
+def test_presigned_request_may_have_unsigned_payload_header() -> None:
     made = presigned("PUT")
     check(with_headers(made, x_amz_content_sha256="UNSIGNED-PAYLOAD"))
     check(with_headers(made, x_amz_content_sha256=EMPTY))

@@ -70,7 +70,7 @@ def test_a_presigned_stream_has_its_signature_verified() -> None:
     assert refused(forged).code == "SignatureDoesNotMatch"
 
 
-def test_a_mismatch_tells_what_was_signed_and_never_the_secret() -> None:
+def test_mismatch_reports_signed_string_but_not_secret() -> None:
     error = refused(signed()._replace(method="PUT"))
     assert error.fields["CanonicalRequest"].startswith("PUT\n/bucket/key\n")
     assert error.fields["StringToSign"].startswith("AWS4-HMAC-SHA256\n20130524T000000Z\n")
@@ -109,7 +109,7 @@ def authorized(old: str, new: str) -> SignedRequest:
         ("/20130524/", "/20130523/", "Invalid credential date"),
     ],
 )
-def test_a_malformed_authorization_is_told_what_is_wrong(old: str, new: str, text: str) -> None:
+def test_malformed_authorization_gets_specific_error(old: str, new: str, text: str) -> None:
     error = refused(authorized(old, new))
     assert (error.code, error.status) == ("AuthorizationHeaderMalformed", 400)
     assert text in error.message
@@ -228,7 +228,7 @@ def test_an_unknown_payload_digest_is_refused(value: str) -> None:
     assert refused(with_headers(signed(), x_amz_content_sha256=value)).code == "InvalidArgument"
 
 
-def test_a_face_that_holds_the_body_may_do_without_the_digest_header() -> None:
+def test_api_that_buffers_body_does_not_require_digest_header() -> None:
     headers = {"host": HOST, "x-amz-date": "20130524T000000Z"}
     digest = sigv4.body_sha256(b"{}")
     text = sigv4.canonical_request_of("POST", ("/v1/accounts", ""), headers, "host;x-amz-date", digest)
@@ -242,7 +242,7 @@ def test_a_face_that_holds_the_body_may_do_without_the_digest_header() -> None:
     assert refused(request("POST", "/v1/accounts", headers, other)).code == "SignatureDoesNotMatch"
 
 
-def test_a_face_that_holds_the_body_refuses_a_digest_of_another() -> None:
+def test_api_that_buffers_body_rejects_wrong_digest() -> None:
     made = signed("POST", body=sigv4.body_sha256(b"{}"))._replace(body_sha256=sigv4.body_sha256(b"{1}"))
     assert refused(made).code == "XAmzContentSHA256Mismatch"
     unsigned = signed("POST", body=sigv4.UNSIGNED_PAYLOAD)._replace(body_sha256=sigv4.body_sha256(b"{1}"))
@@ -275,7 +275,7 @@ def test_a_presigned_request_needs_every_parameter_once(name: str) -> None:
         ("20130524T000000Z", "20130524", "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\""),
     ],
 )
-def test_a_malformed_presigned_parameter_is_told(old: str, new: str, text: str) -> None:
+def test_malformed_presigned_parameter_is_reported(old: str, new: str, text: str) -> None:
     error = refused(queried(old, new))
     assert (error.code, error.status, error.message) == ("AuthorizationQueryParametersError", 400, text)
 
@@ -294,7 +294,7 @@ def test_a_longer_life_breaks_a_presigned_signature() -> None:
     assert refused(queried("Expires=60", "Expires=604800")).code == "SignatureDoesNotMatch"
 
 
-def test_an_unknown_access_key_is_told_before_anything_of_the_signature() -> None:
+def test_unknown_access_key_takes_precedence_over_signature_errors() -> None:
     error = refused(signed()._replace(method="PUT"), secret=None)
     assert (error.code, error.fields) == ("InvalidAccessKeyId", {"AWSAccessKeyId": ACCESS_KEY})
 

@@ -200,7 +200,7 @@ def test_an_unknown_path_names_the_disks(tmp_path):
         Machine(tmp_path, 2).changes.remove("/disks/z")
 
 
-def test_a_disk_that_is_down_for_long_goes_out_and_comes_back_by_itself(tmp_path):
+def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(tmp_path):
     machine, clock = Machine(tmp_path, 3), [0.0]
     watch = DiskWatch(machine.commands, machine.bay, lambda: clock[0], 900)
     broken = machine.bay.at["/disks/a"]
@@ -227,7 +227,7 @@ def test_no_disk_goes_out_while_no_other_one_works(tmp_path):
     assert set(machine.states().values()) == {IN}
 
 
-def test_a_dry_run_tells_what_a_change_of_disks_means_and_changes_nothing(tmp_path: Path) -> None:
+def test_dry_run_reports_effect_of_disk_change_and_changes_nothing(tmp_path: Path) -> None:
     machine = Machine(tmp_path, 4)
     state, known = machine.writer.state(), dict(machine.bay.at)
     reports = tuple(DeviceReport(number, "up", SIZE, SIZE // 2, 10) for number in state.placement.devices)

@@ -68,13 +68,13 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("what", TAKEN)
-def test_what_iam_takes_is_taken(env, what):
+def test_valid_iam_names_are_accepted(env, what):
     action, form = TAKEN[what]
     env.ask(action, **form)
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_what_iam_refuses_is_refused(env, what):
+def test_invalid_iam_names_are_rejected(env, what):
     action, form = REFUSED[what]
     assert env.refused(action, **form) == "ValidationError"
 
@@ -86,7 +86,7 @@ def test_a_policy_s_blanks_are_free_and_not_kept_without_end(env):
     assert json.loads(kept) == json.loads(allow("s3:GetObject"))
 
 
-def test_tags_of_an_earlier_release_stand_in_no_new_tag_s_way(env):
+def test_tags_of_earlier_release_do_not_block_new_tags(env):
     env.set_user("mia", tags={"aws:x": "old", "a\tb": "c"})
     env.ask("TagUser", UserName="mia", **tag("new"))
     assert len(env.now.accounts["team"].users["mia"].tags) == 3

@@ -28,7 +28,7 @@ class Keyring:
         return outcome
 
 
-def test_the_default_keys_stay_enabled_by_whatever_name():
+def test_default_keys_cannot_be_disabled_by_any_name():
     keyring = Keyring()
     default = keyring.keys.find("alias/aws/s3")
     alias_arn = default.arn.replace(f"key/{default.key_id}", "alias/aws/s3")
@@ -43,7 +43,7 @@ def test_the_default_keys_stay_enabled_by_whatever_name():
     keyring.keys.rotate("alias/aws/s3")
 
 
-def test_a_default_key_that_an_earlier_release_let_go_comes_back():
+def test_default_key_deleted_by_earlier_release_is_restored():
     keyring = Keyring()
     key_id = keyring.keys.find("alias/aws/s3").key_id
     keyring.submit(SetKmsKeyState("old", key_id, "PendingDeletion", 77))

@@ -78,7 +78,7 @@ def plane() -> Plane:
     return made
 
 
-def test_a_cluster_is_founded_once_and_nobody_registers_before():
+def test_cluster_is_founded_once_and_before_any_registration():
     plane = Plane()
     assert "not bootstrapped yet" in plane(RegisterNode, "n1", "a:1", "z", {}, 5).message
     assert "power of two" in plane(FoundCluster, CLUSTER, 100).message
@@ -150,7 +150,7 @@ def test_a_device_of_another_node_and_nonsense_are_refused_in_one_line(plane):
         ((1, 3), DRAINING, "at least one device must remain in service"),
     ],
 )
-def test_devices_go_only_where_they_may(plane, numbers, state, words):
+def test_devices_make_only_permitted_state_transitions(plane, numbers, state, words):
     plane.register(1, 2, 3)
     plane.done(SetDeviceState, (1, 3), IN)
     before = plane.placement
@@ -158,7 +158,7 @@ def test_devices_go_only_where_they_may(plane, numbers, state, words):
     assert plane.placement == before
 
 
-def test_the_default_profile_follows_the_number_of_nodes_until_somebody_defines_standard(plane):
+def test_default_profile_follows_node_count_until_standard_is_defined(plane):
     plane.register(*range(1, 8))
     seen = []
     for number in range(1, 8):
@@ -221,7 +221,7 @@ def test_there_are_no_more_profiles_than_a_blob_id_can_name(plane):
     plane.done(PutProfile, replace(replicated_profile(0, "STANDARD", 1), inline_bytes=3))
 
 
-def test_an_epoch_ends_when_its_last_group_moved_and_what_was_staged_begins_the_next(plane):
+def test_epoch_ends_after_last_group_and_staged_changes_start_next(plane):
     plane.register(1, 2, 3, 4, 5)
     plane.done(SetDeviceState, (1, 2, 3), IN)
     assert plane.placement.previous is None  # nothing was written before the first epoch
@@ -257,7 +257,7 @@ def test_a_drained_device_is_removed_when_no_layout_names_it_any_more(plane):
     assert set(plane.placement.nodes) == {"n1", "n2", "n3"}
 
 
-def test_what_changes_nothing_begins_no_epoch(plane):
+def test_change_without_effect_starts_no_epoch(plane):
     plane.register(1, 2)
     plane.done(SetDeviceState, (1, 2), IN)
     plane.done(SetDeviceState, (1, 2), IN)
@@ -301,7 +301,7 @@ def test_settings_of_healing_are_kept_by_kind(plane):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_any_sequence_of_commands_keeps_one_transition_and_tells_where_every_group_is(seed):
+def test_any_command_sequence_keeps_one_transition_and_locates_every_group(seed):
     """A model beside it knows where each group's bytes are: the homes must lead there at every step."""
     dice = random.Random(seed)
     plane = Plane()

@@ -51,7 +51,7 @@ def plane() -> Plane:
 # --- disabled holders
 
 
-def test_an_account_and_a_user_are_disabled_and_believed_again(plane: Plane) -> None:
+def test_account_and_user_are_disabled_and_enabled_again(plane: Plane) -> None:
     for holder in (Holder("one"), Holder("one", "mia")):
         for disabled in (True, True, False):
             plane.does(SetDisabled, holder, disabled)
@@ -59,7 +59,7 @@ def test_an_account_and_a_user_are_disabled_and_believed_again(plane: Plane) -> 
             assert found.disabled is disabled
 
 
-def test_root_cannot_be_disabled_and_who_is_not_there_neither(plane: Plane) -> None:
+def test_root_and_unknown_identities_cannot_be_disabled(plane: Plane) -> None:
     plane.refuses("DeleteConflict", SetDisabled, Holder("root"), True)
     plane.refuses("NoSuchEntity", SetDisabled, Holder("none"), True)
     plane.refuses("NoSuchEntity", SetDisabled, Holder("one", "none"), True)
@@ -103,7 +103,7 @@ def test_a_roles_description_is_set(plane: Plane) -> None:
 # --- issuers
 
 
-def test_an_issuer_is_made_trusted_otherwise_and_removed(plane: Plane) -> None:
+def test_issuer_is_created_updated_and_removed(plane: Plane) -> None:
     plane.does(Create, "one", OidcProvider("id.example", 5, ("app",)))
     plane.refuses("EntityAlreadyExists", Create, "one", OidcProvider("id.example", 6))
     plane.does(SetOidcTrust, ISSUER, ("app", "web"), ("ab" * 20,))
@@ -120,7 +120,7 @@ def test_an_issuer_is_made_trusted_otherwise_and_removed(plane: Plane) -> None:
 # --- limits
 
 
-def test_limits_are_set_for_an_account_a_bucket_and_everybody_and_taken_away() -> None:
+def test_account_bucket_and_global_limits_are_set_and_removed() -> None:
     plane = Plane()
     for scope in (ONE, Scope("bucket", "not-there-yet"), Scope("all")):
         _set(plane, scope, LEFT)
@@ -130,7 +130,7 @@ def test_limits_are_set_for_an_account_a_bucket_and_everybody_and_taken_away() -
     assert plane.state.limits == {}
 
 
-def test_limits_of_an_account_go_with_it_and_need_it() -> None:
+def test_account_limits_require_account_and_are_deleted_with_it() -> None:
     plane = Plane()
     _set(plane, ONE, LEFT)
     plane.state, outcome = _applied(plane, DeleteAccount("gone", "one"))
@@ -139,7 +139,7 @@ def test_limits_of_an_account_go_with_it_and_need_it() -> None:
     assert _applied(plane, SetLimits("l", ONE, LEFT))[1] == "NoSuchEntity"
 
 
-def test_there_is_a_limit_to_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_limits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.core.cluster.transitions.LIMITS_MAX", 2)
     plane = Plane()
     for name in ("a", "b", "a"):
@@ -160,7 +160,7 @@ def _applied(plane: Plane, command):
 # --- sealed anew
 
 
-def test_secrets_are_sealed_anew_where_they_are_still_as_they_were(plane: Plane) -> None:
+def test_secrets_are_resealed_only_if_unchanged(plane: Plane) -> None:
     plane.does(Reseal, (Resealed("AKMIA", b"old", b"new"), Resealed("AKone", b"sealed", b"fresh")))
     assert plane.one.users["mia"].keys[0] == AccessKey("AKMIA", b"new")
     assert plane.one.keys[0].sealed_secret == b"fresh"
@@ -168,7 +168,7 @@ def test_secrets_are_sealed_anew_where_they_are_still_as_they_were(plane: Plane)
     assert plane.one.users["mia"].keys[0].sealed_secret == b"new"
 
 
-def test_material_is_sealed_anew_in_all_versions_or_in_none(plane: Plane) -> None:
+def test_key_material_is_resealed_in_all_versions_or_none(plane: Plane) -> None:
     plane.does(CreateKmsKey, KmsKey("k", "arn", 1, (b"m0",)))
     plane.does(RotateKmsKey, "k", 1, b"m1")
     one, other = Resealed("", b"m0", b"n0"), Resealed("", b"m1", b"n1")

@@ -73,7 +73,7 @@ def restored() -> ClusterState:
     return after(FRESH, BEGUN, *pieces, EndRestore("e", ID, 3))
 
 
-def test_what_was_restored_is_found_and_what_was_there_is_not() -> None:
+def test_restore_replaces_previous_entries() -> None:
     state = restored()
     assert set(state.accounts) == {"account-1", "account-2"}
     assert state.accounts["account-2"].groups.keys() == {"g"}
@@ -107,7 +107,7 @@ def test_pieces_of_another_restore_are_refused_and_missing_ones_missed() -> None
     assert after(again, EndRestore("e", OTHER, 0)).restored == OTHER
 
 
-def test_who_came_meanwhile_is_not_overwritten() -> None:
+def test_restore_fails_if_account_was_created_meanwhile() -> None:
     begun = after(FRESH, BEGUN, CreateAccount("c", account(3)))
     assert refused(begun, EndRestore("e", ID, 0)) == "NotEmpty"
 
@@ -132,7 +132,7 @@ def test_a_machine_of_its_own_is_not_restored_into_a_cluster() -> None:
     ],
     ids=lambda command: type(command).__name__,
 )
-def test_whoever_has_done_anything_has_an_occupied_control_state(command: Command) -> None:
+def test_any_change_makes_control_state_nonempty_for_restore(command: Command) -> None:
     assert why_not_empty(FRESH) == ""
     assert why_not_empty(ClusterState()) == ""
     state = after(FRESH, command)

@@ -72,7 +72,7 @@ def plane() -> Plane:
         {"keys": (key("AKone"),)},
     ],
 )
-def test_what_names_an_account_names_no_other(plane, changes):
+def test_account_identifiers_are_unique(plane, changes):
     plane.refuses("EntityAlreadyExists", CreateAccount, dataclasses.replace(account(2, "two"), **changes))
 
 
@@ -129,7 +129,7 @@ def test_names_are_unique_in_their_kind_and_account_without_case(plane, entity):
     plane.refuses("NoSuchEntity", Create, "two", entity)
 
 
-def test_what_holds_something_cannot_be_deleted(plane):
+def test_nonempty_entity_cannot_be_deleted(plane):
     steps = [
         (MIA, (Attach, MIA, READ_ONLY), (Detach, MIA, READ_ONLY)),
         (MIA, (PutInline, MIA, "in", TEXT), (DeleteInline, MIA, "in")),
@@ -244,7 +244,7 @@ def test_a_rotated_key_keeps_its_older_material(plane):
     plane.refuses("NotFoundException", SetKmsKeyState, "k2", "Enabled")
 
 
-def test_a_repeated_command_changes_nothing_and_answers_as_before(plane):
+def test_repeated_command_changes_nothing_and_returns_same_outcome(plane):
     command = CreateAccount("again", account(3, "three"))
     first, outcome = apply(plane.state, command)
     assert apply(first, command) == (first, outcome) == (first, Outcome())

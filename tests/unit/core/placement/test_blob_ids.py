@@ -9,7 +9,7 @@ from app.core.placement import cluster_map
 
 
 @pytest.mark.parametrize("groups", [1, 2, 1024, 65536])
-def test_every_fragment_of_a_blob_lies_in_its_groups_range(groups: int) -> None:
+def test_every_fragment_id_is_in_its_group_range(groups: int) -> None:
     for _ in range(200):
         blob = cluster_map.blob_id_for(7, make_id(1_700_000_000_123, os.urandom(10)))
         group = cluster_map.group_of(blob, groups)

@@ -181,7 +181,7 @@ def test_a_map_of_a_thousand_groups_over_a_hundred_devices_takes_less_than_a_sec
         assert time.process_time() - began < 2.5  # shared, slow machines run this too
 
 
-def test_the_same_devices_give_the_same_map_in_whatever_order_they_are_told():
+def test_map_does_not_depend_on_device_order():
     nodes, devices = cluster(9, 2, 3, capacities=(1, 2, 3))
     there = assign_groups(devices, nodes, 3, GROUPS, None)
     assert assign_groups(dict(reversed(devices.items())), dict(reversed(nodes.items())), 3, GROUPS, None) == there

@@ -119,7 +119,7 @@ def test_an_absent_key_meets_negations_if_exists_and_for_all_values(operator, va
         ("StringEqualsIfExists", "a", "b", False),
     ],
 )
-def test_sets_of_values_are_asked_one_by_one(operator, values, found, expected):
+def test_value_sets_are_evaluated_per_value(operator, values, found, expected):
     assert holds(operator, values, found) is expected
 
 

@@ -138,7 +138,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("elements", "message"), REFUSED)
-def test_what_is_not_understood_refuses_the_policy(elements, message):
+def test_unknown_element_invalidates_policy(elements, message):
     assert refusal(changed(**elements)) == message
 
 
@@ -173,7 +173,7 @@ def test_a_document_that_is_no_policy_is_refused(text, message):
     assert refusal(text) == message
 
 
-def test_identity_policies_name_nobody_and_trust_policies_no_resource():
+def test_identity_policies_have_no_principal_and_trust_policies_no_resource():
     assert "principal" in refusal(document(STATEMENT), IDENTITY_POLICY)
     assert refusal(document(STATEMENT), TRUST_POLICY) == "Has prohibited field Resource"
     own = {"Effect": "Allow", "Action": "iam:*", "Resource": "*"}
@@ -228,7 +228,7 @@ _JSON = st.recursive(
 @pytest.mark.system
 @settings(max_examples=400, deadline=None)
 @given(st.one_of(_JSON.map(json.dumps), st.text(max_size=50), _JSON.map(lambda one: document(STATEMENT | {"x": one}))))
-def test_nothing_but_a_refusal_escapes_the_parser(text):
+def test_parser_raises_only_rejections(text):
     for kind in (BUCKET_POLICY, IDENTITY_POLICY, TRUST_POLICY):
         assert outcome(text, kind) in ("taken", "MalformedPolicy")
 

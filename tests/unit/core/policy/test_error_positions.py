@@ -47,7 +47,7 @@ def test_the_faulty_part_is_marked(changes: dict[str, object], marked: str):
     assert text.index(marked, text.index('"Two"') if '"Two"' in text else 0) == fault.start or marked == '"One"'
 
 
-def test_what_is_missing_is_said_of_its_statement():
+def test_missing_element_is_reported_at_its_statement():
     text = policy(Effect=None)
     fault = find_fault(text, BUCKET_POLICY, "photos")
     assert fault is not None
@@ -56,7 +56,7 @@ def test_what_is_missing_is_said_of_its_statement():
 
 
 @pytest.mark.parametrize(("text", "place"), [('{\n "Version": "x",\n}', (2, 17)), ("", (1, 1)), ('{"a" 1}', (1, 6))])
-def test_what_is_not_json_is_marked_where_json_ends(text: str, place: tuple[int, int]):
+def test_invalid_json_is_marked_at_syntax_error(text: str, place: tuple[int, int]):
     fault = find_fault(text, IDENTITY_POLICY)
     assert fault is not None
     assert abs(fault.line - place[0]) <= 1

@@ -101,12 +101,14 @@ ACROSS = [
 
 
 @pytest.mark.parametrize(("principal", "resource", "acl", "allowed", "missing"), ACROSS)
-def test_across_accounts_both_sides_allow_and_nobody_has_but_one(principal, resource, acl, allowed, missing):
+def test_cross_account_access_needs_both_sides_and_anonymous_access_only_one(
+    principal, resource, acl, allowed, missing
+):
     found = decision(principal, resource, acl)
     assert (found.allowed, found.missing) == (allowed, missing)
 
 
-def test_what_a_list_grants_everybody_needs_no_policy_whatever_the_buckets_says_besides():
+def test_public_acl_grant_applies_unless_policy_denies():
     for resource in (None, named(OWN), named(OTHER)):
         assert decision(user([], SILENT), resource, acl=True).allowed
     assert not decision(user(), bucket_policy(effect="Deny"), acl=True).allowed

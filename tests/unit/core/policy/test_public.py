@@ -50,7 +50,7 @@ def public(condition=None, principal="*", effect="Allow", **more):
         ({"StringEquals": {"s3:ExistingObjectTag/public": "yes"}}, True),
     ],
 )
-def test_a_grant_to_everybody_is_public_unless_a_condition_fixes_who_or_whence(condition, expected):
+def test_wildcard_grant_is_public_unless_condition_fixes_caller_or_source(condition, expected):
     assert public(condition) is expected
 
 

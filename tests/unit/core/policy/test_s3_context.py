@@ -118,11 +118,11 @@ def test_all_names_of_the_tags_asked_for_are_values():
         "no/thing",
     ],
 )
-def test_what_is_unknown_is_absent_and_never_an_empty_text(key):
+def test_unknown_context_key_is_absent_instead_of_empty(key):
     assert value(key, ANONYMOUS, NO_FACTS, ResourceFacts()) is None
 
 
-def test_who_calls_is_told_by_type():
+def test_context_identifies_caller_by_principal_type():
     found = [value("aws:PrincipalType", one) for one in (account_root("1" * 12), ALICE, ROLE, ANONYMOUS, SERVICE)]
     assert found == [("Account",), ("User",), ("AssumedRole",), ("Anonymous",), ("Service",)]
     assert value("aws:userid", ANONYMOUS) == ("anonymous",)

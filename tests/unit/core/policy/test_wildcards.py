@@ -36,7 +36,7 @@ from tests.support.work import lines_executed
         ("home/*/x", "home/a/b/x", True),
     ],
 )
-def test_a_pattern_fits_what_its_wildcards_say(text, value, fits):
+def test_pattern_matches_according_to_wildcards(text, value, fits):
     assert parse_pattern(text).matches(value) is fits
 
 
@@ -53,7 +53,7 @@ def test_steps_grow_with_the_sum_of_the_lengths_and_not_with_their_product(text)
     assert lines_executed(lambda: built.matches(value)) < 4 * (len(text) + len(value))
 
 
-def test_what_came_from_a_variable_is_literal():
+def test_substituted_variable_is_literal():
     assert not Pattern(["home/", "*", "/x"]).matches("home/alice/x")
     assert Pattern(["home/", "*", "/x"]).matches("home/*/x")
 

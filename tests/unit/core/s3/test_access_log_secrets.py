@@ -27,7 +27,7 @@ from app.services.auth.authentication import ANONYMOUS_CALLER
         ("prefix=Signature&x-amz-server-side-encryption-customer-algorithm=AES256",) * 2,
     ],
 )
-def test_no_signature_and_no_key_stands_in_an_access_log(query: str, told: str) -> None:
+def test_access_log_has_no_signature_or_key(query: str, told: str) -> None:
     request = Request("GET", f"/bucket/k?{query}", {}, InputBody(None, 0), "192.0.2.1", False)
     details = AccessLogDetails.of(request, Operation("GetObject", "bucket", b"k", {}), ANONYMOUS_CALLER, "")
     assert details.target == f"/bucket/k?{told}"

@@ -25,7 +25,7 @@ def test_a_list_that_grants_nothing_is_not_the_owners():
 
 
 @given(st.lists(st.builds(Grant, st.sampled_from([OWNER, OTHER, *acl.URI_OF_GROUP]), st.sampled_from(PERMISSIONS))))
-def test_a_list_comes_back_from_its_text_groups_first(given):
+def test_acl_round_trips_with_groups_first(given):
     found = acl.decode(acl.encode(given, OWNER), OWNER)
     assert set(found) == set(given)
     assert len(found) == len(set(given))
@@ -53,7 +53,7 @@ def test_a_text_that_is_none_grants_nothing(text):
         ("log-delivery-write", "", "", ""),
     ],
 )
-def test_a_canned_list_says_what_its_name_does(canned, everybody, known, other):
+def test_canned_acl_expands_to_its_grants(canned, everybody, known, other):
     found = acl.canned_grants(canned, OWNER, OTHER)
     letters = {"r": READ, "w": WRITE, "a": READ_ACP}
 
@@ -71,11 +71,11 @@ def test_ignored_public_grants_leave_personal_ones():
     assert acl.is_granted(found, READ_ACP, AclCaller(OTHER, public=False))
 
 
-def test_nobody_is_no_account_however_the_list_is_written():
+def test_anonymous_caller_does_not_match_empty_account_grant():
     assert not acl.is_granted((Grant("", FULL_CONTROL),), READ, AclCaller(""))
 
 
-def test_headers_ask_for_nothing_when_none_of_theirs_is_there():
+def test_absent_headers_request_nothing():
     assert acl.parse_acl_headers({"content-type": "text/plain", "x-amz-meta-acl": "x"}) is None
 
 
@@ -99,13 +99,13 @@ def test_grant_headers_are_read_with_and_without_quotes():
         ({"x-amz-grant-read": ",".join(f"id={n}" for n in range(101))}, "InvalidRequest"),
     ],
 )
-def test_headers_that_ask_wrongly_are_refused(headers, code):
+def test_invalid_headers_are_rejected(headers, code):
     with pytest.raises(S3Error) as error:
         acl.parse_acl_headers(headers)
     assert error.value.code == code
 
 
-def test_a_document_comes_back_as_it_was_written():
+def test_document_round_trips_unchanged():
     found = (Grant(acl.ALL_USERS, READ), Grant(OTHER, WRITE), Grant(OWNER, FULL_CONTROL))
     text = acl.write_acl_document(OWNER, found, lambda canonical_id: "<name>")
     assert b"&lt;name&gt;" in text

@@ -66,7 +66,7 @@ def test_a_read_obeys_its_conditions_in_the_precedence_of_s3(headers, status):
     assert read(headers) == status
 
 
-def test_not_modified_carries_what_a_cache_needs():
+def test_not_modified_includes_cache_headers():
     found = conditions.read_conditions({"if-none-match": GOOD}, NOW)
     kept = version(cache_control="max-age=60", expires=LATER, content_type="text/plain")
     with pytest.raises(S3Error) as caught:
@@ -157,7 +157,7 @@ def test_conditions_no_delete_has_are_not_implemented(name):
         ((None, None, "2"), 412),
     ],
 )
-def test_a_conditional_delete_compares_what_it_names_and_misses_what_had_an_etag(entry, status):
+def test_conditional_delete_compares_given_fields_and_etag_requires_object(entry, status):
     check = conditions.delete_entry_check(*entry, by_version=False)
     assert outcome(lambda: check(version())) == status
     assert outcome(lambda: check(None)) == (404 if entry[0] else 200)
@@ -171,7 +171,7 @@ def test_an_unreadable_condition_of_a_delete_is_refused(entry):
     assert caught.value.code == "InvalidArgument"
 
 
-def test_a_range_applies_only_to_the_state_it_was_asked_of():
+def test_range_applies_only_if_validator_matches():
     for value, applies in ((GOOD, True), (BAD, False), (SAME, True), (EARLIER, False), ("rubbish", False)):
         assert conditions.range_applies({"if-range": value}, ETAG, NOW) is applies
     assert conditions.range_applies({}, ETAG, NOW)

@@ -81,7 +81,7 @@ def test_a_canonical_document_reads_back_as_itself() -> None:
     assert GRAMMAR.parse_stored(document) is GRAMMAR.parse_stored(bytes(document))
 
 
-def test_a_document_without_a_namespace_is_taken_too() -> None:
+def test_document_without_namespace_is_accepted() -> None:
     assert GRAMMAR.canonical(thing("<Rule><Status>Enabled</Status></Rule>", "")) == GRAMMAR.canonical(rule())
 
 
@@ -119,7 +119,7 @@ def test_a_document_without_a_namespace_is_taken_too() -> None:
         b'<!DOCTYPE a [<!ENTITY b "c">]>' + rule(),
     ],
 )
-def test_what_the_grammar_does_not_say_is_malformed(document: bytes) -> None:
+def test_document_outside_grammar_is_malformed(document: bytes) -> None:
     with pytest.raises(S3Error) as caught:
         GRAMMAR.parse(document)
     assert caught.value.code == "MalformedXML"

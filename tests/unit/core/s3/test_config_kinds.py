@@ -191,7 +191,7 @@ def test_rules_across_configurations_are_decided_on_the_bucket() -> None:
     checked(buckets.ABAC, FULL["abac"][1], ready)
 
 
-def test_what_stands_for_an_absent_configuration_is_one() -> None:
+def test_default_configurations_are_canonical_documents() -> None:
     for kind in (buckets.PAYMENT, buckets.ABAC):
         assert kind.grammar.canonical(kind.absent.encode()) == kind.absent.encode()
     assert b"<AccelerateConfiguration" in buckets.ACCELERATE.absent.encode()

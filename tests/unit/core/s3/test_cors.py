@@ -38,7 +38,7 @@ def rule(origin: str, *methods: str, more: str = "") -> str:
         ((GET_ANY,) * 101, "InvalidRequest"),
     ],
 )
-def test_what_is_no_rule_is_refused(rules: tuple[str, ...], code: str) -> None:
+def test_invalid_rule_is_rejected(rules: tuple[str, ...], code: str) -> None:
     with pytest.raises(S3Error) as caught:
         configured(*rules)
     assert caught.value.code == code
@@ -73,7 +73,7 @@ def test_an_origin_is_matched_by_at_most_one_star(origin: str, allowed: bool) ->
     assert answer["Vary"].startswith("Origin")
 
 
-def test_any_origin_is_answered_with_a_star_and_without_credentials() -> None:
+def test_wildcard_origin_returns_star_without_credentials() -> None:
     more = "<ExposeHeader>ETag</ExposeHeader><ExposeHeader>x-a</ExposeHeader><MaxAgeSeconds>30</MaxAgeSeconds>"
     answer = dict(
         website.cors_headers(website.parse_cors_rules(configured(rule("*", "GET", "PUT", more=more))), "o", "PUT")
@@ -87,7 +87,7 @@ def test_any_origin_is_answered_with_a_star_and_without_credentials() -> None:
     }
 
 
-def test_the_first_rule_that_allows_all_of_a_preflight_answers_it() -> None:
+def test_preflight_uses_first_fully_matching_rule() -> None:
     rules = website.parse_cors_rules(
         configured(
             rule("*", more="<AllowedHeader>x-*</AllowedHeader>"), rule("o", more="<AllowedHeader>*</AllowedHeader>")
@@ -118,7 +118,7 @@ def test_the_first_rule_that_allows_all_of_a_preflight_answers_it() -> None:
         ),
     ],
 )
-def test_a_preflight_nobody_allowed_is_refused(headers: dict[str, str], code: str) -> None:
+def test_preflight_without_matching_rule_is_rejected(headers: dict[str, str], code: str) -> None:
     with pytest.raises(S3Error) as caught:
         website.preflight_headers(
             website.parse_cors_rules(configured(rule("o"))), website.parse_preflight(headers), "OBJECT"

@@ -128,7 +128,7 @@ def test_a_read_does_not_say_how_an_object_is_encrypted():
     assert (caught.value.code, caught.value.status) == ("InvalidArgument", 400)
 
 
-def test_an_answer_tells_what_its_scheme_has_to_tell():
+def test_response_has_headers_of_its_encryption_scheme():
     assert encryption_headers(None) == []
     assert encryption_headers(Encryption("AES256", b"w")) == [(SSE, "AES256")]
     kms = Encryption("aws:kms", b"w", "arn", context='{"a":"b"}', bucket_key=True)
@@ -183,7 +183,7 @@ def test_a_buckets_configuration_is_read_back_as_its_rule(rule, default):
         ),
     ],
 )
-def test_a_configuration_that_says_nothing_possible_is_refused(document, code):
+def test_impossible_configuration_is_rejected(document, code):
     with pytest.raises(S3Error) as caught:
         ENCRYPTION_GRAMMAR.parse(document)
     assert caught.value.code == code

@@ -63,7 +63,7 @@ def test_a_mistake_is_named_in_one_line_without_the_url(target, reason):
     assert "\n" not in told
 
 
-def test_commas_stand_between_targets_and_between_hosts():
+def test_commas_separate_targets_and_hosts():
     text = f"{ARN}1 kafka://a,b/t, {ARN}2 http://h/x,y,"
     assert notification_targets(text) == (f"{ARN}1 kafka://a,b/t", f"{ARN}2 http://h/x,y")
 

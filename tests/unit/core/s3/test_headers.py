@@ -44,7 +44,7 @@ def test_a_write_keeps_system_headers_and_metadata_and_nothing_else():
     assert kept.metadata == {"colour": "blue"}
 
 
-def test_a_write_without_a_type_is_a_stream_of_bytes_and_aws_chunked_is_no_encoding():
+def test_content_type_defaults_to_octet_stream_and_aws_chunked_is_dropped():
     kept = rules.parse_attributes({"content-type": "", "content-encoding": "aws-chunked"})
     assert kept == Attributes({"content-type": "binary/octet-stream"})
 
@@ -70,7 +70,7 @@ def test_headers_that_are_obeyed_or_harmless_pass():
     )
 
 
-def test_a_read_shows_what_was_kept_and_overrides_win():
+def test_read_returns_stored_headers_unless_overridden():
     kept = Attributes({"content-type": "a/b", "cache-control": "no"}, {"colour": "blue"})
     shown = dict(rules.object_headers(version(kept), {"response-cache-control": "yes", "response-content-type": ""}))
     assert shown == {
@@ -105,7 +105,7 @@ def test_metadata_in_utf8_comes_back_mail_safe_and_other_bytes_as_they_were():
 
 
 @pytest.mark.parametrize("name", ["abc", "a.b-c", "0ab", "a" * 63, "1.2.3", "a--b", "192.168.5.999.1"])
-def test_a_bucket_may_be_called_what_s3_allows(name):
+def test_valid_s3_bucket_names_are_accepted(name):
     check_bucket_name(name)
 
 

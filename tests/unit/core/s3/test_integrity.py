@@ -166,7 +166,7 @@ def test_a_multipart_upload_takes_the_kind_its_algorithm_allows(algorithm: str, 
         ({"x-amz-checksum-algorithm": "CRC64NVME", "x-amz-checksum-type": "COMPOSITE"}, "The COMPOSITE checksum type"),
     ],
 )
-def test_a_multipart_upload_refuses_what_does_not_go_together(headers: dict[str, str], text: str) -> None:
+def test_multipart_upload_rejects_incompatible_checksum_options(headers: dict[str, str], text: str) -> None:
     with pytest.raises(S3Error, match="InvalidRequest") as caught:
         checksums.parse_multipart_checksum(headers)
     assert text in caught.value.message

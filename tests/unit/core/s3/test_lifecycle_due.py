@@ -106,12 +106,12 @@ def test_disabled_rules_ask_for_nothing() -> None:
     assert enabled_rules(text) == ()
 
 
-def test_removal_for_good_comes_before_a_move() -> None:
+def test_permanent_deletion_takes_precedence_over_transition() -> None:
     both = judge(f"<Prefix/>{days(2)}{move(1, 'GLACIER')}")
     assert kinds(both, facts(), "2015-01-01T00:00") == ["expire"]
 
 
-def test_a_move_comes_before_a_delete_marker_on_top() -> None:
+def test_transition_takes_precedence_over_new_delete_marker() -> None:
     both = judge(f"<Prefix/>{days(2)}{move(1, 'GLACIER')}")
     assert kinds(both, facts(keeps_versions=True), "2015-01-01T00:00") == ["transition", "expire"]
 
@@ -121,12 +121,12 @@ def test_of_two_rules_the_shorter_expiration_wins() -> None:
     assert both.due_actions(facts(), ms("2014-01-20T00:00"))[0].rule_id == "short"
 
 
-def test_of_two_moves_due_on_one_day_the_colder_is_made() -> None:
+def test_colder_of_two_transitions_due_on_same_day_wins() -> None:
     both = judge(f"<Prefix/>{move(60, 'STANDARD_IA')}", f"<Prefix/>{move(60, 'GLACIER')}")
     assert [a.storage_class for a in both.due_actions(facts(), ms("2015-01-01T00:00"))] == ["GLACIER"]
 
 
-def test_moves_go_down_the_waterfall_one_after_another_and_never_up() -> None:
+def test_transitions_go_only_to_colder_classes_in_order() -> None:
     steps = judge(f"<Prefix/>{move(30, 'STANDARD_IA')}{move(90, 'GLACIER')}")
     at = {"2014-03-01T00:00": "STANDARD_IA", "2015-01-01T00:00": "GLACIER"}
     for now, wanted in at.items():
@@ -150,14 +150,14 @@ def test_noncurrent_age_counts_from_the_successor() -> None:
     assert kinds(rule, facts(keeps_versions=True), "2014-06-04T00:00") == []
 
 
-def test_so_many_newer_noncurrent_versions_are_kept() -> None:
+def test_configured_number_of_newer_noncurrent_versions_is_kept() -> None:
     rule = judge(f"<Prefix/>{noncurrent(1, newer=5)}")
     old = facts(noncurrent_since_ms=ms("2014-06-01T10:00"))
     assert kinds(rule, old._replace(newer_noncurrent=4), "2015-01-01T00:00") == []
     assert kinds(rule, old._replace(newer_noncurrent=5), "2015-01-01T00:00") == ["expire-noncurrent"]
 
 
-def test_a_delete_marker_goes_only_when_it_is_all_that_is_left() -> None:
+def test_delete_marker_expires_only_as_last_version() -> None:
     marker = facts(marker=True, size=0, keeps_versions=True)
     assert kinds(judge(f"<Prefix/>{MARKERS}"), marker, "2015-01-01T00:00") == []
     assert kinds(judge(f"<Prefix/>{MARKERS}"), marker._replace(alone=True), "2015-01-01T00:00") == ["remove-marker"]
@@ -169,7 +169,7 @@ def test_an_expiration_in_days_takes_lonely_markers_of_that_age_with_it() -> Non
     assert kinds(judge(f"<Prefix/>{days(5)}"), marker, "2014-01-21T00:00") == ["remove-marker"]
 
 
-def test_the_headers_tell_the_next_end_by_the_calendar() -> None:
+def test_headers_report_next_expiration_date() -> None:
     text = document(
         f"<ID>one</ID><Prefix>logs/</Prefix>{days(3)}",
         "<ID>up</ID><Prefix/><AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>"
@@ -186,7 +186,7 @@ def test_the_headers_tell_the_next_end_by_the_calendar() -> None:
     ]
 
 
-def test_a_stored_configuration_that_does_not_parse_tells_no_end() -> None:
+def test_unparsable_configuration_reports_no_expiration() -> None:
     assert expiration_headers(b"<Broken", b"a", 1, 0, {}) == []
     assert abort_headers(b"<Broken", b"a", 0) == []
 
@@ -243,7 +243,7 @@ def test_nothing_is_done_that_no_rule_covers_or_before_it_is_due(
 
 
 @given(st.lists(_RULES, max_size=4), _FACTS, st.integers(0, 20 * DAY_MS), st.integers(0, 20 * DAY_MS))
-def test_what_is_removed_on_one_day_would_be_on_every_later_one(
+def test_expired_version_stays_expired_on_later_days(
     some: list[LifecycleRule], version: VersionFacts, now_ms: int, later_ms: int
 ) -> None:
     judged = LifecycleEvaluator(some, LifecycleClock(), 0)

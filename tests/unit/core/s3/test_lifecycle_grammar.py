@@ -114,7 +114,7 @@ def test_every_rule_gets_an_id_of_its_own_and_keeps_the_one_it_has() -> None:
     assert all(ids)
 
 
-def test_what_is_stored_is_read_and_written_as_it_is() -> None:
+def test_stored_configuration_round_trips() -> None:
     full = stored(
         f"<ID>a</ID><Filter><And><Prefix>p/</Prefix>{TAG}<ObjectSizeGreaterThan>1</ObjectSizeGreaterThan></And></Filter>{ON}"
         "<Expiration><Date>2030-01-01</Date></Expiration>"

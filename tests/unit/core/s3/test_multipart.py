@@ -80,7 +80,7 @@ def test_no_parts_and_too_many_parts_are_malformed():
     multipart.check_part_order(many[:-1])
 
 
-def test_a_part_must_be_there_with_the_etag_and_checksums_it_is_asked_with():
+def test_completion_requires_parts_with_matching_etag_and_checksums():
     one = part(1, b"a", algorithm="CRC32")
     wrong = [
         RequestedPart(2, one.etag),
@@ -97,7 +97,7 @@ def test_a_part_must_be_there_with_the_etag_and_checksums_it_is_asked_with():
     assert multipart.choose_parts(upload(), [right], held(one)) == [one]
 
 
-def test_the_largest_object_is_as_many_of_the_largest_parts_as_there_may_be():
+def test_largest_object_equals_part_limit_times_largest_part():
     parts = [part(number, size=limits.PUT_BYTES_MAX) for number in range(1, limits.PART_NUMBER_MAX + 1)]
     assert multipart.assemble(upload(), asked(*parts), held(*parts)).size == limits.OBJECT_BYTES_MAX
     assert round(limits.OBJECT_BYTES_MAX / limits.TIB, 1) == 48.8
@@ -162,7 +162,7 @@ def unasked(number, data, sent="", size=None):
     return replace(part(number, data, size, sent), crc64nvme=checksums.encode(checksums.digest("CRC64NVME", data)))
 
 
-def test_an_upload_that_asks_for_no_checksum_gets_one_of_all_bytes_whatever_its_parts_came_with():
+def test_upload_without_algorithm_gets_full_object_checksum_for_any_parts():
     datas = [b"a" * 1000, b"b" * 77, b"c"]
     parts = [unasked(1, datas[0], "CRC32"), unasked(2, datas[1]), unasked(3, datas[2], "SHA256")]
     whole = checksums.encode(checksums.digest("CRC64NVME", b"".join(datas)))
@@ -170,7 +170,7 @@ def test_an_upload_that_asks_for_no_checksum_gets_one_of_all_bytes_whatever_its_
     assert multipart.completed_checksum("", "", [part(1, b"old"), *parts]) is None
 
 
-def test_parts_of_an_upload_without_a_checksum_may_be_named_with_what_they_came_with():
+def test_completion_accepts_part_checksums_for_upload_without_algorithm():
     one = unasked(1, b"a", "CRC32")
     for checksum in (one.checksum, Checksum("CRC64NVME", one.crc64nvme)):
         chosen = [RequestedPart(1, one.etag, {checksum.algorithm: checksum.value})]
@@ -179,7 +179,7 @@ def test_parts_of_an_upload_without_a_checksum_may_be_named_with_what_they_came_
     assert refusal(lambda: multipart.assemble(upload(), wrong, held(one))) == "InvalidPart"
 
 
-def test_what_an_upload_did_not_ask_for_is_compared_where_it_is_known():
+def test_unrequested_checksum_is_verified_if_known():
     one = unasked(1, b"a", "CRC32")
     right = (one.checksum, Checksum("CRC64NVME", one.crc64nvme), Checksum("SHA256", "unknown", "COMPOSITE"))
     for declared in right:

@@ -221,7 +221,7 @@ def test_a_new_version_gets_the_buckets_default(inner, now_ms, until_ms):
     )
 
 
-def test_what_was_asked_goes_before_the_default():
+def test_requested_retention_overrides_default():
     assert s3_object_lock.lock_of_new_version(bucket(configuration()), COMPLIANT, NOW_MS) == COMPLIANT
     assert s3_object_lock.lock_of_new_version(bucket(), GOVERNED, NOW_MS) == GOVERNED
 

@@ -152,7 +152,7 @@ def test_every_key_survives_escaping_of_every_byte(key):
         ("GET", "/b?session", "NotImplemented"),
     ],
 )
-def test_what_is_not_there_is_refused_and_never_falls_through(method, target, code):
+def test_unsupported_operation_is_rejected_without_fallback(method, target, code):
     assert refusal(method, target) == code
 
 
@@ -173,7 +173,7 @@ def test_what_is_not_there_is_refused_and_never_falls_through(method, target, co
         ("DELETE", "/b/k?customer=7", "DeleteObject"),
     ],
 )
-def test_what_s3_does_not_know_is_ignored(method, target, name):
+def test_unknown_parameters_are_ignored(method, target, name):
     assert operation(method, target).name == name
 
 
@@ -233,7 +233,7 @@ def test_any_target_gives_an_operation_or_an_error_of_s3(method, tail):
 
 
 @pytest.mark.parametrize("target", ["/b", "/b/k", "/b/k?versionId=null", "/b/k?tagging", "/b?cors", "/b/k?uploadId=u"])
-def test_a_preflight_is_one_whatever_the_query_says(target):
+def test_preflight_is_recognized_with_any_query(target):
     assert operation("OPTIONS", target).name == ("OptionsObject" if "/k" in target else "OptionsBucket")
 
 

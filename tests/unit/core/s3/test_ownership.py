@@ -20,7 +20,7 @@ def asked(caller, ownership, canned):
 
 
 @pytest.mark.parametrize("canned", ["private", "bucket-owner-full-control"])
-def test_a_list_that_says_what_is_true_anyway_is_taken_where_lists_do_not_count(canned):
+def test_redundant_acl_is_accepted_when_acls_are_disabled(canned):
     assert asked(OWNER, BUCKET_OWNER_ENFORCED, canned) == (OWNER.canonical_id, "")
 
 
@@ -29,7 +29,7 @@ def test_any_other_is_refused_there(caller, canned):
     assert asked(caller, BUCKET_OWNER_ENFORCED, canned) == "AccessControlListNotSupported"
 
 
-def test_what_another_account_writes_is_the_bucket_owners_where_he_is_preferred_and_given_it():
+def test_preferred_bucket_owner_owns_objects_written_with_full_control():
     assert asked(OTHER, BUCKET_OWNER_PREFERRED, "bucket-owner-full-control") == (OWNER.canonical_id, "")
     assert asked(OTHER, BUCKET_OWNER_PREFERRED, "private")[0] == OTHER.canonical_id
     assert asked(OTHER, OBJECT_WRITER, "bucket-owner-full-control")[0] == OTHER.canonical_id

@@ -132,13 +132,13 @@ def test_a_large_file_is_over_only_where_the_form_is(end: bytes) -> None:
         (b"".join(field(f"a{n}", b"") for n in range(300)) + file_part(b""), "MaxPostPreDataLengthExceededError"),
     ],
 )
-def test_what_is_no_form_is_refused(body: bytes, code: str) -> None:
+def test_malformed_form_is_rejected(body: bytes, code: str) -> None:
     with pytest.raises(S3Error) as caught:
         read_posted_form(Arriving(body), BOUNDARY)
     assert caught.value.code == code
 
 
-def test_a_large_file_of_a_length_nobody_told_is_refused() -> None:
+def test_large_file_of_unknown_length_is_rejected() -> None:
     with pytest.raises(S3Error) as caught:
         read_posted_form(
             Arriving(file_part(b"d" * (limits.POST_BUFFERED_BYTES_MAX + 50_000)) + END, told=False), BOUNDARY
@@ -158,7 +158,7 @@ def test_a_large_file_of_a_length_nobody_told_is_refused() -> None:
         (b'NAME="FILE"; filename="q\\"q"', 'q"q'),
     ],
 )
-def test_a_filename_is_the_last_piece_of_what_a_browser_says(disposition: bytes, filename: str) -> None:
+def test_filename_is_last_component_of_browser_path(disposition: bytes, filename: str) -> None:
     assert read_posted_form(Arriving(file_part(b"", disposition) + END), BOUNDARY).filename == filename
 
 

@@ -108,7 +108,7 @@ def test_a_policy_expires() -> None:
         encoded([], more="x"),
     ],
 )
-def test_what_is_no_policy_is_refused(text: str) -> None:
+def test_malformed_policy_is_rejected(text: str) -> None:
     with pytest.raises(S3Error) as caught:
         post_object.parse_form_policy(text)
     assert caught.value.code == "InvalidPolicyDocument"
@@ -171,7 +171,7 @@ def test_a_signature_holds_for_its_policy_and_secret_alone(sign: Any) -> None:
         ({"x-amz-signature": ""}, "InvalidArgument"),
     ],
 )
-def test_half_a_claim_is_refused_and_never_nobodys(change: dict[str, str], code: str) -> None:
+def test_incomplete_signature_is_rejected_instead_of_anonymous(change: dict[str, str], code: str) -> None:
     with pytest.raises(S3Error) as caught:
         post_object.parse_form_signature(v4(encoded([])) | change)
     assert caught.value.code == code
@@ -185,7 +185,7 @@ def test_a_session_token_is_of_the_claim_and_nothing_without_one() -> None:
         post_object.parse_form_signature({"key": "k", "x-amz-security-token": "t"})
 
 
-def test_a_form_without_any_of_it_is_nobodys() -> None:
+def test_form_without_signature_fields_is_anonymous() -> None:
     assert post_object.parse_form_signature({"key": "k", "acl": "private"}) is None
     for fields in ({"policy": "p"}, {"signature": "s"}, {"awsaccesskeyid": "a"}):
         with pytest.raises(S3Error):

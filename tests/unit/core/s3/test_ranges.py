@@ -44,7 +44,7 @@ def test_a_range_that_holds_no_byte_is_416_and_names_the_size(header, size):
 
 
 @given(st.integers(0, 100), st.integers(0, 100), st.integers(1, 100))
-def test_a_range_selects_what_slicing_selects(first, last, size):
+def test_range_matches_python_slice(first, last, size):
     data = bytes(range(size))
     try:
         span = parse_range(f"bytes={first}-{last}", size)
@@ -69,7 +69,7 @@ def test_a_copied_part_needs_both_ends(header):
     ("header", "code"),
     [("bytes=0-10", "InvalidArgument"), ("bytes=10-12", "InvalidRequest"), ("bytes=9-10", "InvalidArgument")],
 )
-def test_a_copied_part_lies_inside_its_source(header, code):
+def test_copied_part_must_be_within_source(header, code):
     with pytest.raises(S3Error) as caught:
         parse_copy_range(header, 10)
     assert (caught.value.code, caught.value.status) == (code, 400)

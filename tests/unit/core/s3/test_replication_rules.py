@@ -158,7 +158,7 @@ def test_changes_of_one_version_are_one_task_with_another_body() -> None:
         Errand.of(Task(b"t", 0, b"short"))
 
 
-def test_two_stores_agree_on_a_version_in_whatever_order_they_hear_of_changes() -> None:
+def test_two_stores_converge_for_any_order_of_changes() -> None:
     dice = random.Random(1)
 
     def changed() -> Attributes:
@@ -185,7 +185,7 @@ def test_a_retention_in_compliance_mode_is_not_shortened_by_a_later_change() -> 
     assert merged(strict, retained("GOVERNANCE", 500, 101)).lock == ObjectLock("GOVERNANCE", 500)
 
 
-def test_the_header_of_a_replica_carries_what_others_cannot() -> None:
+def test_replica_header_carries_attributes_that_standard_headers_lack() -> None:
     lock = ObjectLock("GOVERNANCE", NOW_MS, True)
     sent = version(lock=lock, acl="r@all", metadata={"plain": "a", "odd": "\xc3\xbc"}, headers={"expires": "0"})
     facts = parse_replica_header(replica_header(sent, gives_owner=False))

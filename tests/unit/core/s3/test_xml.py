@@ -31,7 +31,7 @@ def test_text_comes_back_from_a_parser_as_it_went_in(text):
     assert (ET.fromstring(writer.document()).findtext("B") or "") == text
 
 
-def test_white_space_survives_and_what_xml_cannot_hold_is_a_reference():
+def test_whitespace_is_preserved_and_invalid_characters_are_escaped():
     assert escape("a\tb\nc") == "a\tb\nc"
     assert escape("\r\x00\x1f\uffff") == "&#xD;&#x0;&#x1F;&#xFFFF;"
     assert escape('<&>"') == "&lt;&amp;&gt;&quot;"

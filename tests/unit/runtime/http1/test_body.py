@@ -80,7 +80,7 @@ class TestLengthBodies:
             assert [body.receive(view), bytes(view[:2]), body.receive(view)] == [2, b"fg", 0]
             assert body.received == 7
 
-    def test_a_client_that_goes_away_is_an_incomplete_body_for_good(self):
+    def test_client_disconnect_leaves_body_permanently_incomplete(self):
         with Pair(b"ab") as pair:
             body = LengthBody(pair.connection, 7, expects=False)
             for _ in range(2):
@@ -155,7 +155,7 @@ class TestChunkedBodies:
 
     @settings(deadline=None, max_examples=150)
     @given(SOUP, CUTS)
-    def test_any_bytes_decode_as_a_plain_decoder_says_or_fail(self, raw, cuts):
+    def test_any_bytes_decode_like_reference_decoder_or_fail(self, raw, cuts):
         expected = decode(raw)
         with Pair(*split(raw, cuts)) as pair:
             body = ChunkedBody(pair.connection, LIMITS, expects=False)
@@ -168,7 +168,7 @@ class TestChunkedBodies:
                 assert body.failure.code == "IncompleteBody"
             assert body.ended == (payload is not None)  # With trailers, which the plain decoder does not know, or none.
 
-    def test_the_end_is_told_only_once_the_trailers_are_sound(self):
+    def test_end_of_body_is_reported_only_after_valid_trailers(self):
         with Pair(b"5\r\nhello\r\n0\r\nbad trailer\r\n\r\n") as pair:
             body = ChunkedBody(pair.connection, LIMITS, expects=False)
             view = memoryview(bytearray(5))
@@ -194,7 +194,7 @@ class TestChunkedBodies:
 
 class TestLines:
     @pytest.mark.parametrize(("line", "size"), [(b"0", 0), (b"00a", 10), (b"F;x", 15), (b"1 ;a=b", 1), (b"1\t;", 1)])
-    def test_a_chunk_head_says_its_size(self, line, size):
+    def test_chunk_header_gives_its_size(self, line, size):
         assert chunk_size(line) == size
 
     @given(st.binary(max_size=20))
@@ -234,7 +234,7 @@ class TestInputFiles:
             file = self.file(pair, 7)
             assert [file.readline(), file.readline(1), *file] == [b"a\n", b"b", b"c\n", b"\n", b"d"]
 
-    def test_readinto_fills_what_is_given(self):
+    def test_readinto_fills_given_buffer(self):
         with Pair(b"hello") as pair:
             file, into = self.file(pair, 5), bytearray(8)
             assert (file.readinto(into), into[:5]) == (5, b"hello")

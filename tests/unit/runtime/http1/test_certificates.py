@@ -47,7 +47,7 @@ class TestNames:
         )
         assert found.find(name) is found.certificates[number]
 
-    def test_a_whole_name_goes_before_an_earlier_wildcard(self, authority, tmp_path):
+    def test_exact_name_takes_precedence_over_earlier_wildcard(self, authority, tmp_path):
         found = served(authority, tmp_path, ["*.example.com"], ["s3.example.com"])
         assert found.find("s3.example.com") is found.certificates[1]
 
@@ -62,7 +62,7 @@ class TestRefusals:
             read_certificate(files)
         return str(refused.value).replace(str(files.certificate.parent) + "/", "")
 
-    def test_files_that_are_not_there(self, files):
+    def test_missing_files_are_rejected(self, files):
         files.key.unlink()
         assert self.refusal(files) == "server.key cannot be read: No such file or directory"
         files.certificate.unlink()
@@ -103,7 +103,7 @@ class TestRefusals:
             (b"x" * 300_000, "server.crt is larger than"),
         ],
     )
-    def test_what_is_no_certificate(self, files, content, reason):
+    def test_invalid_certificate_file_is_rejected(self, files, content, reason):
         files.certificate.write_bytes(content)
         assert self.refusal(files).startswith(reason)
 
@@ -138,7 +138,7 @@ def test_one_file_may_hold_certificate_chain_and_key(authority, tmp_path, line_e
         ((-1, 30), ["127.0.0.1"], ""),
     ],
 )
-def test_what_clients_will_refuse_is_warned_of(authority, tmp_path, days, names, warning):
+def test_certificate_that_clients_would_reject_causes_warning(authority, tmp_path, days, names, warning):
     files = CertificateFiles(*authority.write(tmp_path, "server", *names, days=days))
     texts = list(ServerCertificates([files]).warnings(time.time()))
     assert len(texts) == bool(warning)
@@ -146,7 +146,7 @@ def test_what_clients_will_refuse_is_warned_of(authority, tmp_path, days, names,
 
 
 class TestRenewal:
-    def test_both_files_are_taken_over_when_they_fit(self, authority, tmp_path):
+    def test_both_files_are_reloaded_when_they_match(self, authority, tmp_path):
         found = served(authority, tmp_path, ["localhost"])
         before = found.certificates[0]
         assert list(found.refresh()) == []

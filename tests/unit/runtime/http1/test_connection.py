@@ -132,7 +132,7 @@ def test_the_requests_served_do_not_depend_on_how_the_bytes_are_split(raw, cuts,
 
 @settings(deadline=None, max_examples=100)
 @given(st.binary(max_size=300))
-def test_any_bytes_end_in_an_answer_or_the_end_of_the_connection(raw):
+def test_any_input_leads_to_response_or_closed_connection(raw):
     visit = Visit([raw])
     assert visit.ended
     assert visit.heard == b"" or visit.heard.startswith(b"HTTP/1.1 ")
@@ -153,18 +153,18 @@ def test_a_body_of_any_bytes_is_a_body_and_the_next_request_the_next(payload, ch
     assert visit.served == [("PUT", "/x", payload if read else b""), ("GET", "/next", b"")]
 
 
-def test_every_connection_gives_its_seat_back():
+def test_every_connection_releases_its_slot():
     visit = Visit([b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n"])
     assert (visit.zapfs.taken, visit.zapfs.idle) == (0, {})
 
 
 @pytest.mark.parametrize("raw", [b"", b"\r\n", b"GET / HT", b"GET / HTTP/1.1\r\nHost: h\r\n"])
-def test_a_connection_that_ends_before_its_request_does_is_told_nothing(raw):
+def test_connection_closed_during_request_gets_no_response(raw):
     visit = Visit([raw])
     assert (visit.ended, visit.heard, visit.served) == (True, b"", [])
 
 
-def test_a_stopping_worker_serves_what_is_here_and_says_close():
+def test_stopping_worker_serves_pending_request_with_connection_close():
     zapfs = WorkerState(
         lambda environ, start: start("200 OK", [("Content-Length", "0")]) and [], LIMITS, SILENT, lambda: None, 9
     )

@@ -93,7 +93,7 @@ class TestValidHeads:
             parse_head(b"! ! \r\n\r\n", WireLimits())
         assert refused.value.status == 400
 
-    def test_an_unfinished_head_is_no_head_yet(self):
+    def test_incomplete_head_is_not_parsed_yet(self):
         raw = get("Host: h", "X: y")
         assert all(head(raw[:size]) is None for size in range(1, len(raw)))
 

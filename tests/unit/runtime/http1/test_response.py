@@ -96,18 +96,18 @@ class TestFraming:
         assert wire.received().endswith(b"Connection: close\r\n\r\nab")
         assert not answer.persists
 
-    def test_a_persisting_http_1_0_client_is_told_so(self, wire):
+    def test_persistent_http_1_0_client_gets_keep_alive_header(self, wire):
         wire.send([length(0)], [], minor_version=0)
         assert b"Connection: keep-alive\r\n" in wire.received()
 
     @pytest.mark.parametrize(
         ("status", "method"), [("204 No Content", "GET"), ("304 Not Modified", "GET"), ("200 OK", "HEAD")]
     )
-    def test_answers_without_body_send_none(self, wire, status, method):
+    def test_bodyless_responses_send_no_body(self, wire, status, method):
         wire.send([], [b"body"], status=status, method=method)
         assert wire.received() == f"HTTP/1.1 {status}\r\nDate: today\r\n\r\n".encode()
 
-    def test_head_keeps_the_length_of_what_it_stands_for(self, wire):
+    def test_head_keeps_content_length_of_resource(self, wire):
         wire.send([length(5)], [], method="HEAD")
         assert wire.received().endswith(b"Content-Length: 5\r\n\r\n")
 
@@ -115,7 +115,7 @@ class TestFraming:
         wire.send([length(0)], [], status="204 No Content")
         assert b"Content-Length" not in wire.received()
 
-    def test_a_large_answer_arrives_whole_through_a_small_buffer(self, wire):
+    def test_large_response_passes_intact_through_small_buffer(self, wire):
         body = os.urandom(3_000_000)
         sender = gevent.spawn(wire.send, [length(len(body))], [memoryview(body)[:1_000_000], body[1_000_000:]])
         received = b""
@@ -207,7 +207,7 @@ class TestBrokenAnswers:
 
 
 class TestClients:
-    def test_a_client_that_is_gone_is_told_nothing(self, wire):
+    def test_disconnected_client_gets_no_response(self, wire):
         wire.theirs.close()
         with pytest.raises(ClientGone):
             wire.send([length(4)], iter([b"ab", b"cd"]))

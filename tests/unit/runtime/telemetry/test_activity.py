@@ -52,7 +52,7 @@ def test_the_sums_of_all_processes_are_read_once_they_are_written(counted, monke
     }  # fmt: skip
 
 
-def test_the_history_has_what_was_done_since_the_recorder_was_made_and_for_how_long(counted):
+def test_history_records_activity_and_duration_since_recorder_creation(counted):
     clock, counts = [NOW_S], ActivityCounts()
     counts.add("GetObject", 2, (100, 0, 0, 0), CLASSES)
     counts.write()

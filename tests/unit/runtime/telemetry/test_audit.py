@@ -55,7 +55,7 @@ def test_a_line_is_json_with_rfc_3339_time_and_every_field():
 
 
 @pytest.mark.parametrize("character", ["x", "\x00", "\U0001f600", "\n", '"'])
-def test_a_line_is_bounded_and_one_line_whatever_is_told(character):
+def test_any_record_is_one_bounded_line(character):
     long = character * 10_000
     entry = ENTRY._replace(resource=long, arn=long, reason=long, code=long, action=long, access_key_id=long)
     line = audit_line(entry)
@@ -64,7 +64,7 @@ def test_a_line_is_bounded_and_one_line_whatever_is_told(character):
     assert json.loads(line)["resource"].startswith(character)
 
 
-def test_a_full_queue_drops_what_is_new_counts_it_and_says_so_once_there_is_room():
+def test_full_queue_drops_new_records_and_reports_count_later():
     sink = Sink()
     sink.away = True
     waiting = queue(sink)
@@ -83,7 +83,7 @@ def test_a_full_queue_drops_what_is_new_counts_it_and_says_so_once_there_is_room
     assert len(sink.lines) == AUDIT_WAITING_MAX + 1
 
 
-def test_what_no_sink_took_at_the_end_is_given_up():
+def test_undelivered_records_are_dropped_at_shutdown():
     sink = Sink()
     sink.away = True
     waiting = queue(sink)
@@ -92,7 +92,7 @@ def test_what_no_sink_took_at_the_end_is_given_up():
         waiting.flush_or_drop()
 
 
-def test_a_file_moved_away_is_begun_anew_and_readable_by_its_owner_only(tmp_path):
+def test_rotated_file_is_recreated_with_owner_only_access(tmp_path):
     path = tmp_path / "audit.log"
     file = AuditFile(path)
     file.write([b"one\n", b"two\n"])
@@ -106,7 +106,7 @@ def test_a_file_moved_away_is_begun_anew_and_readable_by_its_owner_only(tmp_path
     file.close()
 
 
-def test_a_file_that_cannot_be_written_is_unavailable_and_a_pipe_without_a_reader_stalls_nobody(tmp_path):
+def test_unwritable_file_is_unavailable_and_unread_pipe_does_not_block(tmp_path):
     with pytest.raises(Unavailable):
         AuditFile(tmp_path / "missing" / "audit.log").write([b"x\n"])
     os.mkfifo(tmp_path / "pipe")
@@ -166,7 +166,7 @@ def test_the_newest_lines_are_found_first_page_by_page_also_while_the_file_is_ro
         search_audit_file(path, AuditFilter(), 4, "1.0")
 
 
-def test_lines_are_found_by_who_did_what_to_what_when_and_with_what_outcome(tmp_path):
+def test_lines_are_filtered_by_caller_action_resource_time_and_outcome(tmp_path):
     path = tmp_path / "audit.log"
     entries = [
         ENTRY._replace(request_id="0", action="iam:CreateUser", resource="arn:aws:iam::1:user/Jürgen", arn="arn:x:Ada"),
@@ -224,7 +224,7 @@ def test_a_pipe_is_not_searched(tmp_path):
         search_audit_file(tmp_path / "pipe", AuditFilter(), 1)
 
 
-def test_the_file_of_changes_has_what_administrators_changed_and_is_bounded(tmp_path):
+def test_change_log_has_admin_changes_and_is_bounded(tmp_path):
     changes = [
         ENTRY._replace(event=event, action=action, status=status)
         for event, action, status in (

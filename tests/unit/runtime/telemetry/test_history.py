@@ -43,7 +43,7 @@ def test_the_newest_steps_take_the_place_of_the_oldest_and_the_file_does_not_gro
     assert (tmp_path / "history").stat().st_size == size
 
 
-def test_a_damaged_record_is_left_out_and_a_file_that_is_no_history_is_begun_anew(tmp_path):
+def test_damaged_record_is_skipped_and_invalid_file_is_recreated(tmp_path):
     history, path = file(tmp_path), tmp_path / "history"
     history.add(NOW_S, (1, 1), (1,))
     history.add(NOW_S + 5, (2, 2), (2,))
@@ -64,7 +64,7 @@ def test_a_file_of_another_release_keeps_the_numbers_that_are_still_known(tmp_pa
     assert values(fresh) == [(0, 0, 1, 7), (5, 2, 2, 2)]
 
 
-def test_a_full_disk_is_told_and_leaves_nothing_behind(tmp_path, monkeypatch):
+def test_full_disk_is_reported_and_leaves_no_files(tmp_path, monkeypatch):
     def full(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
 

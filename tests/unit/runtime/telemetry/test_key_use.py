@@ -50,7 +50,7 @@ def test_the_keys_used_longest_ago_are_forgotten(path: Path):
     assert "K1" not in found
 
 
-def test_a_file_that_was_cut_off_begins_anew(path: Path):
+def test_truncated_file_is_recreated(path: Path):
     path.write_text('{"A":1')
     assert read_key_use(path) == {}
     use = KeyUse(path)

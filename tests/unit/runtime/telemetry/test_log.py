@@ -46,7 +46,7 @@ def test_a_record_is_one_line_of_json_with_time_level_event_and_its_fields(pipe)
     }
 
 
-def test_a_request_is_told_in_the_same_form(pipe):
+def test_request_is_logged_in_same_format(pipe):
     log = Log("info", lambda: NOW_MS, pipe[1])
     log.request("info", answered(bucket='a"b', stages={"list": 0.5}))
     log.request("debug", answered())

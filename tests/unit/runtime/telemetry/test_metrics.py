@@ -87,12 +87,12 @@ def test_the_histogram_is_cumulative_and_bounds_are_inclusive(run):
     assert value(text, 'zapfs_request_seconds_count{operation="GetObject"}') == 4
 
 
-def test_what_was_not_flushed_is_not_shown(run):
+def test_unflushed_counts_are_not_exported(run):
     run(COUNT, "die")
     assert value(run(SCRAPE), 'zapfs_requests_total{operation="GetObject",status="2xx"}') == 0
 
 
-def test_what_is_counted_has_its_room_on_the_disk_before_it_is_counted(run, tmp_path: Path) -> None:
+def test_metric_files_are_preallocated(run, tmp_path: Path) -> None:
     run(RESERVE + COUNT, "flush")
     files = list(tmp_path.glob("*.db"))
     assert {file.name.partition("_")[0] for file in files} == {"counter", "histogram"}
@@ -100,7 +100,7 @@ def test_what_is_counted_has_its_room_on_the_disk_before_it_is_counted(run, tmp_
     assert value(run(SCRAPE), 'zapfs_requests_total{operation="GetObject",status="2xx"}') == 4
 
 
-def test_what_only_grows_is_a_counter_beside_the_gauge_it_was_first(run):
+def test_monotonic_value_is_exported_as_counter_and_legacy_gauge(run):
     text = run(SCRAPE)
     assert "# TYPE zapfs_things_done_total counter\nzapfs_things_done_total 4.0\n" in text
     assert "# TYPE zapfs_things_done gauge\nzapfs_things_done 4.0\n" in text

@@ -27,7 +27,7 @@ def record(request_id="A" * 16, caller=NOBODY, decision=None, key=b"key"):
     )  # fmt: skip
 
 
-def test_what_is_written_is_found_again_with_all_that_is_known(tmp_path):
+def test_written_trace_is_found_with_all_fields(tmp_path):
     traces = TraceWriter(tmp_path / "traces", "node-1")
     decision = Decision(Effect.EXPLICIT_DENY, "boundary", "b\n", "Never", 0)
     traces.add(record(caller=Caller("1" * 12, "c", "d", "AK"), decision=decision, key='k\n"ä'.encode()), NOW_MS)
@@ -44,7 +44,7 @@ def test_what_is_written_is_found_again_with_all_that_is_known(tmp_path):
     assert find_trace(tmp_path / "traces", '"key":"k') is None
 
 
-def test_nobody_has_no_arn_and_no_decision_is_none(tmp_path):
+def test_anonymous_trace_without_decision_has_empty_fields(tmp_path):
     traces = TraceWriter(tmp_path, "")
     traces.add(record(), NOW_MS)
     traces.add(record("C" * 16, decision=ALLOWED_AS_OWNER), NOW_MS)
@@ -56,7 +56,7 @@ def test_nobody_has_no_arn_and_no_decision_is_none(tmp_path):
     assert owners["why"].startswith("allow: root credentials of the bucket owner")
 
 
-def test_a_key_that_looks_like_another_trace_is_not_taken_for_it(tmp_path):
+def test_key_resembling_another_trace_does_not_match_it(tmp_path):
     traces = TraceWriter(tmp_path, "")
     traces.add(record("D" * 16, key=b'\n["EEEEEEEEEEEEEEEE",'), NOW_MS)
     traces.flush()
@@ -130,7 +130,7 @@ def test_the_requests_of_all_workers_are_listed_newest_first_in_pages_without_ga
     assert list_traces(tmp_path / "none", TraceFilter(), 5) == ([], 0, False)
 
 
-def test_listed_are_the_requests_that_were_asked_for(tmp_path):
+def test_listed_requests_match_filter(tmp_path):
     caller = Caller("1" * 12, "c", "d", "AK")
     write(
         tmp_path,

@@ -40,7 +40,7 @@ def of(found: AccessPreview, kind: str, name: str = "") -> Access:
     return one
 
 
-def test_a_policy_for_everybody_opens_reading_and_nothing_else():
+def test_public_read_policy_grants_only_reading():
     everybody = of(PreviewedBucket().preview(policy({})), "everybody")
     assert everybody.now == NOTHING
     assert everybody.after == {**NOTHING, "read": Extent("all")}
@@ -56,7 +56,7 @@ def test_access_by_version_counts(action, name):
     assert everybody.after == {**NOTHING, name: Extent("all")}
 
 
-def test_keys_that_a_policy_tells_apart_are_named():
+def test_preview_names_keys_that_policy_treats_differently():
     only = of(PreviewedBucket().preview(policy({"Resource": "arn:aws:s3:::bucket/open/*"})), "everybody")
     assert only.after["read"] == Extent("only", ("open/*",))
     secret = {"Effect": "Deny", "Resource": "arn:aws:s3:::bucket/secret-?"}
@@ -64,14 +64,14 @@ def test_keys_that_a_policy_tells_apart_are_named():
     assert except_.after["read"] == Extent("except", ("secret-?",))
 
 
-def test_users_are_asked_with_their_own_policies():
+def test_users_are_evaluated_with_their_own_policies():
     found = PreviewedBucket().preview(policy({"Principal": {"AWS": ANN}, "Action": "s3:PutObject"}))
     ann = of(found, "user", "ann")
     assert (ann.now["read"], ann.now["write"], ann.after["write"]) == (Extent("all"), Extent("none"), Extent("all"))
     assert not ann.elsewhere
 
 
-def test_what_another_account_gives_its_users_is_not_told():
+def test_preview_hides_user_permissions_of_other_accounts():
     dan = f"arn:aws:iam::{OTHER}:user/dan"
     found = PreviewedBucket().preview(policy({"Principal": {"AWS": dan}}))
     assert of(found, "user", "dan").elsewhere
@@ -79,7 +79,7 @@ def test_what_another_account_gives_its_users_is_not_told():
     assert [one.name for one in found.access if one.kind == "account"] == ["team"]
 
 
-def test_accounts_that_the_policy_names_are_asked_by_their_number():
+def test_accounts_named_in_policy_are_evaluated_by_id():
     found = PreviewedBucket().preview(policy({"Principal": {"AWS": OTHER}}))
     assert of(found, "account", OTHER).after["read"] == Extent("all")
     assert of(PreviewedBucket().preview(None, everyone=True), "account", "other").after == NOTHING
@@ -92,7 +92,7 @@ def test_the_present_policy_is_the_one_before_the_change():
     assert of(env.preview(None), "everybody").after["read"] == Extent("all")
 
 
-def test_a_policy_that_locks_its_editor_out_is_told():
+def test_preview_warns_when_policy_locks_out_its_editor():
     deny = {"Effect": "Deny", "Action": "s3:*", "Resource": ["arn:aws:s3:::bucket", "arn:aws:s3:::bucket/*"]}
     ben = f"arn:aws:iam::{TEAM}:user/ben"
     assert not PreviewedBucket().preview(policy({}), ben).locks_out
@@ -102,7 +102,7 @@ def test_a_policy_that_locks_its_editor_out_is_told():
     assert not PreviewedBucket().preview(policy(deny)).locks_out  # the owner's root user can always change it
 
 
-def test_a_public_policy_that_the_bucket_refuses_is_told():
+def test_preview_reports_blocked_public_policy():
     block = (
         b"<PublicAccessBlockConfiguration><BlockPublicPolicy>true</BlockPublicPolicy></PublicAccessBlockConfiguration>"
     )

@@ -82,13 +82,13 @@ def test_an_account_s_own_key_stands_for_the_account(access, cluster):
     assert (caller.root, caller.principal, caller.identity.kind) == (True, None, "root")
 
 
-def test_who_signs_nothing_is_nobody(access):
+def test_unsigned_request_is_anonymous(access):
     request = signing.signed("GET", "/bucket/key")._replace(headers={"host": signing.HOST})
     assert access.authenticate(request, 0) == VerifiedCaller(NOBODY, None)
 
 
 @pytest.mark.parametrize("value", ["AWS", "AWS x", "AWS4-HMAC-SHA256", "Bearer x", ""])
-def test_a_malformed_claim_is_an_error_and_never_nobody(access, value):
+def test_malformed_credentials_are_an_error_instead_of_anonymous(access, value):
     request = signing.signed("GET", "/bucket/key")._replace(headers={"host": signing.HOST, "authorization": value})
     with pytest.raises(S3Error):
         access.authenticate(request, 0)

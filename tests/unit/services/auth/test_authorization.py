@@ -66,7 +66,7 @@ def test_a_private_bucket_is_its_owners_and_the_operators(ownership):
 
 
 @pytest.mark.parametrize("ownership", EVERYBODYS_OWNERSHIP)
-def test_what_another_account_wrote_is_its_own_unless_the_bucket_owns_everything(ownership):
+def test_writer_owns_object_unless_bucket_owner_is_enforced(ownership):
     where, theirs = bucket(ownership), version(OTHER)
     assert may(OWNER, where, "s3:GetObject", theirs) is (ownership == BUCKET_OWNER_ENFORCED)
     assert may(OTHER, where, "s3:GetObject", theirs) is (ownership != BUCKET_OWNER_ENFORCED)
@@ -87,7 +87,7 @@ EVERY = [*" ".join(ON_BUCKETS.values()).split(), "s3:PutBucketPolicy", "s3:GetBu
 
 @pytest.mark.parametrize("acl", ON_BUCKETS)
 @pytest.mark.parametrize("action", EVERY)
-def test_a_buckets_list_allows_what_its_permission_names(acl, action):
+def test_bucket_acl_allows_actions_of_its_permission(acl, action):
     where = bucket(acl=acl)
     expected = action in ON_BUCKETS[acl].split()
     assert may(NOBODY, where, action) is expected
@@ -108,7 +108,7 @@ def test_a_buckets_list_allows_what_its_permission_names(acl, action):
         ("W@all", {"s3:PutObjectAcl", "s3:PutObjectVersionAcl"}),
     ],
 )
-def test_an_objects_list_allows_what_its_permission_names(acl, allowed):
+def test_object_acl_allows_actions_of_its_permission(acl, allowed):
     actions = {"s3:GetObject", "s3:GetObjectVersion", "s3:GetObjectAttributes", "s3:GetObjectAcl"}
     actions |= {"s3:GetObjectVersionAcl", "s3:PutObjectAcl", "s3:PutObjectVersionAcl", "s3:PutObjectTagging"}
     for action in actions | {"s3:GetObjectTagging", "s3:PutObjectRetention"}:
@@ -117,7 +117,7 @@ def test_an_objects_list_allows_what_its_permission_names(acl, allowed):
         assert not may(NOBODY, bucket(block=PublicAccessBlock(ignore_acls=True)), action, version(acl=acl))
 
 
-def test_the_absence_of_an_object_is_told_to_those_who_may_list():
+def test_missing_object_is_revealed_only_with_list_permission():
     assert may(OWNER, bucket(), "s3:GetObject", None)
     assert may(NOBODY, bucket(acl="r@all"), "s3:GetObject", None)
     assert not may(NOBODY, bucket(acl="w@all"), "s3:GetObject", None)
@@ -126,13 +126,13 @@ def test_the_absence_of_an_object_is_told_to_those_who_may_list():
     assert may(NOBODY, bucket(acl="r@all"), "s3:GetObject", marker)
 
 
-def test_a_list_of_ones_own_object_may_be_asked_for_and_of_anothers_not():
+def test_acl_can_be_requested_for_own_object_only():
     where = bucket(acl="w" + OTHER.canonical_id)
     assert may(OTHER, where, "s3:PutObject", x_amz_acl="public-read")
     assert not may(user(OTHER, statement("Allow", "s3:PutObject")), where, "s3:PutObject", x_amz_acl="public-read")
 
 
-def test_the_expected_owner_is_the_buckets_whoever_asks():
+def test_expected_bucket_owner_is_checked_for_every_caller():
     guard = Authorizer(OneBucket(bucket(acl="r@all")), AccountDirectory(Accounts()))
     for caller in (OWNER, OTHER, OPERATOR, NOBODY):
         guard.authorize(call(caller), "bucket", "s3:ListBucket", expected_owner=OWNER.account_id)
@@ -141,7 +141,7 @@ def test_the_expected_owner_is_the_buckets_whoever_asks():
         assert error.value.code == "AccessDenied"
 
 
-def test_nobody_is_told_that_a_bucket_is_not_there():
+def test_anonymous_caller_learns_that_bucket_is_missing():
     with pytest.raises(S3Error) as error:
         Authorizer(OneBucket(bucket()), AccountDirectory(Accounts())).authorize(call(NOBODY), "none", "s3:ListBucket")
     assert error.value.code == "NoSuchBucket"
@@ -150,7 +150,7 @@ def test_nobody_is_told_that_a_bucket_is_not_there():
 PAID = b"<RequestPaymentConfiguration><Payer>Requester</Payer></RequestPaymentConfiguration>"
 
 
-def test_who_reads_where_the_requester_pays_is_known_and_agrees():
+def test_requester_pays_needs_authentication_and_consent():
     where = bucket(acl="r@all", requestPayment=PAID)
     assert may(OWNER, where, "s3:ListBucket")
     assert not may(OTHER, where, "s3:ListBucket")
@@ -169,7 +169,7 @@ def test_a_refusal_names_the_reason_to_the_owners_account_only():
         assert ("s3:ListBucket" in error.value.message) is told
 
 
-def test_a_further_permission_is_asked_of_the_same_rules():
+def test_additional_permission_is_checked_by_same_rules():
     where = bucket(acl="w@all")
     guard = Authorizer(OneBucket(where), AccountDirectory(Accounts()))
     assert guard.is_allowed(call(OWNER), where, "s3:BypassGovernanceRetention", b"key")
@@ -217,7 +217,7 @@ def test_another_account_needs_both_sides():
     assert not may(NOBODY, where, "s3:GetObject", version())
 
 
-def test_a_list_that_names_an_account_opens_to_its_users_what_it_lets_them():
+def test_acl_grant_to_account_applies_to_users_that_account_permits():
     listed = version(acl="r" + OTHER.canonical_id)
     assert may(OTHER, bucket(), "s3:GetObject", listed)
     assert may(user(OTHER, MAY_READ), bucket(), "s3:GetObject", listed)
@@ -232,7 +232,7 @@ def test_a_bucket_policy_opens_no_object_of_another_account_and_closes_it():
     assert not may(NOBODY, bucket(policy=deny("s3:GetObject")), "s3:GetObject", theirs)
 
 
-def test_an_explicit_denial_is_for_everybody_but_the_system():
+def test_explicit_deny_applies_to_all_callers_except_system():
     where = bucket(policy=deny("s3:*"))
     for caller in (OWNER, OTHER, OPERATOR, NOBODY, user(OWNER, statement("Allow", "*"))):
         assert not may(caller, where, "s3:ListBucket")
@@ -284,14 +284,14 @@ def test_a_public_policy_of_a_restricted_bucket_is_for_its_own_account():
         ({"StringEquals": {"aws:ResourceAccount": "1" * 12}}, True),
     ],
 )
-def test_conditions_are_asked_of_the_request_and_of_the_object(condition, holds):
+def test_conditions_are_evaluated_on_request_and_object(condition, holds):
     where, tagged = bucket(policy=allow("s3:GetObject", Condition=condition)), version(team="red")
     assert may(NOBODY, where, "s3:GetObject", tagged) is holds
     closed = bucket(policy=deny("s3:GetObject", Condition=condition))
     assert may(OWNER, closed, "s3:GetObject", tagged) is not holds
 
 
-def test_absence_is_told_by_the_prefix_that_may_be_listed():
+def test_missing_object_is_revealed_within_listable_prefix():
     def where(prefix):
         return bucket(policy=allow("s3:ListBucket", Condition={"StringLike": {"s3:prefix": prefix}}))
 
@@ -299,7 +299,7 @@ def test_absence_is_told_by_the_prefix_that_may_be_listed():
     assert not may(NOBODY, where("other*"), "s3:GetObject", None)
 
 
-def test_who_may_write_may_not_set_a_list_without_the_permission():
+def test_write_with_acl_requires_acl_permission():
     where = bucket(BUCKET_OWNER_ENFORCED, policy=allow("s3:PutObject"))
     assert may(NOBODY, where, "s3:PutObject")
     joe = user(OWNER, statement("Allow", "s3:PutObject"))
@@ -308,7 +308,7 @@ def test_who_may_write_may_not_set_a_list_without_the_permission():
     assert not may(joe, where, "s3:PutObject", x_amz_grant_read="id=x")
 
 
-def test_a_buckets_tags_are_asked_where_its_owner_says_so():
+def test_bucket_tags_are_evaluated_when_owner_enables_them():
     condition = {"StringEquals": {"aws:ResourceTag/team": "red"}}
     tagging = b"<Tagging><TagSet><Tag><Key>team</Key><Value>red</Value></Tag></TagSet></Tagging>"
     joe = user(OWNER, statement("Allow", "s3:ListBucket", BUCKET_ARN, Condition=condition))

@@ -63,7 +63,7 @@ def test_temporary_credentials_get_no_token_that_would_outlive_or_outrank_them(t
 @pytest.mark.parametrize(
     "token", ["", BEARER_PREFIX, BEARER_PREFIX + "AAAA", BEARER_PREFIX + "é", "x" * 5_000, BEARER_PREFIX + "%" * 40]
 )
-def test_what_is_no_token_is_refused(tokens: BearerTokens, token: str) -> None:
+def test_invalid_token_is_rejected(tokens: BearerTokens, token: str) -> None:
     with pytest.raises(S3Error, match="InvalidBearerToken"):
         tokens.verify(token)
 
@@ -82,7 +82,7 @@ def test_a_token_of_another_cluster_or_for_another_purpose_or_with_a_changed_cha
             tokens.verify(token)
 
 
-def test_a_token_is_of_one_secret_so_that_a_key_made_again_by_the_same_name_does_not_wake_it(
+def test_token_stays_invalid_when_key_is_recreated_with_same_name(
     tokens: BearerTokens,
 ) -> None:
     opened = tokens.verify(tokens.mint(CALLER, SECRET, 900).token)

@@ -68,7 +68,7 @@ def test_trying_many_keys_is_slowed_as_trying_one(slowing: LoginThrottle) -> Non
     assert waits(slowing, HERE, "AKNEW") == 1
 
 
-def test_a_key_believed_from_an_address_waits_for_none_of_its_neighbours_mistakes(slowing: LoginThrottle) -> None:
+def test_key_verified_from_address_is_not_throttled_by_other_failures_there(slowing: LoginThrottle) -> None:
     slowing.record_success(HERE, "AKROOT")
     fail(slowing, HERE, "AKOTHER")
     assert waits(slowing, HERE, "AKROOT") == 0
@@ -77,7 +77,7 @@ def test_a_key_believed_from_an_address_waits_for_none_of_its_neighbours_mistake
     assert waits(slowing, HERE, "AKROOT") == 1
 
 
-def test_whoever_has_a_key_cannot_pay_for_guesses_at_others_with_it(slowing: LoginThrottle) -> None:
+def test_valid_key_does_not_offset_failed_guesses_at_other_keys(slowing: LoginThrottle) -> None:
     for number in range(ADMIN_FAILURES_FREE + 1):
         slowing.record_failure(HERE, f"AK{number}")
         slowing.record_success(HERE, "AKMINE")
@@ -100,7 +100,7 @@ def test_all_addresses_of_one_ipv6_network_are_one_guesser(slowing: LoginThrottl
     assert waits(slowing, HERE) == 1
 
 
-def test_what_is_remembered_is_bounded_and_nobody_pushes_their_own_count_out(slowing: LoginThrottle) -> None:
+def test_failure_table_is_bounded_and_client_cannot_evict_own_count(slowing: LoginThrottle) -> None:
     fail(slowing, THERE)
     for number in range(ADMIN_ADDRESSES_MAX + 10):
         slowing.record_failure(HERE, f"AK{number}")

@@ -42,7 +42,7 @@ def tom(env, name="tom"):
     return principal_of_user(team, team.users[name])
 
 
-def test_what_a_bucket_grants_a_user_is_not_the_next_ones_of_that_name(env):
+def test_bucket_grant_does_not_pass_to_recreated_user(env):
     naming = PrincipalTranslator(env)
     kept = naming.names_to_ids(policy({"AWS": user_arn("tom")}))
     assert allowed(env, kept, tom(env))
@@ -63,7 +63,7 @@ def test_a_grant_follows_a_user_that_is_renamed(env):
     assert shown == [user_arn("dev/thomas"), user_arn("mia")]
 
 
-def test_a_role_trusts_whom_it_was_told_to_and_nobody_made_later(env):
+def test_role_does_not_trust_recreated_principal(env):
     env.ask("UpdateAssumeRolePolicy", RoleName="reader", PolicyDocument=trust({"AWS": user_arn("mia")}))
     assumed(env)
     remade(env, "mia")
@@ -75,7 +75,7 @@ def test_a_role_trusts_whom_it_was_told_to_and_nobody_made_later(env):
     assert (role.session_seconds_max, "AIDAMIA" in role.trust) == (7200, True)
 
 
-def test_a_role_made_anew_has_nothing_of_what_buckets_gave_the_first_or_its_sessions(env):
+def test_recreated_role_inherits_no_bucket_grants_of_role_or_sessions(env):
     session_arn = f"arn:aws:sts::{TEAM}:assumed-role/reader/now"
     for named in (ROLE_ARN, session_arn):
         kept = PrincipalTranslator(env).names_to_ids(policy({"AWS": named}))
@@ -106,7 +106,7 @@ def test_a_role_made_anew_has_nothing_of_what_buckets_gave_the_first_or_its_sess
         {"CanonicalUser": "0" * 64},
     ],
 )
-def test_policies_that_name_nobody_are_refused(env, principal):
+def test_policies_with_unknown_principals_are_rejected(env, principal):
     with pytest.raises(S3Error, match="Invalid principal in policy"):
         PrincipalTranslator(env).names_to_ids(policy(principal))
     with pytest.raises(S3Error, match="Invalid principal in policy"):
@@ -128,18 +128,18 @@ def test_policies_that_name_nobody_are_refused(env, principal):
         {"Federated": "accounts.google.com"},
     ],
 )
-def test_what_has_no_id_is_kept_letter_by_letter(env, principal):
+def test_principals_without_ids_are_kept_verbatim(env, principal):
     written = json.dumps(json.loads(policy(principal)), indent=2)
     assert PrincipalTranslator(env).names_to_ids(written) == PrincipalTranslator(env).ids_to_names(written) == written
 
 
-def test_who_was_made_a_moment_ago_at_another_node_is_waited_for(env):
+def test_lookup_waits_for_principal_just_created_on_another_node(env):
     newer, _ = apply(env.now, Create("c", "team", User("new", "AIDANEW", 2)))
     naming = PrincipalTranslator(env, lambda: setattr(env, "now", newer))
     assert "AIDANEW" in naming.names_to_ids(policy({"AWS": user_arn("new")}))
 
 
-def test_policies_of_earlier_releases_go_by_the_name(env):
+def test_policies_of_earlier_releases_match_by_name(env):
     kept = policy({"AWS": user_arn("tom")})
     assert PrincipalTranslator(env).ids_to_names(kept) == kept
     assert allowed(env, kept, tom(env))

@@ -41,7 +41,7 @@ ACTIONS = (
 
 
 @pytest.mark.parametrize(("name", "block"), [*product(POLICIES, ("", "restricted"))])
-def test_what_is_foretold_is_what_the_guard_says_to_a_caller_with_a_key(name, block):
+def test_simulation_matches_real_authorization(name, block):
     configs = {} if POLICIES[name] is None else {"policy": POLICIES[name].encode()}
     if block:
         configs["publicAccessBlock"] = (
@@ -68,7 +68,7 @@ def test_what_is_foretold_is_what_the_guard_says_to_a_caller_with_a_key(name, bl
         assert world.foretold(arn, action.upper().replace("S3:", "s3:"), resource).decision == told.decision
 
 
-def test_who_decided_and_what_was_missing_is_named():
+def test_result_names_deciding_policy_and_missing_permission():
     world = World()
     ann = f"arn:aws:iam::{TEAM}:user/ann"
     told = world.foretold(ann, "s3:GetObject")
@@ -86,7 +86,7 @@ def test_who_decided_and_what_was_missing_is_named():
     assert (told.decision, told.policy) == ("allowed", "reads")
 
 
-def test_a_context_counts_instead_of_what_a_request_says():
+def test_given_context_overrides_request_values():
     condition = {"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}, "StringEquals": {"s3:prefix": "home/"}}
     world = World(policy=text(Principal="*", Condition=condition).encode())
     context = {"AWS:SourceIp": ("192.0.2.7",), "s3:prefix": ("home/",)}
@@ -101,7 +101,7 @@ def test_a_context_counts_instead_of_what_a_request_says():
     assert (told.decision, told.kind) == ("explicitDeny", "session")
 
 
-def test_an_object_that_is_not_there_is_judged_as_one_of_the_owners():
+def test_missing_object_is_authorized_as_owned_by_bucket_owner():
     world = World()
     assert (
         world.foretold(f"arn:aws:iam::{TEAM}:user/ann", "s3:GetObject", "arn:aws:s3:::bucket/none").decision
@@ -110,7 +110,7 @@ def test_an_object_that_is_not_there_is_judged_as_one_of_the_owners():
     assert world.foretold(ANONYMOUS_PRINCIPAL, "s3:GetObject", "arn:aws:s3:::bucket/none").decision == "implicitDeny"
 
 
-def test_where_no_database_is_bucket_policies_are_said_not_to_be_known():
+def test_bucket_policies_are_reported_unknown_without_database():
     simulating = World(policy=text("Deny", Principal="*").encode()).simulating(store=False)
     ann = f"arn:aws:iam::{TEAM}:user/ann"
     told = simulating.simulate(SimulationRequest(ann, "s3:GetObject", "arn:aws:s3:::bucket/key"))
@@ -155,7 +155,7 @@ def test_denials_are_worded_as_aws_documents_them(kind, words):
     assert explicit == f"{begin}with an explicit deny in {article} {words}"
 
 
-def test_callers_of_the_owners_account_are_told_which_kind_of_policy_denied_and_others_are_not():
+def test_denying_policy_kind_is_revealed_only_to_owner_account():
     world = World()
     simulating = world.simulating()
     cases = [

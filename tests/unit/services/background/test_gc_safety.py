@@ -257,7 +257,7 @@ def test_remains_of_a_failed_write_skip_the_quarantine(zapfs: InProcessServer, m
     ("days", "event", "is_jump"),
     [(400, "suspend", False), (2, "set", False), (4, "set", True), (50, "reboot", False), (730, "reboot", True)],
 )
-def test_clock_guard_tells_a_jump_from_suspend_and_downtime(
+def test_clock_guard_distinguishes_jump_from_suspend_and_downtime(
     zapfs: InProcessServer, days: int, event: str, is_jump: bool
 ) -> None:
     running = zapfs.new_clock_guard()

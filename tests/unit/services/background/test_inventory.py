@@ -131,7 +131,7 @@ def test_all_versions_and_markers_are_in_the_list_when_asked(zapfs: InProcessSer
     assert all(len(row[2]) == 32 for row in counting.rows())
 
 
-def test_a_filter_by_prefix_lists_what_begins_so(zapfs: InProcessServer) -> None:
+def test_prefix_filter_lists_matching_keys(zapfs: InProcessServer) -> None:
     counting = Counting(zapfs)
     for key in (b"a", b"b", b"b/1", b"c"):
         zapfs.put(key, b"")
@@ -140,7 +140,7 @@ def test_a_filter_by_prefix_lists_what_begins_so(zapfs: InProcessServer) -> None
     assert [row[1] for row in counting.rows()] == ["b", "b%2F1"]
 
 
-def test_a_long_list_is_written_in_steps_and_goes_on_after_a_restart(
+def test_long_inventory_is_written_in_steps_and_resumes_after_restart(
     zapfs: InProcessServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "INVENTORY_FILE_ROWS", 2)
@@ -169,7 +169,7 @@ def test_the_next_list_is_due_a_day_later(zapfs: InProcessServer) -> None:
     assert counting.inventories.run() == 1
 
 
-def test_what_is_switched_off_or_may_not_be_written_writes_nothing(zapfs: InProcessServer) -> None:
+def test_disabled_or_unauthorized_inventory_writes_nothing(zapfs: InProcessServer) -> None:
     counting = Counting(zapfs, lists_owner=OTHER.canonical_id)
     counting.ask(enabled="false")
     assert counting.inventories.run() == 0

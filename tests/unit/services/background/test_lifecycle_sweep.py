@@ -144,7 +144,7 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
     rig.store.close()
 
 
-def test_objects_of_a_day_go_and_others_stay(rig: Rig) -> None:
+def test_day_old_objects_expire_and_others_stay(rig: Rig) -> None:
     rig.rules(EXPIRE, prefix="old/")
     rig.put(b"old/a")
     rig.put(b"keep/a")
@@ -194,7 +194,7 @@ def test_expiring_the_current_version_of_a_stack_puts_a_marker_on_top(rig: Rig) 
     assert rig.left() == [(b"a", True), (b"a", False)]
 
 
-def test_noncurrent_versions_go_by_the_age_of_their_successor(rig: Rig) -> None:
+def test_noncurrent_versions_expire_by_age_of_successor(rig: Rig) -> None:
     rig.rules(NONCURRENT, versioning=Versioning.ENABLED)
     for _ in range(3):
         rig.put(b"a")
@@ -220,7 +220,7 @@ def test_the_newest_noncurrent_versions_are_kept_as_asked(rig: Rig) -> None:
     assert len(rig.left()) == 6
 
 
-def test_a_lonely_delete_marker_goes_after_its_versions(rig: Rig) -> None:
+def test_lone_delete_marker_expires_after_its_versions(rig: Rig) -> None:
     markers = "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>"
     rig.rules(NONCURRENT + markers, versioning=Versioning.ENABLED)
     rig.put(b"a")
@@ -276,7 +276,7 @@ def test_uploads_left_alone_are_given_up(rig: Rig) -> None:
 
 
 @pytest.mark.system
-def test_a_sweep_cut_off_anywhere_goes_on_from_where_it_stood(rig: Rig) -> None:
+def test_interrupted_sweep_resumes_at_its_position(rig: Rig) -> None:
     rig.rules(EXPIRE + NONCURRENT, versioning=Versioning.ENABLED)
     for number in range(700):
         rig.put(b"deep")
@@ -293,7 +293,7 @@ def test_a_sweep_cut_off_anywhere_goes_on_from_where_it_stood(rig: Rig) -> None:
     assert rig.left() == []
 
 
-def test_a_turn_tells_whether_the_next_has_work(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_step_reports_whether_work_remains(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", 10)
     rig.rules(EXPIRE)
     for number in range(10 * limits.SWEEP_STEPS_MAX + 5):
@@ -306,7 +306,7 @@ def test_a_turn_tells_whether_the_next_has_work(rig: Rig, monkeypatch: pytest.Mo
     assert not rig.lifecycle.turn()
 
 
-def test_what_fails_for_one_keeps_none_of_the_others(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_failure_does_not_block_other_removals(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.rules(EXPIRE)
     for number in range(5):
         rig.put(b"k%d" % number)
@@ -371,7 +371,7 @@ def test_a_noncurrent_version_that_became_current_is_kept(rig: Rig) -> None:
     assert rig.left() == [(b"a", False)]
 
 
-def test_a_noncurrent_marker_that_came_to_the_top_goes_on_hiding_what_lies_under_it(rig: Rig) -> None:
+def test_marker_that_became_current_keeps_hiding_older_versions(rig: Rig) -> None:
     rig.rules(NONCURRENT, versioning=Versioning.ENABLED)
     rig.put(b"a")
     rig.delete(b"a")
@@ -407,7 +407,7 @@ def test_only_the_holder_of_the_lease_sweeps(rig: Rig) -> None:
     assert len(rig.left()) == 1
 
 
-def test_a_dry_run_tells_what_would_go_and_leaves_it(rig: Rig) -> None:
+def test_dry_run_reports_deletions_without_applying_them(rig: Rig) -> None:
     rig.rules(EXPIRE)
     rig.put(b"a")
     rig.put(b"b")
@@ -444,7 +444,7 @@ def test_the_notes_of_buckets_without_rules_are_forgotten(rig: Rig) -> None:
     assert rig.store.notes_scan("lifecycle/", "", 9) == []
 
 
-def test_what_the_sweep_does_is_told_to_who_wants_to_know(rig: Rig) -> None:
+def test_sweep_actions_emit_events(rig: Rig) -> None:
     rig.rules(EXPIRE)
     rig.amend(
         notification=(
@@ -496,7 +496,7 @@ def test_a_preview_counts_neither_locked_versions_nor_those_outside_its_prefixes
 
 
 @pytest.mark.system
-def test_a_preview_ends_in_time_and_says_so(rig: Rig) -> None:
+def test_preview_stops_at_time_limit_and_reports_it(rig: Rig) -> None:
     for number in range(1_200):
         rig.put(b"a%04d" % number)
     rig.later(1)

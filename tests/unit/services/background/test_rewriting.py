@@ -69,7 +69,7 @@ def test_a_moved_object_is_kept_as_its_new_class_says_and_reads_the_same(rig: Ri
     assert rig.zapfs.get(b"k") == data
 
 
-def test_what_others_share_stays_and_what_nobody_needs_any_more_goes_after_the_grace(rig: Rig) -> None:
+def test_shared_chunks_stay_and_unreferenced_chunks_are_collected_after_grace(rig: Rig) -> None:
     data = payload_of(1, LENGTH)
     rig.put(b"a", data)
     rig.put(b"b", data)
@@ -178,7 +178,7 @@ def test_a_damaged_chunk_is_not_written_again_and_the_version_stays_as_it_is(rig
     assert rig.kept(b"k") == {1}
 
 
-def test_a_move_that_was_cut_off_goes_on_where_it_ended(rig: Rig) -> None:
+def test_interrupted_move_resumes_at_its_position(rig: Rig) -> None:
     data = payload_of(1, 2 * limits.CHUNK_BYTES_MAX + 5)
     rig.put(b"k", data)
     last = rig.blobs(b"k")[-1].blob_id
@@ -218,7 +218,7 @@ class Suspended:
             zapfs.gc.run()
 
 
-def test_a_move_that_stood_still_for_hours_does_not_refer_to_what_was_collected_meanwhile(rig: Rig) -> None:
+def test_stalled_move_does_not_reference_collected_chunks(rig: Rig) -> None:
     zapfs, data = rig.zapfs, payload_of(1, LENGTH)
     rig.put(b"k", data)
     rewriting = ChunkRewriter(zapfs.store, Suspended(rig), rig.profiles, zapfs.offload, zapfs.sources, GRACE_MS)

@@ -52,7 +52,7 @@ def refuse_any(version: Version | None) -> None:
 
 
 class TestBeforeItIsCopied:
-    def test_everything_seems_to_be_here(self, move: Move) -> None:
+    def test_source_objects_appear_local(self, move: Move) -> None:
         assert move.get(FIRST) == b"0"
         assert move.listed() == sorted(move.there.keys)
         assert move.listed(delimiter=b"/") == ["d0/", "d1/", "d2/"]
@@ -66,7 +66,7 @@ class TestBeforeItIsCopied:
         assert move.there.asked.count("get_object") == 1
 
     @pytest.mark.parametrize("method", ["current", "current_with_content"])
-    def test_what_another_process_copies_meanwhile_is_there(
+    def test_object_copied_concurrently_by_another_process_is_found(
         self, move: Move, method: str, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         read = getattr(move.zapfs.store, method)
@@ -100,7 +100,7 @@ class TestBeforeItIsCopied:
         assert move.run().failed == 0
         assert [version.size for version in move.stack(FIRST)] == ([4] if is_written_again else [])
 
-    def test_conditions_see_what_is_still_there(self, move: Move) -> None:
+    def test_conditions_apply_to_objects_still_at_source(self, move: Move) -> None:
         with pytest.raises(S3Error, match="PreconditionFailed"):
             move.put(FIRST, b"new", refuse_any)
         move.put("absent", b"new", refuse_any)
@@ -121,7 +121,7 @@ class TestBeforeItIsCopied:
         assert move.compare().is_complete
 
     @pytest.mark.parametrize("size", [3, 9_000_000])
-    def test_an_object_that_is_still_there_can_be_copied(self, move: Move, size: int) -> None:
+    def test_object_still_at_source_can_be_copied(self, move: Move, size: int) -> None:
         data = os.urandom(size)
         move.there.put("large", data, move.zapfs.now_ms - 5_000)
         call = move.zapfs.call()
@@ -129,7 +129,7 @@ class TestBeforeItIsCopied:
         move.copying.copy(call, CopyRequest(source, ReadSelection(), target, NO_WRITE_OPTIONS))
         assert move.get("copy") == data
 
-    def test_a_source_that_does_not_answer_is_no_missing_object(self, move: Move) -> None:
+    def test_unreachable_source_is_not_reported_as_missing_object(self, move: Move) -> None:
         move.there.faults["list_object_versions"] = move.there.faults["list_objects_v2"] = fail(GONE)
         with pytest.raises(Unavailable):
             move.get(FIRST)
@@ -138,7 +138,7 @@ class TestBeforeItIsCopied:
         move.put(FIRST, b"mine")
         assert move.get(FIRST) == b"mine"
 
-    def test_a_bucket_without_versioning_answers_as_such(self, zapfs: InProcessServer) -> None:
+    def test_unversioned_bucket_responds_as_unversioned(self, zapfs: InProcessServer) -> None:
         there = OtherStore(versioned=False)
         there.put("k", b"1", zapfs.now_ms - 9_000)
         move = Move(zapfs, there)
@@ -172,7 +172,7 @@ class TestCopies:
         assert move.get("k") == b"newer"
         assert move.compare().is_complete
 
-    def test_a_version_that_is_removed_here_never_comes_back(self, zapfs: InProcessServer) -> None:
+    def test_locally_removed_version_is_never_restored(self, zapfs: InProcessServer) -> None:
         there = OtherStore()
         old, new = there.put("k", b"old", zapfs.now_ms - 9_000), there.put("k", b"new", zapfs.now_ms - 8_000)
         move = Move(zapfs, there)
@@ -186,7 +186,7 @@ class TestCopies:
         with pytest.raises(S3Error, match="NoSuchKey"):
             move.get("k")
 
-    def test_changes_there_are_followed(self, move: Move) -> None:
+    def test_changes_at_source_are_followed(self, move: Move) -> None:
         move.run()
         now_ms = move.zapfs.now_ms
         move.there.put(FIRST, b"changed", now_ms - 60_000)  # older than before, as after `rclone sync`
@@ -201,7 +201,7 @@ class TestCopies:
         move.run()
         assert move.get("new") == b"mine"
 
-    def test_what_is_lost_there_stays_here(self, move: Move) -> None:
+    def test_objects_lost_at_source_are_kept_locally(self, move: Move) -> None:
         move.run()
         kept = dict(move.there.keys)
         move.there.keys.clear()
@@ -213,7 +213,7 @@ class TestCopies:
         assert move.run().removed == 1
         assert FIRST not in move.listed()
 
-    def test_a_large_object_goes_on_after_a_crash_with_the_same_parts(self, zapfs: InProcessServer) -> None:
+    def test_large_object_resumes_after_crash_with_same_parts(self, zapfs: InProcessServer) -> None:
         there, data = OtherStore(), os.urandom(12 << 20)
         made = there.put("k", data, zapfs.now_ms - 9_000)
         made.etag = "0" * 32 + "-3"
@@ -254,7 +254,7 @@ class TestBadSources:
         assert (move.run().copied, move.compare().missing) == (12, 0)
         assert move.run().removed == 0
 
-    def test_a_pass_goes_on_behind_its_last_page(self, move: Move) -> None:
+    def test_pass_resumes_after_its_last_page(self, move: Move) -> None:
         move.there.page = 2
         listing = "list_object_versions" if move.there.versioned else "list_objects_v2"
         move.there.faults[listing] = lambda: move.there.asked.count(listing) > 5 and fail(GONE)()
@@ -267,7 +267,7 @@ class TestBadSources:
         move.run()
         assert (len(move.listed()), move.progress.passes) == (12, 1)
 
-    def test_an_answer_that_is_no_listing_is_no_empty_bucket(self, move: Move) -> None:
+    def test_invalid_listing_is_not_treated_as_empty_bucket(self, move: Move) -> None:
         move.run()
         move.there._listing = lambda _: b"<html>It works!</html>"  # type: ignore[method-assign]
         with pytest.raises(Unavailable, match="invalid listing"):
@@ -297,7 +297,7 @@ class TestJob:
             gevent.joinall([work for _, work in job._work.values()])
         return Migration.parse(zapfs.store.note_get(note))
 
-    def test_it_finishes_when_everything_is_here(self, move: Move) -> None:
+    def test_migration_finishes_when_everything_is_copied(self, move: Move) -> None:
         assert self.turns(move, "running").state == "running"
         move.delete(FIRST)
         move.there.put("late", b"late", move.zapfs.now_ms)
@@ -313,7 +313,7 @@ class TestJob:
         assert move.get("late") == b"late"
         assert move.zapfs.store.notes_scan("migration-removed/", "", 10) == []
 
-    def test_another_node_goes_on_when_the_source_does_not_answer_one(self, move: Move) -> None:
+    def test_another_node_takes_over_when_one_cannot_reach_source(self, move: Move) -> None:
         move.there.faults["list_object_versions"] = move.there.faults["list_objects_v2"] = fail(GONE)
         self.turns(move, "running")
         move.there.faults.clear()
@@ -321,7 +321,7 @@ class TestJob:
         self.turns(move, "running", holder="other")
         assert len(move.stack(FIRST)) == 1
 
-    def test_a_cancelled_one_leaves_what_is_here(self, move: Move) -> None:
+    def test_cancelled_migration_keeps_copied_objects(self, move: Move) -> None:
         move.get(FIRST)
         move.delete(SECOND)
         move.there.faults["list_object_versions"] = move.there.faults["list_objects_v2"] = fail(GONE)
@@ -331,7 +331,7 @@ class TestJob:
             move.get(SECOND)
 
 
-def test_one_node_compares_and_a_report_that_nobody_completes_says_so(move: Move) -> None:
+def test_one_node_compares_and_abandoned_report_is_marked_incomplete(move: Move) -> None:
     zapfs = move.zapfs
     zapfs.store.note_put(MIGRATION_NOTES + "m", Migration("m", "old", "a" * 64, 1, (NAME,), "running").document())
 

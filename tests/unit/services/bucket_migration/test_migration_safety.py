@@ -174,7 +174,7 @@ class TestVersions:
         there.unlisted.add("k01")
         assert (move.turns().removed, len(move.stack("k01")), move.finish()) == (0, 2, "finished")
 
-    def test_a_deleted_version_goes_although_its_key_was_written_locally(self, zapfs):
+    def test_deleted_version_is_removed_although_key_was_written_locally(self, zapfs):
         move = copied(zapfs, source())
         move.put("k01", b"mine")
         del move.there.keys["k01"]
@@ -364,7 +364,7 @@ class TestProtection:
             Move(zapfs, there, started=True)
         assert zapfs.store.buckets_scan("", "", "", 1) == []
 
-    def test_a_page_of_a_proxy_is_no_absent_setting_and_force_overrides_that(self, zapfs):
+    def test_proxy_error_page_is_not_an_absent_setting_unless_forced(self, zapfs):
         there = source()
         there.settings["get_bucket_policy"] = "<html>Please sign in</html>"
         admin, request = migrations_of(zapfs, there), MigrationRequest("m", "old", "owner")
@@ -527,7 +527,7 @@ class TestVerifyAndFinish:
 
     @pytest.mark.parametrize("operation", ["head_object", "get_object_tagging", "get_object_retention"])
     @pytest.mark.parametrize("error", [GONE, DENIED])
-    def test_what_cannot_be_checked_is_not_complete(self, zapfs, operation, error):
+    def test_unverifiable_migration_is_not_complete(self, zapfs, operation, error):
         move = copied(zapfs, source(locked=True))
         move.there.faults[operation] = fail(error)
         found = move.verify()

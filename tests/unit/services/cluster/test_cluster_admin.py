@@ -177,7 +177,7 @@ def test_waiting_devices_are_added_and_the_cluster_is_healed_when_every_node_say
     assert "6 in; 75 % of 6.0 TiB used" in shown
 
 
-def test_adding_what_waits_can_be_repeated_and_brings_back_nothing_that_was_drained(rig):
+def test_adding_waiting_devices_is_idempotent_and_skips_drained_ones(rig):
     rig.register(1, 2)
     assert "no device or node file-3" in rig.refused("add-devices", "--waiting", "file-2", "file-3")
     assert rig("add-devices", "--waiting", "file-2") == "added: 3, 4\n"
@@ -285,21 +285,21 @@ def test_a_lost_node_s_devices_go_out_at_once_and_are_forgotten_when_the_transit
         (["repair", "--rate", "fast"], "must be a size, such as 4096, 64KiB"),
     ],
 )
-def test_what_cannot_be_is_refused_in_one_line(rig, words, said):
+def test_invalid_change_is_rejected_in_one_line(rig, words, said):
     rig.register(1)
     told = rig.refused(*words)
     assert said in told
     assert told.count("\n") == 1
 
 
-def test_another_compression_is_refused_with_those_there_are(capsys):
+def test_unknown_compression_error_lists_choices(capsys):
     with pytest.raises(SystemExit) as ended:
         main(["admin", "cluster", "profile", "STANDARD", "3", "--compression", "gzip"])
     assert ended.value.code == 2
     assert re.search(r"--compression: .*'gzip' .*\bzstd\b.*\bnone\b", capsys.readouterr().err)
 
 
-def test_a_change_that_weakens_how_new_objects_are_kept_says_so(rig):
+def test_change_that_reduces_redundancy_of_new_objects_warns(rig):
     rig.register(1, 2, 3, 4, 5, 6)
     assert rig("add", "--waiting").splitlines()[1:] == []
     rig.settle()
@@ -313,7 +313,7 @@ def test_a_change_that_weakens_how_new_objects_are_kept_says_so(rig):
     assert rig.json("status")["warnings"] == []
 
 
-def test_a_profile_that_the_hosts_left_do_not_bear_is_warned_of(rig):
+def test_profile_too_wide_for_remaining_hosts_causes_warning(rig):
     rig.register(1, 2, 3)
     rig("add", "--waiting")
     rig("profile", "STANDARD", "2+1")
@@ -332,7 +332,7 @@ def test_a_profile_that_the_hosts_left_do_not_bear_is_warned_of(rig):
     )
 
 
-def test_metrics_tell_what_the_status_tells(rig):
+def test_metrics_match_cluster_status(rig):
     rig.register(1, 2, 3)
     rig("add", "--waiting")
     rig.settle()
@@ -371,7 +371,7 @@ def test_a_storage_class_is_defined_and_shown(rig):
     assert rig("profiles").splitlines()[2].split()[:5] == ["2", "STANDARD", "yes", "no", "4+2"]
 
 
-def test_healing_is_slowed_paused_and_asked_for_and_what_is_not_said_stays(rig):
+def test_healing_is_throttled_paused_and_requested_keeping_omitted_options(rig):
     assert rig("repair", "--rate", "32MiB") == "repair: running, 32.0 MiB/s on each host\n"
     assert rig("repair", "--pause") == "repair: paused, 32.0 MiB/s on each host\n"
     assert rig("repair", "--resume", "--rate", "0") == "repair: running, limited by the settings of each host\n"
@@ -380,7 +380,7 @@ def test_healing_is_slowed_paused_and_asked_for_and_what_is_not_said_stays(rig):
     assert (settings.days, settings.asked_ms) == (7, 4_000)
 
 
-def test_work_under_way_tells_its_rate_and_when_it_will_be_done(rig):
+def test_running_work_reports_rate_and_eta(rig):
     rig.register(1, 2)
     rig.beat(1, work=(HealingProgress("repair", 5, 40, 1 << 30),))
     rig.beat(2, work=(HealingProgress("repair", 7, 0, 1 << 30, 1), HealingProgress("scrub", 1, 1)))
@@ -391,7 +391,7 @@ def test_work_under_way_tells_its_rate_and_when_it_will_be_done(rig):
     assert "2.0 GiB/s" in rig("status")
 
 
-def test_a_transition_tells_when_it_will_be_over_at_the_pace_it_has(rig):
+def test_transition_reports_eta_at_current_rate(rig):
     rig.register(1, 2, 3, 4)
     rig("add", "file-1", "file-2", "file-3")
     rig("add", "file-4")
@@ -406,7 +406,7 @@ def test_a_transition_tells_when_it_will_be_over_at_the_pace_it_has(rig):
     assert told["eta_s"] == (len(pending) - quarter) * 60 // quarter
 
 
-def test_the_maps_are_told_in_full_and_only_root_is_answered(rig, monkeypatch):
+def test_full_maps_are_returned_only_to_root(rig, monkeypatch):
     rig.register(1, 2, 3)
     rig("add", "--waiting")
     maps = rig.json("layout")["maps"]
@@ -422,7 +422,7 @@ def test_amounts_are_written_for_people():
     assert [format_size(one) for one in (None, 5, 2_048, 3 << 40)] == ["-", "5 B", "2.0 KiB", "3.0 TiB"]
 
 
-def test_a_dry_run_tells_what_a_change_means_and_changes_nothing(rig):
+def test_dry_run_reports_effect_and_changes_nothing(rig):
     rig.register(1, 2, 3)
     rig("add", "--waiting")
     rig.settle()
@@ -443,7 +443,7 @@ def test_a_dry_run_tells_what_a_change_means_and_changes_nothing(rig):
     assert rig.writer.state() is before
 
 
-def test_a_dry_run_refuses_what_the_change_would_refuse(rig):
+def test_dry_run_rejects_same_requests_as_real_change(rig):
     rig.register(1, 2)
     rig("add", "--waiting")
     rig.settle()

@@ -43,7 +43,7 @@ def own_urls(**flags: str) -> tuple[str, str, str]:
         ),
     ],
 )
-def test_a_gateway_tells_the_addresses_that_managers_reach(flags: dict[str, str], s3: str, admin: str) -> None:
+def test_gateway_advertises_addresses_reachable_by_managers(flags: dict[str, str], s3: str, admin: str) -> None:
     assert own_urls(**flags) == (s3, admin, "")
 
 
@@ -60,14 +60,14 @@ def test_a_gateway_tells_the_addresses_that_managers_reach(flags: dict[str, str]
         (None, {"s3_bind": "0.0.0.0:8082", "ops_bind": "0.0.0.0:8085"}, "", ""),  # no manager's name is known yet
     ],
 )
-def test_a_gateway_on_another_machine_tells_what_is_reached_from_there(
+def test_remote_gateway_advertises_externally_reachable_addresses(
     outward: str | None, flags: dict[str, str], s3: str, admin: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway_urls, "outward_address", lambda _: outward)
     assert own_urls(**flags) == (s3, admin, "")
 
 
-def test_a_gateway_tells_the_certificate_for_the_name_that_managers_use(tmp_path: Path) -> None:
+def test_gateway_advertises_certificate_for_name_that_managers_use(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     files = [authority.write(tmp_path, name, name) for name in ("first.example", "gate.example")]
     paths = {"tls_certificates": ",".join(str(one) for one, _ in files), "tls_keys": ",".join(str(k) for _, k in files)}
@@ -119,7 +119,7 @@ def test_people_of_a_directory_sign_in_where_a_gateway_knows_it() -> None:
     assert not directory()
 
 
-def test_without_a_gateway_the_reason_says_what_to_do() -> None:
+def test_error_without_gateway_includes_remedy() -> None:
     with pytest.raises(Unavailable, match="start one"):
         Cluster().gateways.s3()
     silent = Cluster("g1")

@@ -80,7 +80,7 @@ def test_a_node_is_up_while_its_heartbeats_come_and_down_after(env):
     assert [(one.node_id, one.up) for one in env.heartbeats.health()] == [("file-1", False)]
 
 
-def test_a_clock_that_steps_makes_nobody_silent():
+def test_clock_step_marks_no_node_down():
     wall = [5_000]
     heartbeats = HeartbeatRegistry(lambda: wall[0], lambda: 1.0)
     heartbeats.record(NodeReport("file-1", "file", 0))
@@ -89,7 +89,7 @@ def test_a_clock_that_steps_makes_nobody_silent():
     assert heartbeats.silent_s("file-1") == 0
 
 
-def test_devices_of_a_silent_node_go_out_and_come_in_again_with_it(env):
+def test_devices_of_silent_node_are_marked_out_and_return_with_it(env):
     assert env.later(59, "file-1") == []
     (line,) = env.later(2, "file-1")
     assert line.startswith("file-2 has sent no heartbeat for 60 s")
@@ -98,7 +98,7 @@ def test_devices_of_a_silent_node_go_out_and_come_in_again_with_it(env):
     assert env.states("file-2") == {IN}
 
 
-def test_what_an_operator_took_out_stays_out_when_its_node_speaks(env):
+def test_device_taken_out_by_operator_stays_out_after_heartbeat(env):
     numbers = tuple(n for n, one in env.state.placement.devices.items() if one.node_id == "file-2")
     env.submit(SetDeviceState("out", numbers, OUT))
     assert env.later(100, "file-1", "file-2") == []
@@ -115,7 +115,7 @@ def test_devices_that_were_draining_when_their_node_fell_silent_do_not_come_back
     assert states == {numbers[0]: OUT, numbers[1]: IN}
 
 
-def test_a_new_leader_counts_silence_from_its_beginning_and_takes_in_what_another_took_out(env):
+def test_new_leader_restarts_timeouts_and_readmits_automatically_removed_devices(env):
     env.later(61, "file-1")
     assert env.states("file-2") == {OUT}
     successor = SilentNodeMonitor(env.heartbeats, lambda: env.state.placement, env.submit, lambda: b"new" * 6, 60)
@@ -126,7 +126,7 @@ def test_a_new_leader_counts_silence_from_its_beginning_and_takes_in_what_anothe
     assert env.later(1, "file-1", "file-2") == ["file-2 is reachable again: its devices are marked in"]
 
 
-def test_who_does_not_lead_or_is_told_never_to_takes_nobody_out():
+def test_no_device_is_marked_out_by_follower_or_when_disabled():
     env = Leader(out_after_s=0)
     assert env.later(10_000) == []
     env = Leader()
@@ -135,19 +135,19 @@ def test_who_does_not_lead_or_is_told_never_to_takes_nobody_out():
     assert env.states("file-1") == {IN}
 
 
-def test_a_proposal_that_found_no_majority_is_made_again(env):
+def test_proposal_without_majority_is_retried(env):
     env.reachable = False
     assert env.later(70, "file-1") == []
     env.reachable = True
     assert len(env.later(1, "file-1")) == 1
 
 
-def test_nobody_goes_out_while_nobody_is_heard(env):
+def test_no_device_is_marked_out_while_all_nodes_are_silent(env):
     assert env.later(600) == []
     assert env.states("file-1") == env.states("file-2") == {IN}
 
 
-def test_waiting_devices_wait_whoever_is_silent(env):
+def test_waiting_devices_stay_waiting_when_nodes_are_silent(env):
     placement = env.state.placement
     devices = {number: replace(one, state=WAITING) for number, one in placement.devices.items()}
     env.state = replace(env.state, placement=replace(placement, devices=devices))

@@ -116,7 +116,7 @@ def test_a_manager_that_moved_is_added_under_its_own_name_again():
     assert moved in membership.add(moved).seats
 
 
-def test_nobody_unknown_is_removed_and_nobody_replaces_himself():
+def test_unknown_manager_and_replacement_under_same_name_are_rejected():
     membership = ManagerMembership(Seats())
     with pytest.raises(Missing, match="no manager m9"):
         membership.remove("m9")

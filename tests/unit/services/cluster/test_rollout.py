@@ -71,7 +71,7 @@ def test_one_old_node_is_waited_for(env, old):
     assert env.pass_time() == 0
 
 
-def test_managers_and_file_hosts_that_do_not_answer_are_waited_for_and_gateways_are_not(env):
+def test_rollout_waits_for_unreachable_managers_and_file_hosts_but_not_gateways(env):
     env.hear("gateway-1", FIRST_RELEASE, up=False)
     env.managers["manager-2"] = None
     assert env.pass_time() == 0

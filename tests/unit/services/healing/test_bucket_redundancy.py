@@ -62,7 +62,7 @@ def test_fragments_on_other_devices_keep_a_chunk_from_being_critical(store):
     assert levels(asked(world, store).check("bucket")) == (1, 0, 1, 0, 0)
 
 
-def test_nothing_is_called_lost_while_a_device_does_not_answer(store):
+def test_nothing_is_reported_lost_while_device_is_unreachable(store):
     world = calm_world()
     blob = written(world)
     store.commit(chunked(b"a", entry(blob)))
@@ -90,7 +90,7 @@ def test_parts_of_a_completed_upload_count_and_contents_in_their_rows_have_no_ch
     assert found["versions"] == 3
 
 
-def test_an_answer_is_bounded_and_the_next_goes_on_behind_it(store):
+def test_report_is_bounded_and_resumes_at_cursor(store):
     world = calm_world()
     for number in range(5):
         store.commit(chunked(b"key%d" % number, entry(written(world))))
@@ -103,7 +103,7 @@ def test_an_answer_is_bounded_and_the_next_goes_on_behind_it(store):
     assert [found["chunks"] for found in answers] == [2, 2, 1]
 
 
-def test_an_unknown_bucket_and_a_place_no_answer_gave_are_refused(store):
+def test_unknown_bucket_and_invalid_cursor_are_rejected(store):
     redundancy = asked(calm_world(), store)
     with pytest.raises(Missing):
         redundancy.check("nobody")

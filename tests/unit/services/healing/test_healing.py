@@ -29,7 +29,7 @@ def ledger(world):
     return tuple(sum(getattr(report, word) for report in reports) for word in (FULL, REDUCED, CRITICAL, LOST))
 
 
-def test_a_fragment_lost_at_home_is_made_again_just_as_it_was():
+def test_fragment_lost_at_home_is_rebuilt_identically():
     world = calm_world()
     blob = written(world)
     lost = homes(world, blob)[1:3]
@@ -40,7 +40,7 @@ def test_a_fragment_lost_at_home_is_made_again_just_as_it_was():
     assert ledger(world) == (1, 0, 0, 0)
 
 
-def test_the_ledger_counts_what_is_short_before_it_is_mended():
+def test_ledger_counts_degraded_blobs_before_repair():
     world = calm_world()
     for missing in range(4):
         blob = written(world)
@@ -51,7 +51,7 @@ def test_the_ledger_counts_what_is_short_before_it_is_mended():
     assert ledger(world) == (1, 1, 1, 1)
 
 
-def test_what_too_few_fragments_are_left_of_is_not_called_lost_while_a_node_is_down():
+def test_blob_with_too_few_fragments_is_not_lost_while_node_is_down():
     world = calm_world()
     blob = written(world)
     world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
@@ -62,7 +62,7 @@ def test_what_too_few_fragments_are_left_of_is_not_called_lost_while_a_node_is_d
     assert ledger(world) == (0, 0, 1, 0)
 
 
-def test_what_a_writer_left_that_gave_up_is_not_counted_as_lost():
+def test_fragments_of_abandoned_write_are_not_counted_as_lost():
     world = calm_world()
     blob = written(world)
     lose(world, blob, *homes(world, blob)[:3])
@@ -70,7 +70,7 @@ def test_what_a_writer_left_that_gave_up_is_not_counted_as_lost():
     assert ledger(world) == (0, 0, 0, 0)
 
 
-def test_what_a_writer_could_not_complete_is_counted_at_once_and_completed_when_the_device_is_back():
+def test_incomplete_write_is_counted_immediately_and_repaired_when_device_returns():
     world = calm_world()
     world.write()
     blob = next(iter(world.live.values()))
@@ -105,7 +105,7 @@ def test_a_blob_its_writer_may_still_be_at_is_not_judged():
 
 
 @pytest.mark.parametrize("age_s", [0, SETTLED_S])
-def test_a_suspect_is_mended_in_one_turn_however_young_it_is_and_whoever_hears_of_it(age_s):
+def test_suspect_of_any_age_is_repaired_in_one_step_by_any_node(age_s):
     world = calm_world()
     world.write()
     world.tick(age_s)
@@ -136,7 +136,7 @@ def test_a_suspect_just_written_while_a_home_was_down_is_not_read_again():
     assert set(asked) <= {"page", "held"}
 
 
-def test_what_is_too_damaged_to_be_made_again_is_lost_and_does_not_keep_an_epoch_from_ending():
+def test_unrepairable_blob_is_lost_and_does_not_block_epoch():
     world = calm_world()
     blob = written(world)
     world.live.clear()
@@ -284,7 +284,7 @@ def test_a_damaged_fragment_stays_until_enough_others_can_be_read_and_is_replace
 
 
 @pytest.mark.parametrize("turn", ["scrub", "repair_queue"])
-def test_damage_that_nothing_can_replace_is_told_until_it_is_replaced_though_lists_show_the_blob_whole(turn):
+def test_unrepairable_damage_stays_reported_although_listings_are_complete(turn):
     world = calm_world()
     blob = written(world)
     world.live.clear()
@@ -387,7 +387,7 @@ def test_known_damage_is_not_forgotten_while_the_devices_that_have_it_are_down(a
         assert sum(report.lost for report in member.healing.ledger().values()) == 1, is_up
 
 
-def test_a_scrub_pass_goes_on_where_it_stood_when_its_process_died(monkeypatch):
+def test_scrub_resumes_at_its_position_after_crash(monkeypatch):
     world = calm_world(replicated_profile(0, "ONE", 1), devices=1)
     for _ in range(9):
         world.write()
@@ -414,7 +414,7 @@ def test_a_device_with_more_damage_than_its_budget_counts_as_failing():
     assert world.members["node-1"].healing.is_failing(1)
 
 
-def test_reads_of_a_device_that_is_away_do_not_count_against_it():
+def test_reads_of_unreachable_device_do_not_count_as_its_errors():
     world = calm_world(replicated_profile(0, "ONE", 1), devices=1)
     world.write()
     world.write()
@@ -440,7 +440,7 @@ def test_a_full_home_leaves_the_fragment_to_another_device_until_it_has_room():
     assert sum(len(device.held_by_id) for device in world.devices.values()) == 6
 
 
-def test_what_is_paused_does_nothing():
+def test_paused_work_does_not_run():
     world = calm_world()
     blob = written(world)
     lose(world, blob, homes(world, blob)[0])
@@ -468,7 +468,7 @@ def unswept(world):
 
 
 @pytest.mark.parametrize("fragments", [0, 1])
-def test_a_cluster_that_stores_nothing_needs_no_walk_to_be_known_as_whole(fragments):
+def test_empty_cluster_is_fully_redundant_without_scan(fragments):
     world = calm_world()
     asked = []
     world.watch = lambda what, device, fragment: asked.append(what)
@@ -490,7 +490,7 @@ def empty_devices(world, node_id, fragments):
     return tuple(DeviceReport(number, "up", 1, 1, fragments if number == 1 else 0) for number in numbers)
 
 
-def test_at_rest_nothing_is_said_to_be_wrong():
+def test_idle_state_reports_no_problem():
     world = calm_world()
     for _ in range(5):
         written(world)

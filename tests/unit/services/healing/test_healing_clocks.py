@@ -28,7 +28,7 @@ def test_a_date_that_was_wrong_for_a_moment_holds_nothing_up(off_ms):
     assert holds(world, blob, lost)
 
 
-def test_a_scrub_asked_for_reads_also_what_a_clock_ahead_says_was_read_later():
+def test_requested_scrub_includes_data_with_future_scrub_time():
     world = calm_world()
     blob = written(world)
     set_dates(world, 7_200_000)

@@ -21,7 +21,7 @@ from tests.model.healing_device import WorldDevice
 CODED = erasure_coded_profile(0, "CODED", 4, 2)
 
 
-def test_a_walk_brings_every_fragment_of_a_blob_together_whatever_page_it_is_on(monkeypatch):
+def test_walk_groups_fragments_of_blob_across_pages(monkeypatch):
     monkeypatch.setattr(limits, "HEAL_PAGE_NAMES", 4)
     devices = {number: WorldDevice(number, lambda *_: None, lambda: 0.0) for number in (1, 2, 3)}
     blobs = [blob_id_for(1, number.to_bytes(16, "big")) for number in range(23)]
@@ -50,7 +50,7 @@ def test_a_walk_brings_every_fragment_of_a_blob_together_whatever_page_it_is_on(
         (4, True, CRITICAL),
     ],
 )
-def test_a_blob_is_lost_only_when_nobody_is_left_who_may_have_more_of_it(seen, answered, expected):
+def test_blob_is_lost_only_when_no_device_can_have_more_fragments(seen, answered, expected):
     sighting = FragmentLocations(BlobName(bytes(16), bytes(32), bytes(16)))
     for index in range(seen):
         sighting.add_location(index, 10 + index)
@@ -72,7 +72,7 @@ def test_where_devices_are_fewer_than_fragments_each_is_home_to_several():
     assert redundancy_level(CODED, (1, 2, 3, 4), sighting, everybody_answered=True) == FULL
 
 
-def test_a_pace_lets_no_more_bytes_a_second_through_than_it_was_told():
+def test_throttle_enforces_configured_byte_rate():
     now = [0.0]
 
     def pause(seconds):

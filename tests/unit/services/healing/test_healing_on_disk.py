@@ -89,7 +89,7 @@ def damage(env: DiskNode, number: int) -> None:
     flip(segment, 100_000)
 
 
-def test_scrub_replaces_what_a_flipped_bit_damaged_and_the_device_recovers_with_it(env: DiskNode) -> None:
+def test_scrub_repairs_flipped_bit_and_repair_survives_device_recovery(env: DiskNode) -> None:
     blobs = [env.write(number) for number in range(1, 4)]
     damage(env, 2)
     assert env.healing.scrub_turn() == 3

@@ -17,7 +17,7 @@ def blob(number: int) -> bytes:
     return placed_name(9, number).blob_id
 
 
-def test_what_processes_report_the_keeper_takes_once_oldest_first(tmp_path: Path) -> None:
+def test_reported_suspects_are_taken_once_oldest_first(tmp_path: Path) -> None:
     one, other, keeper = (FileRepairQueue(tmp_path / "suspects") for _ in range(3))
     one.report([blob(1), blob(2)], "missing")
     other.report([fragment_id(blob(1), 3), blob(3)], "corrupt")
@@ -37,11 +37,11 @@ def test_the_file_is_bounded_and_the_newest_are_kept(tmp_path: Path) -> None:
     assert desk.take(5000)[-1] == blob(5000)
 
 
-def test_telling_never_raises(tmp_path: Path) -> None:
+def test_reporting_suspect_never_raises(tmp_path: Path) -> None:
     FileRepairQueue(tmp_path / "no" / "such" / "directory").report([blob(1)], "missing")
 
 
-def test_a_gateway_tells_the_first_home_that_is_up(tmp_path: Path) -> None:
+def test_gateway_reports_suspect_to_first_reachable_home(tmp_path: Path) -> None:
     offload = ThreadPool(1)
     with hosting(tmp_path / "device") as env:
         placement = placement_of(replicated_profile(9, "S", 2), 2)

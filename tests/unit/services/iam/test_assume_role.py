@@ -37,7 +37,7 @@ def take(env, access_key, arn=ROLE_ARN):
     return env.sessions.assume_role(env.call(access_key), arn, SessionOptions("now"))
 
 
-def test_a_role_is_taken_by_whom_it_trusts_only(env):
+def test_only_trusted_principals_can_assume_role(env):
     assert refused(take, env, "AKIATOM") == "AccessDenied"
     env.set_user("tom", inline={"all": allow()})
     assert refused(take, env, "AKIATOM") == "AccessDenied"
@@ -68,7 +68,7 @@ def test_a_denial_of_either_side_is_final(env):
     assert refused(take, env, "AKIAMIA") == "AccessDenied"
 
 
-def test_nobody_and_roots_take_no_role(env):
+def test_anonymous_and_root_callers_cannot_assume_role(env):
     env.set_role(trust=trust("*"))
     nobody = env.call_of(NOBODY)
     assert refused(env.sessions.assume_role, nobody, ROLE_ARN, SessionOptions("now")) == "MissingAuthenticationToken"
@@ -79,16 +79,16 @@ def test_nobody_and_roots_take_no_role(env):
 @pytest.mark.parametrize(
     "arn", [ROLE_ARN + "x", ROLE_ARN.replace(TEAM, "0" * 12), ROLE_ARN.replace("role/", "role/p/")]
 )
-def test_a_role_that_is_not_there_is_refused_as_one_that_is(env, arn):
+def test_missing_role_is_denied_like_existing_role(env, arn):
     assert refused(take, env, "AKIAMIA", arn) == "AccessDenied"
 
 
 @pytest.mark.parametrize("arn", ["", "reader", "arn:aws:iam::1:user/x", "arn:aws:s3:::b"])
-def test_what_is_no_role_s_arn_is_invalid(env, arn):
+def test_malformed_role_arn_is_invalid(env, arn):
     assert refused(take, env, "AKIAMIA", arn) == "ValidationError"
 
 
-def test_a_role_may_want_an_external_id_and_a_name(env):
+def test_role_can_require_external_id_and_session_name(env):
     condition = {"StringEquals": {"sts:ExternalId": "x-1", "sts:RoleSessionName": "${aws:username}"}}
     env.set_role(trust=trust({"AWS": user_arn("mia")}, Condition=condition))
     assert refused(assumed, env) == "AccessDenied"
@@ -97,7 +97,7 @@ def test_a_role_may_want_an_external_id_and_a_name(env):
     assert env.sessions.assume_role(call, ROLE_ARN, SessionOptions("mia", external_id="x-1"))
 
 
-def test_tags_and_a_source_identity_need_the_trust_to_say_so(env):
+def test_tags_and_source_identity_require_trust_policy_permission(env):
     call = env.call("AKIAMIA")
     for wanted in (SessionOptions("now", tags={"a": "b"}), SessionOptions("now", source_identity="mia")):
         assert refused(env.sessions.assume_role, call, ROLE_ARN, wanted) == "AccessDenied"
@@ -106,7 +106,7 @@ def test_tags_and_a_source_identity_need_the_trust_to_say_so(env):
     assert refused(env.sessions.assume_role, call, ROLE_ARN, SessionOptions("now", tags={"a": "c"})) == "AccessDenied"
 
 
-def test_transitive_tags_and_the_source_identity_go_on_and_stay(env):
+def test_transitive_tags_and_source_identity_persist_through_role_chain(env):
     everything = {"trust": trust({"AWS": [user_arn("mia"), ROLE_ARN]}, "sts:*"), "inline": {"all": allow()}}
     env.set_role(**everything)
     env.set_role("writer", **everything)
@@ -129,7 +129,7 @@ def test_a_role_s_session_lasts_as_long_as_the_role_lets_it(env, seconds):
     assert assumed(env).session.expires_ms == NOW_MS + 3_600_000
 
 
-def test_a_role_taken_by_a_role_s_session_lasts_an_hour_at_most(env):
+def test_chained_role_session_lasts_at_most_one_hour(env):
     env.set_role("writer", trust=trust({"AWS": ROLE_ARN}), session_seconds_max=43_200)
     wanted = SessionOptions("then", seconds=3_601)
     writer = ROLE_ARN.replace("reader", "writer")
@@ -178,7 +178,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("wrong", WRONG)
-def test_what_is_malformed_is_told(env, wrong):
+def test_malformed_parameters_are_reported(env, wrong):
     env.set_role(trust=trust({"AWS": user_arn("mia")}, "sts:*"))
     assert refused(env.sessions.assume_role, env.call("AKIAMIA"), ROLE_ARN, WRONG[wrong]) == "ValidationError"
 
@@ -234,7 +234,7 @@ def test_a_federated_user_takes_no_role_but_a_session_of_one_s_own_does(env):
     assert refused(env.sessions.assume_role, env.by(bob), ROLE_ARN, SessionOptions("now")) == "AccessDenied"
 
 
-def test_what_a_session_policy_leaves_out_cannot_be_given_to_oneself_again(env):
+def test_session_cannot_regain_permissions_that_its_policy_omits(env):
     """A session that was narrowed makes no key, user or session that is not (CVE-2025-62506)."""
     session = env.by(assumed(env, policy=allow("s3:GetObject")))
     for action in ("iam:CreateAccessKey", "iam:PutUserPolicy", "iam:CreateUser", "admin:CreateUser", "sts:AssumeRole"):

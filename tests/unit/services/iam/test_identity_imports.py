@@ -124,7 +124,7 @@ def test_users_of_minio_keep_keys_groups_and_policies(cluster, identities):
     assert report.source == "MinIO"
 
 
-def test_service_accounts_of_minio_are_never_wider_than_there(cluster, identities):
+def test_imported_service_accounts_never_have_more_access_than_in_minio(cluster, identities):
     report = identities.run("root", archive(MINIO), dry_run=False, root_user="minioadmin")
     users = cluster.state().accounts["root"].users
     assert users["ALICEJOB"].attached == users["alice"].attached
@@ -141,13 +141,13 @@ def test_a_user_whose_policy_cannot_be_created_is_left_out(cluster, identities):
     assert [line.partition(":")[0] for line in report.refused] == ["odd", "broken"]
 
 
-def test_unused_default_policies_of_minio_stay_away(cluster, identities):
+def test_unused_default_policies_of_minio_are_not_imported(cluster, identities):
     identities.run("root", archive(MINIO), dry_run=False)
     assert {"reports", "consoleAdmin"} <= cluster.state().accounts["root"].policies.keys()
     assert "readonly" not in cluster.state().accounts["root"].policies
 
 
-def test_a_dry_run_says_the_same_and_changes_nothing(cluster, identities):
+def test_dry_run_gives_same_report_and_changes_nothing(cluster, identities):
     before = cluster.state()
     told = identities.run("root", archive(MINIO), dry_run=True)
     assert cluster.state() is before
@@ -209,7 +209,7 @@ PRINTED = """master: 127.0.0.1:9333.19333 filer: 127.0.0.1:8888
 > """
 
 
-def test_what_the_shell_of_seaweedfs_prints_is_read_with_groups_and_policies(cluster, identities):
+def test_seaweedfs_shell_output_is_parsed_with_groups_and_policies(cluster, identities):
     report = identities.run("root", (PRINTED % json.dumps(json.dumps(ALLOW))).encode(), dry_run=False)
     account = cluster.state().accounts["root"]
     assert [line.partition(":")[0] for line in report.refused] == ["eve"]
@@ -220,7 +220,7 @@ def test_what_the_shell_of_seaweedfs_prints_is_read_with_groups_and_policies(clu
     assert any("elsewhere is not in the file" in line for line in report.remarks)
 
 
-def test_names_that_cannot_be_here_are_replaced_and_told(cluster, identities):
+def test_invalid_names_are_replaced_and_reported(cluster, identities):
     users = {"alice": {"secretKey": "alice-secret", "status": "enabled"}}
     files = {"policies": {"all of it": ALLOW}, "users": users, "user_mappings": {"alice": {"policy": "all of it"}}}
     report = identities.run("root", archive(files), dry_run=False)
@@ -273,14 +273,14 @@ def test_distinct_names_stay_distinct(cluster, identities, names, together):
     assert (again.created, again.refused, again.incomplete) == ([], [], [])
 
 
-def test_a_name_that_exists_here_lends_no_permissions(cluster, identities):
+def test_existing_local_name_grants_no_permissions(cluster, identities):
     identities.run("root", archive(team("staff", "ann", "a")), dry_run=False)
     identities.run("root", archive(team("staff", "ben", "b")), dry_run=False)
     assert (readable_buckets(cluster, "ann"), readable_buckets(cluster, "ben")) == ("a", "b")
 
 
 @pytest.mark.parametrize("policy", ["staff", "arn:aws:iam::aws:policy/AdministratorAccess"])
-def test_a_policy_that_is_not_in_the_archive_is_not_taken_from_here(cluster, identities, policy):
+def test_policy_missing_from_archive_is_not_replaced_by_local_one(cluster, identities, policy):
     identities.run("root", archive(team("staff", "ann", "a")), dry_run=False)
     files = {"users": {"ben": {"secretKey": "ben-secret"}}, "user_mappings": {"ben": {"policy": policy}}}
     assert identities.run("root", archive(files), dry_run=False).refused
@@ -337,7 +337,7 @@ def test_a_service_account_works_only_while_it_does_at_minio(cluster, identities
         ({"groups": {"staff": {"status": "enabled", "members": []}}}, ""),
     ],
 )
-def test_a_repeated_import_withdraws_what_the_source_withdrew(cluster, identities, change, readable):
+def test_repeated_import_revokes_permissions_revoked_at_source(cluster, identities, change, readable):
     files = team("staff", "ann", "a")
     identities.run("root", archive(files), dry_run=False)
     assert identities.run("root", archive(files | change), dry_run=False).created
@@ -369,7 +369,7 @@ def test_a_user_that_left_the_source_is_reported(identities):
     ],
 )
 @pytest.mark.parametrize("effect", ["Allow", "Deny"])
-def test_what_has_no_equivalent_allows_less(cluster, identities, effect, untranslatable):
+def test_untranslatable_permission_reduces_access(cluster, identities, effect, untranslatable):
     files = team("staff", "ann", "a")
     bucket = "b" if effect == "Allow" else "a"
     files["policies"]["staff"]["Statement"].append(

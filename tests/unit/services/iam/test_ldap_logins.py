@@ -56,18 +56,18 @@ def test_an_empty_password_never_reaches_the_directory(directory, ldap):
 
 
 @pytest.mark.parametrize("name", ["*", "a*", "ann)(uid=*", "*)(|(uid=*", "\\2a", "ann\x00", "(", "ann)(cn=*))(|(uid=a"])
-def test_what_is_typed_is_no_part_of_the_filter(directory, ldap, name):
+def test_user_input_is_escaped_in_filter(directory, ldap, name):
     assert ldap.authenticate(name, "ann's password") is None
     assert all("present" not in asked and "substring" not in asked for asked in directory.asked)
 
 
-def test_a_name_that_several_have_is_nobody_s(directory):
+def test_ambiguous_user_name_is_rejected(directory):
     shared = LdapDirectory(place(directory, user_filter="(mail={user})"))
     assert shared.authenticate("shared@example.org", "ann's password") is None
     assert shared.authenticate("ann@example.org", "ann's password").dn == ANN
 
 
-def test_a_directory_that_refuses_the_service_or_is_away_is_unavailable(directory):
+def test_unreachable_directory_or_rejected_service_account_is_unavailable(directory):
     with pytest.raises(Unavailable):
         LdapDirectory(place(directory, bind_password="wrong")).authenticate("ann", "ann's password")
     with socket.socket() as closed:
@@ -77,7 +77,7 @@ def test_a_directory_that_refuses_the_service_or_is_away_is_unavailable(director
             LdapDirectory(gone).authenticate("ann", "ann's password")
 
 
-def test_a_directory_proves_who_it_is_and_the_system_s_certificates_are_read_once(pem, tmp_path, contexts):
+def test_directory_is_verified_and_system_certificates_are_read_once(pem, tmp_path, contexts):
     with Directory(PEOPLE, {STAFF: [ANN]}, pem) as directory:
         for _ in range(2):
             assert LdapDirectory(place(directory)).authenticate("ann", "ann's password") == (ANN, (STAFF,))
@@ -88,7 +88,7 @@ def test_a_directory_proves_who_it_is_and_the_system_s_certificates_are_read_onc
     assert another.binds == []
 
 
-def test_a_password_is_not_said_where_tls_was_promised(directory):
+def test_password_is_not_sent_without_required_tls(directory):
     with pytest.raises(Unavailable):
         LdapDirectory(LdapSettings(directory.url, SERVICE, "service password", BASE)).authenticate(
             "ann", "ann's password"
@@ -138,7 +138,7 @@ def test_a_member_of_the_group_gets_its_role(env, ldap):
     assert len(who.session) == 1
 
 
-def test_who_has_no_role_or_another_password_is_told_the_same(env, ldap):
+def test_missing_role_and_wrong_password_give_same_error(env, ldap):
     assert refused(env, ldap, "ben", "ben's password") == "AccessDenied"
     assert refused(env, ldap, "ann", "wrong") == "AccessDenied"
     assert refused(env, ldap, "ann", "x" * 2_000) == "AccessDenied"
@@ -152,7 +152,7 @@ def test_a_person_may_be_given_a_role_themselves_and_the_first_that_fits_counts(
     assert login(env, ldap, "ann", "ann's password", *roles[::-1]).session.acts.name == "reader"
 
 
-def test_the_role_s_trust_has_the_last_word(env, ldap):
+def test_trust_policy_of_role_is_decisive(env, ldap):
     env.set_role(trust=trust("*", "sts:*"))
     assert refused(env, ldap, "ann", "ann's password") == "AccessDenied"
     condition = {"ForAnyValue:StringEquals": {"ldap:groups": STAFF}, "StringEquals": {"ldap:username": "ann"}}
@@ -162,11 +162,11 @@ def test_the_role_s_trust_has_the_last_word(env, ldap):
     assert refused(env, ldap, "ann", "ann's password") == "AccessDenied"
 
 
-def test_without_a_directory_nobody_logs_in(env):
+def test_login_fails_without_configured_directory(env):
     assert refused(env, None, "ann", "ann's password") == "InvalidAction"
 
 
-def test_who_guesses_passwords_is_slowed_before_the_directory_hears_of_it(directory, env, ldap):
+def test_password_guessing_is_throttled_before_reaching_directory(directory, env, ldap):
     roles = (DirectoryRole(STAFF.lower(), ROLE_ARN),)
     logins = DirectoryLogin(env, env.issuing, ldap, roles, LoginThrottle(lambda: env.now_ms))
 

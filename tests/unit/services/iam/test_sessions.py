@@ -55,7 +55,7 @@ def test_a_session_comes_back_from_its_document_as_it_was():
 
 
 @pytest.mark.parametrize("document", [b"[2,{}]", b"[1,{}]", b'[1,{"acts":[]}]', b"{}", b"x"])
-def test_another_document_is_no_session(document):
+def test_other_document_is_not_a_valid_session(document):
     with pytest.raises(ValueError, match=r"."):
         decode(document)
 
@@ -72,7 +72,7 @@ def test_a_token_with_any_byte_changed_is_refused(env):
 @pytest.mark.parametrize(
     "token", ["t", "", "A" * 64, "é", "x" * (limits.SESSION_TOKEN_CHARS_MAX + 1), "AAAA\n", "=" * 8]
 )
-def test_what_is_no_token_is_refused(env, token):
+def test_invalid_token_is_rejected(env, token):
     assert refused(env.tokens.open, token) == "InvalidToken"
 
 
@@ -103,7 +103,7 @@ def test_the_token_of_one_does_not_go_with_the_key_of_another(env):
     assert env.callers.lookup(mine.session.access_key) is None
 
 
-def test_where_no_session_is_believed_a_token_is_refused(env):
+def test_token_is_rejected_where_sessions_are_not_accepted(env):
     callers = type(env.callers)(env, lambda key, sealed: "s")
     assert refused(callers.lookup, "AKIAMIA", assumed(env).token) == "InvalidToken"
 
@@ -154,7 +154,7 @@ def test_a_session_of_one_s_own_is_oneself(env):
     assert evaluate(call, GET).allowed
 
 
-def test_a_federated_user_has_what_both_sides_allow(env):
+def test_federated_user_has_intersection_of_both_policies(env):
     call = env.call("AKIAMIA")
     issued = env.sessions.federation_token(call, SessionOptions("bob", policy=allow("s3:GetObject")))
     bob = env.by(issued)
@@ -243,7 +243,7 @@ def test_a_chain_of_roles_dies_with_its_first_key(env):
 # --- workers that are behind
 
 
-def test_a_key_disabled_during_its_look_up_is_not_believed_afterwards(env):
+def test_key_disabled_during_lookup_is_rejected_afterwards(env):
     states = [env.now]
     env.submit(SetKeyActive("c", Holder("team", "mia"), "AKIAMIA", False))
     states.append(env.now)
@@ -270,7 +270,7 @@ def test_a_session_of_a_state_not_seen_yet_is_waited_for_once(env):
     assert waited == [env.now.version + 1]
 
 
-def test_a_role_made_a_moment_ago_elsewhere_is_there_when_its_session_comes(env):
+def test_session_works_for_role_just_created_on_another_node(env):
     before = env.now
     env.set_role("fresh", trust=trust({"AWS": user_arn("mia")}), inline={"s3": allow("s3:*")})
     issued = env.sessions.assume_role(env.call("AKIAMIA"), ROLE_ARN.replace("reader", "fresh"), SessionOptions("now"))

@@ -72,7 +72,7 @@ def test_an_edwards_signature_of_the_issuer_is_believed(issuer, issuers, curve):
     assert told(issuers, issuer.token(edwards_key(curve), "EdDSA", "ed"))["sub"] == "ann"
 
 
-def test_keys_without_an_id_are_told_apart_by_their_kind(issuer, issuers):
+def test_keys_without_id_are_distinguished_by_type(issuer, issuers):
     keys = {"RS256": rsa_key(), "ES256": ec_key(), "ES512": ec_key("P-521"), "EdDSA": edwards_key()}
     issuer.keys = [{**public(key, ""), "kid": None} for key in keys.values()]
     for algorithm, key in keys.items():
@@ -133,11 +133,11 @@ def test_a_token_is_refused_for(issuer, issuers, wrong):
     assert code(issuers, issuer.token(**WRONG[wrong])) == "InvalidIdentityToken"
 
 
-def test_a_token_that_has_ended_is_told_so(issuer, issuers):
+def test_expired_token_is_reported_as_expired(issuer, issuers):
     assert code(issuers, issuer.token(exp=int(time.time()) - 61)) == "ExpiredTokenException"
 
 
-def test_any_of_several_audiences_is_taken_and_azp_before_them(issuer, issuers):
+def test_any_listed_audience_is_accepted_and_azp_takes_precedence(issuer, issuers):
     assert told(issuers, issuer.token(aud=["x", "app"]))
     assert told(issuers, issuer.token(aud="account", azp="app"))
     assert code(issuers, issuer.token(), "none") == "InvalidIdentityToken"
@@ -146,7 +146,7 @@ def test_any_of_several_audiences_is_taken_and_azp_before_them(issuer, issuers):
 
 
 @pytest.mark.parametrize("token", ["", "a", "a.b.c", "é.é.é", "." * 3, "x" * (limits.OIDC_TOKEN_CHARS_MAX + 1)])
-def test_what_is_no_token_is_refused(issuers, token):
+def test_invalid_token_is_rejected(issuers, token):
     with pytest.raises(IdentityRefused):
         issuers.issuer_of(token)
 
@@ -161,7 +161,7 @@ def test_an_issuer_is_named_by_an_https_url(issuer, name):
 # --- asking the issuer
 
 
-def test_keys_are_asked_for_once_and_again_after_a_while(issuer, issuers, clock):
+def test_keys_are_fetched_once_and_refreshed_later(issuer, issuers, clock):
     for _ in range(3):
         told(issuers, issuer.token())
     assert issuer.asked == [f"{PATH}/.well-known/openid-configuration", f"{PATH}/certs"]
@@ -170,7 +170,7 @@ def test_keys_are_asked_for_once_and_again_after_a_while(issuer, issuers, clock)
     assert len(issuer.asked) == 4
 
 
-def test_a_new_key_is_asked_for_but_not_at_strangers_pace(issuer, issuers, clock):
+def test_unknown_key_triggers_rate_limited_fetch(issuer, issuers, clock):
     told(issuers, issuer.token())
     issuer.keys = [public(rsa_key(1), "two")]
     fresh = issuer.token(rsa_key(1), key_id="two")
@@ -182,7 +182,7 @@ def test_a_new_key_is_asked_for_but_not_at_strangers_pace(issuer, issuers, clock
     assert len(issuer.asked) == 4
 
 
-def test_an_issuer_that_is_away_is_not_asked_by_every_request(issuer, issuers, clock):
+def test_unreachable_issuer_is_not_queried_for_every_request(issuer, issuers, clock):
     issuer.documents[f"{PATH}/.well-known/openid-configuration"] = (500, {}, b"")
     for _ in range(5):
         assert code(issuers, issuer.token()) == "IDPCommunicationError"
@@ -221,7 +221,7 @@ def test_an_issuer_that_hangs_keeps_no_other_s_people_waiting(issuer, clock):
     assert len(asked) == 1
 
 
-def test_known_keys_are_believed_while_the_issuer_is_away(issuer, issuers, clock):
+def test_cached_keys_stay_valid_while_issuer_is_unreachable(issuer, issuers, clock):
     told(issuers, issuer.token())
     issuer.documents[f"{PATH}/certs"] = (503, {}, b"")
     clock.passed = limits.OIDC_KEYS_SECONDS
@@ -239,13 +239,13 @@ def test_known_keys_are_believed_while_the_issuer_is_away(issuer, issuers, clock
         (200, {}, b" " * (limits.OIDC_DOCUMENT_BYTES_MAX + 1)),
     ],
 )
-def test_what_an_issuer_must_not_answer_is_no_answer(issuer, issuers, status, headers, body):
+def test_invalid_issuer_response_is_rejected(issuer, issuers, status, headers, body):
     issuer.documents[f"{PATH}/.well-known/openid-configuration"] = (status, headers, body)
     assert code(issuers, issuer.token()) == "IDPCommunicationError"
     assert len(issuer.asked) == 1
 
 
-def test_keys_are_asked_for_over_https_too(issuer):
+def test_keys_are_fetched_over_https(issuer):
     answer = {"issuer": issuer.url.replace("http", "https"), "jwks_uri": f"{issuer.url}/certs"}
     strict = OidcIssuers(lambda url: json.dumps(answer).encode(), Clock(), time.time)
     assert code(strict, issuer.token(iss=answer["issuer"])) == "IDPCommunicationError"
@@ -305,7 +305,7 @@ def test_the_bearer_of_a_token_gets_the_role_that_trusts_its_issuer(env, issuer,
     assert who.keys[f"{issuer.name}:sub"] == ("ann",)
 
 
-def test_an_issuer_whose_url_ends_in_a_slash_is_the_provider_made_of_it(issuer, issuers):
+def test_issuer_with_trailing_slash_matches_its_provider(issuer, issuers):
     found = {"issuer": f"{issuer.url}/", "jwks_uri": f"{issuer.url}/certs"}
     issuer.documents[f"{PATH}/.well-known/openid-configuration"] = (200, {}, json.dumps(found).encode())
     for name in (f"{issuer.name}/", issuer.name):
@@ -356,12 +356,12 @@ def test_conditions_on_claims_decide(env, issuer, issuers):
 @pytest.mark.parametrize(
     "principal", ["*", {"AWS": "*"}, {"AWS": TEAM}, {"Federated": "arn:aws:iam::1:oidc-provider/x"}]
 )
-def test_who_is_not_trusted_by_name_gets_nothing(env, issuer, issuers, principal):
+def test_identity_not_named_in_trust_policy_is_denied(env, issuer, issuers, principal):
     env.set_role(trust=trust(principal, "sts:*"))
     assert refused(env, issuers, issuer.token()) == "AccessDenied"
 
 
-def test_an_issuer_the_account_does_not_know_is_not_even_asked(env, issuer, issuers):
+def test_unknown_issuer_is_not_contacted(env, issuer, issuers):
     env.change(oidc_providers={})
     assert refused(env, issuers, issuer.token()) == "InvalidIdentityToken"
     assert issuer.asked == []

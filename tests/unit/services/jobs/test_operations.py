@@ -83,7 +83,7 @@ def test_objects_of_a_versioned_bucket_are_deleted_undeleted_and_erased(zapfs):
     assert zapfs.store.bucket_usage(zapfs.bucket().bucket_id).objects == 0
 
 
-def test_a_restorable_deletion_keeps_what_it_would_remove_permanently(zapfs):
+def test_restorable_deletion_skips_permanent_removals(zapfs):
     def suspend():
         zapfs.store.bucket_amend(zapfs.bucket().bucket_id, lambda old: replace(old, versioning=Versioning.SUSPENDED))
 

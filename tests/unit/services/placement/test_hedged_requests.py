@@ -50,7 +50,7 @@ def test_only_as_many_ways_are_gone_as_are_needed() -> None:
     assert race.begun == [1, 2]
 
 
-def test_who_fails_is_noted_and_the_others_are_gone_then() -> None:
+def test_failures_are_recorded_and_trigger_fallback_requests() -> None:
     race = Race()
     assert first_successful(1, race.ways(1, 2, outcome="fails"), race.ways(3), race.patience()) == {3: "3"}
     assert sorted(race.failed) == [1, 2]
@@ -72,7 +72,7 @@ def test_without_a_hedge_left_one_waits() -> None:
     assert race.begun == [1]
 
 
-def test_what_is_no_store_error_is_raised() -> None:
+def test_error_other_than_store_error_is_raised() -> None:
     def broken() -> str:
         raise TypeError("a bug")
 

@@ -50,7 +50,7 @@ def test_one_loss_more_is_unavailable_and_never_missing(env: MemoryCluster) -> N
         env.read(1, 1000)
 
 
-def test_a_blob_is_missing_only_when_every_device_of_the_cluster_says_so(env: MemoryCluster) -> None:
+def test_blob_is_missing_only_when_every_device_confirms_it(env: MemoryCluster) -> None:
     with pytest.raises(Missing):
         env.read(1, 1000)
     stranger = next(number for number in env.devices if number not in env.homes(1))
@@ -59,7 +59,7 @@ def test_a_blob_is_missing_only_when_every_device_of_the_cluster_says_so(env: Me
         env.read(1, 1000)
 
 
-def test_a_device_that_is_out_is_asked_for_nothing(copied: MemoryCluster) -> None:
+def test_device_that_is_out_gets_no_requests(copied: MemoryCluster) -> None:
     copied.put(1)
     away = copied.homes(1)[0]
     set_state(copied, away, OUT)
@@ -69,7 +69,7 @@ def test_a_device_that_is_out_is_asked_for_nothing(copied: MemoryCluster) -> Non
     assert not copied.devices[away].calls
 
 
-def test_damaged_fragments_are_passed_over_and_told(env: MemoryCluster) -> None:
+def test_damaged_fragments_are_skipped_and_reported(env: MemoryCluster) -> None:
     length = 9000
     data = env.put(1, length)
     for index, number in list(enumerate(env.homes(1)))[: tolerated(env.profile)]:
@@ -87,7 +87,7 @@ def test_a_chunk_of_which_all_is_damaged_is_corrupt(copied: MemoryCluster) -> No
         copied.read(1, 1000)
 
 
-def test_a_fragment_gone_from_its_home_is_told_as_missing(coded: MemoryCluster) -> None:
+def test_fragment_absent_from_home_is_reported_missing(coded: MemoryCluster) -> None:
     data = coded.put(1, 9000)
     coded.devices[coded.homes(1)[1]].store.close()
     assert coded.read(1, 9000) == data
@@ -124,7 +124,7 @@ def test_two_lost_fragments_of_a_whole_read_cost_no_more_than_any_k(coded: Memor
     assert [call[2] for call in got] == [100_000] * 4
 
 
-def test_what_will_be_read_is_told_to_the_device_and_to_the_next_one_when_it_fails(copied: MemoryCluster) -> None:
+def test_read_range_is_announced_to_device_and_to_its_fallback(copied: MemoryCluster) -> None:
     slices = 4
     length = slices * limits.SLICE_BYTES
     data = copied.put(1, length)
@@ -142,7 +142,7 @@ def test_what_will_be_read_is_told_to_the_device_and_to_the_next_one_when_it_fai
     assert told == [[4, 1, 3, 1, 2, 1], [2, 1, 1]]
 
 
-def test_what_a_device_with_an_erasure_code_is_asked_for_is_fetched_together(coded: MemoryCluster) -> None:
+def test_erasure_coded_reads_from_one_device_are_batched(coded: MemoryCluster) -> None:
     length = 4 * limits.SLICE_BYTES
     data = coded.put(1, length)
     homes = coded.homes(1)[:4]
@@ -212,7 +212,7 @@ def test_a_copy_on_this_node_is_read_first() -> None:
             assert [number for number, device in env.devices.items() if device.calls] == [2]
 
 
-def test_what_one_epoch_wrote_is_read_in_the_next_before_it_moved(env: MemoryCluster) -> None:
+def test_blob_of_previous_epoch_is_readable_before_it_moves(env: MemoryCluster) -> None:
     data = env.put(1, 5000)
     before = env.placement
     after = placement_of(env.profile, len(env.devices), turn=2)

@@ -19,7 +19,7 @@ __all__ = ["coded", "copied", "env", "short_waits"]
 # --- what is durable when
 
 
-def test_a_put_answers_when_its_quorum_is_durable_and_goes_on_without_the_caller(env: MemoryCluster) -> None:
+def test_put_returns_at_durable_quorum_and_finishes_in_background(env: MemoryCluster) -> None:
     profile = env.profile
     waiting = env.homes(1)[profile.quorum :]
     for number in waiting:
@@ -48,7 +48,7 @@ def test_below_the_quorum_nothing_stays_and_the_reason_is_one_line(env: MemoryCl
         env.read(1, 1000)
 
 
-def test_full_homes_give_way_to_others_and_a_full_cluster_says_so(env: MemoryCluster) -> None:
+def test_full_homes_use_handoffs_and_full_cluster_reports_full(env: MemoryCluster) -> None:
     homes = env.homes(1)
     for number in homes[:2]:
         env.devices[number].refuses_puts = FULL
@@ -61,7 +61,7 @@ def test_full_homes_give_way_to_others_and_a_full_cluster_says_so(env: MemoryClu
         env.put(2)
 
 
-def test_devices_that_do_not_answer_count_with_the_space_they_had(
+def test_unreachable_devices_count_with_last_known_space(
     copied: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "FREE_SPACE_POLL_SECONDS", 0.0)
@@ -74,7 +74,7 @@ def test_devices_that_do_not_answer_count_with_the_space_they_had(
         gevent.sleep(0)
 
 
-def test_homes_that_are_down_get_handoffs_and_healing_is_told(coded: MemoryCluster) -> None:
+def test_down_homes_get_handoffs_and_healing_is_notified(coded: MemoryCluster) -> None:
     homes = coded.homes(1)
     coded.stop(*homes[:2])
     data = coded.put(1, 50_000)
@@ -152,7 +152,7 @@ def test_puts_beyond_the_memory_for_fragments_wait_for_those_before(monkeypatch:
 # --- deleting and listing
 
 
-def test_a_deletion_is_true_only_when_every_device_that_may_hold_something_answered(env: MemoryCluster) -> None:
+def test_deletion_succeeds_only_when_every_possible_holder_responded(env: MemoryCluster) -> None:
     env.put(1)
     env.stop(env.homes(1)[-1])
     assert not env.store.delete(env.name(1).blob_id)
@@ -169,7 +169,9 @@ def test_handoffs_are_deleted_too(coded: MemoryCluster) -> None:
     assert not coded.holding(1)
 
 
-def test_names_tell_each_blob_once_whatever_device_fails(coded: MemoryCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_names_lists_each_blob_once_when_any_device_fails(
+    coded: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "INDEX_PAGE_NAMES", 7)
     for blob in range(60):
         coded.put(blob, 10)
@@ -195,7 +197,7 @@ def test_without_a_layout_everything_is_unavailable(copied: MemoryCluster) -> No
     assert not copied.store.delete(copied.name(1).blob_id)
 
 
-def test_blob_is_incomplete_only_when_every_device_has_answered(coded: MemoryCluster) -> None:
+def test_blob_is_incomplete_only_when_every_device_has_responded(coded: MemoryCluster) -> None:
     coded.put(1)
     blob_id = coded.name(1).blob_id
     whole, absent = coded.store.footprints([blob_id, coded.name(2).blob_id])

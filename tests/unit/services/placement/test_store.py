@@ -18,7 +18,7 @@ __all__ = ["coded", "copied", "env", "short_waits"]
 # --- stored form and fragments
 
 
-def test_only_what_shrinks_is_compressed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_compressible_data_is_compressed(monkeypatch: pytest.MonkeyPatch) -> None:
     with placed(PROFILES[3], 3) as env:
         noise, text = Random(1).randbytes(400_000), b"the same again " * 20_000
         assert env.put(1, data=noise) == env.read(1, len(noise))
@@ -48,7 +48,7 @@ def test_fragments_are_made_again_exactly_as_they_were(profile: Profile) -> None
             assert made == {index: whole[index] for index in lost}
 
 
-def test_collecting_from_too_few_says_why(coded: MemoryCluster) -> None:
+def test_collecting_too_few_fragments_reports_reason(coded: MemoryCluster) -> None:
     coded.put(1)
     sources = [FragmentHolder(index, coded.devices[number]) for index, number in enumerate(coded.homes(1))]
     with pytest.raises(Missing):
@@ -63,9 +63,7 @@ def test_collecting_from_too_few_says_why(coded: MemoryCluster) -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("profile", [COPIES, PROFILES[4], EC, PROFILES[6]], ids=named)
-def test_what_was_acknowledged_stays_readable_under_any_failures_the_profile_allows(
-    profile: Profile, seed: int
-) -> None:
+def test_acknowledged_data_stays_readable_under_tolerated_failures(profile: Profile, seed: int) -> None:
     """Between puts and reads devices stop and return; of what a put acknowledged at quorum as many devices are lost for
     good as the quorum allows beyond what reading needs."""
     chance = Random(f"{profile.number} {seed}")

@@ -128,7 +128,7 @@ def test_a_large_backlog_of_one_bucket_does_not_delay_another(sites: Sites, monk
     assert len(sites.remote.buckets["there"]) == 60
 
 
-def test_without_a_rule_nothing_goes_any_more(sites: Sites) -> None:
+def test_nothing_expires_after_rule_is_removed(sites: Sites) -> None:
     sites.zapfs.put(b"k", b"data")
     sites.settings.delete(sites.zapfs.call(), BucketRef("bucket"))
     sites.work()
@@ -145,7 +145,7 @@ def test_nodes_that_take_turns_count_together(sites: Sites) -> None:
     assert [route.completed for route in sites.status.status("bucket")] == [4]
 
 
-def test_another_node_goes_on_when_a_remote_does_not_answer_one(sites: Sites) -> None:
+def test_another_node_takes_over_when_one_cannot_reach_remote(sites: Sites) -> None:
     other = Replicator(sites.deps._replace(holder="other"))
     sites.remote.ignores |= {"a", "b", "c"}
     for key in (b"a", b"b", b"c"):

@@ -21,7 +21,7 @@ def metrics(name: str) -> bytes:
     return f"<MetricsConfiguration><Id>{name}</Id></MetricsConfiguration>".encode()
 
 
-def test_nobodys_document_is_not_even_read(zapfs: InProcessServer) -> None:
+def test_document_of_anonymous_caller_is_not_read(zapfs: InProcessServer) -> None:
     configs = BucketConfigs(zapfs.store, zapfs.guard)
 
     def unread() -> bytes:
@@ -79,7 +79,7 @@ def test_a_bucket_has_up_to_a_thousand_of_a_kind(zapfs: InProcessServer) -> None
     assert pages == limit // limits.NAMED_CONFIGS_PAGE
 
 
-def test_tags_of_what_is_not_there_cannot_be_told_or_changed(zapfs: InProcessServer) -> None:
+def test_tags_of_missing_resource_cannot_be_read_or_changed(zapfs: InProcessServer) -> None:
     tagging = ObjectTags(zapfs.store, zapfs.guard)
     for version, code in ((None, "NoSuchKey"), ("null", "NoSuchVersion"), ("odd", "InvalidArgument")):
         for ask in (

@@ -58,9 +58,7 @@ def test_a_copy_of_a_multipart_object_is_one_part_that_refers_to_the_same_chunks
     zapfs.check()
 
 
-def test_a_copy_reads_its_source_only_for_what_is_not_known_yet(
-    zapfs: InProcessServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_copy_reads_source_only_for_unknown_checksums(zapfs: InProcessServer, monkeypatch: pytest.MonkeyPatch) -> None:
     upload(zapfs)
     read: list[set[str]] = []
     digests = zapfs.blobs.digests
@@ -73,7 +71,7 @@ def test_a_copy_reads_its_source_only_for_what_is_not_known_yet(
     assert read == [{"MD5"}, {"SHA1"}]
 
 
-def test_a_copy_of_what_grew_by_appends_is_one_part(zapfs: InProcessServer) -> None:
+def test_copy_of_appended_object_has_one_part(zapfs: InProcessServer) -> None:
     for offset, data in ((0, b"begun"), (5, b" and ended")):
         zapfs.appends.append(
             zapfs.call(), SOURCE, NO_WRITE_OPTIONS, UploadBody(BytesBody(data), NOTHING_DECLARED), offset
@@ -119,7 +117,7 @@ TOO_LITTLE = {
 
 
 @pytest.mark.parametrize("asked", ENOUGH.values(), ids=ENOUGH)
-def test_a_copy_onto_itself_asks_for_a_change(zapfs: InProcessServer, asked: dict[str, object]) -> None:
+def test_copy_onto_itself_requires_a_change(zapfs: InProcessServer, asked: dict[str, object]) -> None:
     zapfs.put(b"source", b"data")
     zapfs.copying.copy(zapfs.call(), CopyRequest(SOURCE, ReadSelection(), SOURCE, **asked))  # type: ignore[arg-type]
     assert zapfs.get(b"source") == b"data"

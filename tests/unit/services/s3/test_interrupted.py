@@ -94,9 +94,7 @@ def test_a_request_killed_while_its_commit_is_under_way_leaves_a_whole_object(
     zapfs.check()
 
 
-def test_a_request_killed_while_it_cleans_up_keeps_its_buffer_until_nobody_reads_it(
-    zapfs: InProcessServer, disk: Disk
-) -> None:
+def test_request_killed_during_cleanup_keeps_buffer_until_readers_finish(zapfs: InProcessServer, disk: Disk) -> None:
     disk.ready.clear()
     incoming = UploadBody(BytesBody(noise(20 * MIB), end=9 * MIB), NOTHING_DECLARED)
     putting = gevent.spawn(zapfs.objects.put, zapfs.call(), KEY, NO_WRITE_OPTIONS, incoming)
@@ -112,7 +110,7 @@ def test_a_request_killed_while_it_cleans_up_keeps_its_buffer_until_nobody_reads
     assert zapfs.store.gc_counts().intents == 0
 
 
-def test_a_clock_that_jumps_ahead_costs_an_upload_under_way_nothing_but_a_retry(zapfs: InProcessServer) -> None:
+def test_clock_jump_costs_running_upload_only_a_retry(zapfs: InProcessServer) -> None:
     """Its blob looks old enough for an orphan then."""
     data = noise(MIB)
 
@@ -151,7 +149,7 @@ def test_an_orphan_leaves_in_the_end(zapfs: InProcessServer, disk: Disk) -> None
     assert zapfs.store.gc_counts().blobs_waiting == 0
 
 
-def test_a_read_of_many_parts_ends_whole_though_the_object_is_replaced_and_swept(zapfs: InProcessServer) -> None:
+def test_multipart_read_completes_although_object_is_replaced_and_collected(zapfs: InProcessServer) -> None:
     parts = [noise(5 * MIB, seed) for seed in range(1, 5)]
     upload = zapfs.multipart.create(zapfs.call(), KEY, NO_WRITE_OPTIONS, "", "")
     target = UploadTarget(KEY, upload.upload_id.hex())
@@ -175,7 +173,7 @@ def test_a_read_of_many_parts_ends_whole_though_the_object_is_replaced_and_swept
     assert zapfs.blob_count() == 0
 
 
-def test_a_read_that_began_after_the_sweep_did_keeps_what_the_same_sweep_releases(zapfs: InProcessServer) -> None:
+def test_read_started_during_sweep_protects_chunks_that_sweep_releases(zapfs: InProcessServer) -> None:
     data = noise(20 * MIB)
     zapfs.put(b"key", data)
     pieces: list[ByteStream] = []
@@ -236,7 +234,7 @@ def test_blobs_a_device_fails_to_delete_keep_no_other_and_no_upkeep_waiting(
     assert {name.blob_id for name in disk.names()} == disk.broken
 
 
-def test_a_collection_that_ended_at_its_bound_tells_that_work_is_left(
+def test_collection_stopped_at_limit_reports_remaining_work(
     zapfs: InProcessServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SWEEP_ROWS", 1)

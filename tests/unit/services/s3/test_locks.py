@@ -93,7 +93,7 @@ def test_a_hold_outlives_a_change_of_the_retention(zapfs: InProcessServer, locks
     assert locks.get_retention(zapfs.call(), target) == ObjectLock(legal_hold=True)
 
 
-def test_the_buckets_default_locks_what_is_written_from_then_on(zapfs: InProcessServer, locks: ObjectLocks) -> None:
+def test_default_retention_applies_to_later_writes(zapfs: InProcessServer, locks: ObjectLocks) -> None:
     before = put(zapfs, b"before")
     locks.put_configuration(zapfs.call(), PLACE, lambda: DEFAULT)
     after = put(zapfs, b"after")
@@ -121,7 +121,7 @@ def test_a_bucket_without_object_lock_has_no_locks(zapfs: InProcessServer, locks
     assert refused(locks.put_legal_hold, zapfs.call(), target, True) == "InvalidRequest"
 
 
-def test_what_is_not_there_or_a_marker_has_no_lock(zapfs: InProcessServer, locks: ObjectLocks) -> None:
+def test_missing_object_and_delete_marker_have_no_lock(zapfs: InProcessServer, locks: ObjectLocks) -> None:
     target = ObjectRef("bucket", b"k")
     assert refused(locks.get_legal_hold, zapfs.call(), target) == "NoSuchKey"
     assert refused(locks.put_legal_hold, zapfs.call(), target, True) == "NoSuchKey"

@@ -62,7 +62,7 @@ def grow(zapfs: InProcessServer, key: bytes, body: bytes, offset: int) -> Versio
 
 
 @pytest.mark.parametrize("sizes", [[0, 3, 4], [5, 20_000, 1], [MIB, MIB, 9 * MIB, 2]])
-def test_an_object_grows_by_what_is_put_at_its_end(zapfs: Versioned, sizes: list[int]) -> None:
+def test_append_extends_the_object(zapfs: Versioned, sizes: list[int]) -> None:
     zapfs.buckets.create(zapfs.call(), "plain", NewBucket())
     whole = b""
     etags = set()
@@ -96,7 +96,7 @@ def test_an_object_of_a_bucket_with_versioning_does_not_grow(zapfs: Versioned) -
         zapfs.appends.append(zapfs.call(), ObjectRef("bucket", b"log"), NO_WRITE_OPTIONS, incoming, 0)
 
 
-def test_what_is_appended_while_an_object_is_renamed_goes_with_it(zapfs: Versioned) -> None:
+def test_append_during_rename_moves_with_object(zapfs: Versioned) -> None:
     zapfs.buckets.create(zapfs.call(), "plain", NewBucket())
     grow(zapfs, b"log", b"one", 0)
     grow(zapfs, b"log", b"two", 3)  # made of parts by now: one more part leaves their name as it is
@@ -130,7 +130,7 @@ def test_tags_set_while_an_object_is_renamed_go_with_it(zapfs: Versioned, encryp
     assert zapfs.head(b"new").version.attributes.tags == {"keep": "yes"}
 
 
-def test_a_rename_asked_again_does_not_take_what_was_put_at_its_source_since(zapfs: Versioned) -> None:
+def test_repeated_rename_does_not_move_new_object_at_source(zapfs: Versioned) -> None:
     request = RenameRequest(ObjectRef("bucket", b"new"), b"old", token="token-1")
     zapfs.write(b"old", b"first")
     zapfs.renaming.rename(zapfs.call(), request)

@@ -25,7 +25,7 @@ SIZES = [0, 1, 5, 16 * 1024, 16 * 1024 + 1, 70_000, MIB, 8 * MIB - 1, 8 * MIB, 8
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_what_was_put_is_read_back_with_its_md5_as_etag(zapfs: InProcessServer, size: int) -> None:
+def test_object_round_trips_with_md5_as_etag(zapfs: InProcessServer, size: int) -> None:
     data = noise(size)
     assert zapfs.put(b"key", data) == hashlib.md5(data).hexdigest()
     assert zapfs.get(b"key") == data
@@ -190,7 +190,7 @@ def test_a_multipart_object_is_its_parts_in_order_and_copies_like_any_other(zapf
     zapfs.check()
 
 
-def test_a_retried_completion_answers_as_before_and_an_abort_is_refused(zapfs: InProcessServer) -> None:
+def test_retried_completion_returns_same_result_and_abort_is_rejected(zapfs: InProcessServer) -> None:
     target, requested = upload(zapfs, b"big", [noise(5 * MIB), b"end"])
     first = zapfs.multipart.complete(zapfs.call(), target, requested, None)
     assert zapfs.multipart.complete(zapfs.call(), target, requested, None) == first
@@ -269,7 +269,7 @@ def test_an_account_has_a_limit_of_buckets(zapfs: InProcessServer, monkeypatch: 
     zapfs.buckets.create(zapfs.call(), "fourth", NewBucket())
 
 
-def test_deletes_of_many_keys_answer_each_in_order(zapfs: InProcessServer) -> None:
+def test_batch_delete_returns_results_in_order(zapfs: InProcessServer) -> None:
     keys = [b"k%03d" % number for number in range(200)]
     for key in keys[::2]:
         zapfs.put(key, b"x")
@@ -304,7 +304,7 @@ def test_a_check_names_a_lost_chunk_and_the_object_it_takes_along(zapfs: InProce
     assert {finding.kind for finding in report.findings} == {"missing"}
 
 
-def test_a_store_that_is_busy_for_one_key_answers_for_the_others(zapfs: InProcessServer) -> None:
+def test_busy_store_for_one_key_does_not_fail_other_keys(zapfs: InProcessServer) -> None:
     zapfs.put(b"a", b"x")
     zapfs.put(b"b", b"x")
 

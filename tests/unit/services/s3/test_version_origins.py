@@ -31,7 +31,7 @@ def place(env: InProcessServer, data: bytes, origin: VersionOrigin) -> str:
 
 
 @pytest.mark.parametrize("size", [10, 300_000, 20_000_000])
-def test_a_version_keeps_what_it_has_at_its_store(zapfs: InProcessServer, size: int) -> None:
+def test_placed_version_keeps_attributes_of_its_origin(zapfs: InProcessServer, size: int) -> None:
     data = os.urandom(size)
     newer, older = VersionOrigin(b"n" * 16, 2 << 50, 9_000), VersionOrigin(b"o" * 16, 1 << 50, 5_000, "abc-7")
     place(zapfs, b"newer", newer)

@@ -103,7 +103,7 @@ def test_a_delete_puts_a_marker_on_top_and_removing_it_brings_the_object_back(za
     assert zapfs.read(b"k") == b"body"
 
 
-def test_a_delete_of_what_is_not_there_marks_it_all_the_same(zapfs: Versioned) -> None:
+def test_delete_of_missing_key_creates_marker(zapfs: Versioned) -> None:
     assert zapfs.remove(b"absent").marker is not None
     assert zapfs.listed() == [(b"absent", True, True)]
 
@@ -118,7 +118,7 @@ def test_an_absent_version_is_named_so_on_read_and_no_error_on_delete(zapfs: Ver
         zapfs.read(b"k", NULL_VERSION_REF)
 
 
-def test_a_suspended_bucket_writes_its_null_version_anew_and_keeps_the_others(zapfs: Versioned) -> None:
+def test_suspended_bucket_overwrites_null_version_and_keeps_others(zapfs: Versioned) -> None:
     (old,) = zapfs.stack(b"k", b"old")
     zapfs.versioning(Versioning.SUSPENDED)
     for body in (b"one", b"two"):
@@ -135,7 +135,7 @@ def test_a_suspended_bucket_writes_its_null_version_anew_and_keeps_the_others(za
     zapfs.check()
 
 
-def test_what_lay_in_a_bucket_before_versioning_is_its_null_version(zapfs: Versioned) -> None:
+def test_object_from_before_versioning_is_null_version(zapfs: Versioned) -> None:
     zapfs.buckets.create(zapfs.call(), "plain", NewBucket())
     target = ObjectRef("plain", b"k")
     stored = zapfs.objects.put(
@@ -170,7 +170,7 @@ def test_versions_of_one_key_are_listed_over_pages_newest_first(zapfs: Versioned
     assert latest == [True, True, *[False] * 6, True]
 
 
-def test_a_listing_goes_on_behind_a_version_that_is_gone(zapfs: Versioned) -> None:
+def test_listing_resumes_after_deleted_version(zapfs: Versioned) -> None:
     places = zapfs.stack(b"k", b"1", b"2", b"3")
     marker = version_text(zapfs.head(b"k", places[1]).version)
     zapfs.remove(b"k", places[1])
@@ -205,7 +205,7 @@ def lock_server(zapfs: Versioned) -> None:
     zapfs.buckets.create(zapfs.call(), "bucket", NewBucket(object_lock=True))
 
 
-def test_a_locked_version_goes_only_when_its_time_is_over_or_governance_is_bypassed(zapfs: Versioned) -> None:
+def test_locked_version_is_deletable_only_after_expiry_or_governance_bypass(zapfs: Versioned) -> None:
     lock_server(zapfs)
     governed = version_ref_of(zapfs.write(b"k", b"1", locked()))
     fixed = version_ref_of(zapfs.write(b"k", b"2", locked("COMPLIANCE")))

@@ -45,7 +45,7 @@ def test_minio_policy_for_single_admin_calls_does_not_allow_snapshots() -> None:
     assert not allows_any(policy)
 
 
-def test_service_account_has_only_what_both_its_policy_and_its_user_allow() -> None:
+def test_service_account_has_intersection_of_own_and_user_policies() -> None:
     assert not allows_any(allowing("s3:*"), limit=allowing("*"))
     assert not allows_any(allowing("*"), limit=allowing("s3:*"))
     assert allows_any(allowing("*"), limit=allowing("admin:ReadSnapshot"))

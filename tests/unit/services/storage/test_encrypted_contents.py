@@ -78,7 +78,7 @@ SIZES = [
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_what_is_taken_in_sealed_is_read_back_and_lies_nowhere_in_the_clear(env, size):
+def test_encrypted_upload_round_trips_and_stores_no_plaintext(env, size):
     data = noise(size, seed=size)
     version = env.put(data)
     assert env.get(version) == data

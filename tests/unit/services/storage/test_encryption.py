@@ -121,7 +121,7 @@ def test_a_bucket_may_block_customers_keys(zapfs):
     assert put(zapfs, {}).attributes.encryption is None
 
 
-def test_a_customers_key_must_come_with_every_read_and_be_the_one(zapfs):
+def test_every_read_requires_matching_customer_key(zapfs):
     put(zapfs, C)
     target = ObjectRef("bucket", b"key")
     for headers, code in (({}, "InvalidRequest"), (OTHER_C, "AccessDenied")):
@@ -134,11 +134,11 @@ def test_a_customers_key_must_come_with_every_read_and_be_the_one(zapfs):
     assert refusal(lambda: get(zapfs, C)) == "InvalidRequest"
 
 
-def test_a_customers_key_is_taken_over_a_secure_connection_only(zapfs):
+def test_customer_key_requires_secure_connection(zapfs):
     assert refusal(lambda: put(zapfs, C, secure=False)) == "InvalidRequest"
 
 
-def test_a_kms_key_is_not_used_for_nobody_however_public_the_object_is(zapfs):
+def test_anonymous_caller_cannot_use_kms_key_of_public_object(zapfs):
     statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:*Object", "Resource": "arn:aws:s3:::bucket/*"}
     policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
     bucket_id = zapfs.store.bucket_get("bucket").bucket_id
@@ -152,7 +152,7 @@ def test_a_kms_key_is_not_used_for_nobody_however_public_the_object_is(zapfs):
     assert refusal(lambda: zapfs.objects.get(nobody, ObjectRef("bucket", b"kms"), ReadSelection())) == "AccessDenied"
 
 
-def test_a_rotated_key_opens_what_it_sealed_before_and_seals_with_its_newest_version(zapfs):
+def test_rotated_key_decrypts_old_data_and_encrypts_with_newest_version(zapfs):
     before = put(zapfs, KMS, key=b"before").attributes.encryption.wrapped
     accounts = zapfs.accounts
     accounts.set_keys(accounts.key(SSE_S3_KEY), accounts.key("named", versions=2))
@@ -187,12 +187,12 @@ def test_an_upload_whose_key_is_off_replaces_no_object(zapfs, state):
 
 
 @pytest.mark.parametrize("name", ["unknown", "alias/unknown", SSE_S3_KEY])
-def test_a_key_nobody_made_is_not_found(zapfs, name):
+def test_unknown_key_is_not_found(zapfs, name):
     headers = {SSE: "aws:kms", SSE + "-aws-kms-key-id": name}
     assert refusal(lambda: put(zapfs, headers)) == "KMS.NotFoundException"
 
 
-def test_a_key_answers_to_its_arn_and_its_alias(zapfs):
+def test_key_is_found_by_arn_and_alias(zapfs):
     arn = zapfs.accounts.key("named").arn
     for name in (arn, DEFAULT_KMS_ALIAS):
         put(zapfs, {SSE: "aws:kms", SSE + "-aws-kms-key-id": name})
@@ -208,7 +208,7 @@ def test_a_data_key_moved_to_another_object_does_not_open(zapfs):
 
 @pytest.mark.parametrize("source", [{}, S3, KMS, C], ids=["clear", "SSE-S3", "SSE-KMS", "SSE-C"])
 @pytest.mark.parametrize("target", [{}, S3, KMS, OTHER_C], ids=["clear", "SSE-S3", "SSE-KMS", "SSE-C"])
-def test_a_copy_is_encrypted_as_it_asks_whatever_its_source_is(zapfs, source, target):
+def test_copy_uses_requested_encryption_regardless_of_source(zapfs, source, target):
     put(zapfs, source, key=b"source")
     headers = dict(target) | (customer(b"c" * 32, COPY_SOURCE_KEY_PREFIX) if source is C else {})
     request = CopyRequest(

@@ -54,7 +54,7 @@ def test_a_class_without_a_profile_is_kept_as_standard_is(cluster: Cluster) -> N
     assert cluster.kept(b"k") == {1}
 
 
-def test_a_class_nobody_knows_is_refused(cluster: Cluster) -> None:
+def test_unknown_storage_class_is_rejected(cluster: Cluster) -> None:
     with pytest.raises(S3Error) as refused:
         cluster.put(b"k", b"x", "WARM")
     assert refused.value.code == "InvalidStorageClass"
@@ -74,7 +74,7 @@ def test_a_bucket_may_name_the_class_its_standard_writes_are_kept_as(cluster: Cl
     assert cluster.kept(b"k") == {1}
 
 
-def test_a_bucket_can_name_no_class_and_no_bucket_that_is_not_there(cluster: Cluster) -> None:
+def test_unknown_storage_class_or_bucket_is_rejected(cluster: Cluster) -> None:
     with pytest.raises(S3Error) as refused:
         cluster.bucket_profiles.put("bucket", "WARM")
     assert refused.value.code == "InvalidStorageClass"
@@ -84,13 +84,13 @@ def test_a_bucket_can_name_no_class_and_no_bucket_that_is_not_there(cluster: Clu
         assert absent.value.code == "NoSuchBucket"
 
 
-def test_the_profile_says_up_to_what_size_contents_live_with_their_row(cluster: Cluster) -> None:
+def test_profile_sets_inline_size_limit(cluster: Cluster) -> None:
     cluster.put(b"small", b"x" * 100, "TINY")
     cluster.put(b"large", b"x" * 101, "TINY")
     assert (cluster.kept(b"small"), cluster.kept(b"large")) == ({0}, {3})
 
 
-def test_a_copy_within_a_profile_moves_no_byte_and_one_to_another_writes_the_chunks_anew(cluster: Cluster) -> None:
+def test_copy_shares_chunks_within_profile_and_rewrites_them_across_profiles(cluster: Cluster) -> None:
     data = payload_of(1, LENGTH)
     cluster.put(b"source", data)
     for storage_class, number in (("STANDARD", 1), ("COLD", 2)):
@@ -102,7 +102,7 @@ def test_a_copy_within_a_profile_moves_no_byte_and_one_to_another_writes_the_chu
         assert cluster.zapfs.get(b"copy") == data
 
 
-def test_a_rename_moves_no_byte_whatever_the_class_means_by_now(cluster: Cluster) -> None:
+def test_rename_moves_no_data_after_class_is_redefined(cluster: Cluster) -> None:
     cluster.put(b"old", payload_of(1, LENGTH))
     before = cluster.entries(b"old")
     cluster.bucket_profiles.put("bucket", "COLD")
@@ -139,7 +139,7 @@ def test_a_cluster_without_a_profile_for_standard_is_unavailable() -> None:
     assert ProfileSelector(lambda: placement).options_for(bucket, "COLD").profile == 2
 
 
-def test_collection_removes_every_fragment_of_what_nobody_refers_to(cluster: Cluster) -> None:
+def test_collection_removes_every_fragment_of_unreferenced_chunk(cluster: Cluster) -> None:
     cluster.put(b"k", payload_of(1, LENGTH), "COLD")
     cluster.zapfs.delete(b"k")
     for _ in range(2):  # released and queued, then removed

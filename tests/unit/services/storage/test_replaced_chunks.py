@@ -108,7 +108,7 @@ def test_a_whole_chunk_is_not_stored_twice(zapfs: InProcessServer, chunks: Decay
     assert sorted(name.blob_id for name in chunks.names()) == before
 
 
-def test_a_read_under_way_goes_on_in_the_blob_that_took_the_place(zapfs: InProcessServer, chunks: Decaying) -> None:
+def test_running_read_continues_in_replacement_blob(zapfs: InProcessServer, chunks: Decaying) -> None:
     data = noise(8 * MIB)
     zapfs.put(b"old", data)
     read = zapfs.objects.get(zapfs.call(), ObjectRef("bucket", b"old"), ReadSelection())
@@ -150,7 +150,7 @@ def test_a_part_of_the_same_bytes_heals_that_of_another_upload(zapfs: InProcessS
     assert zapfs.get(b"first") == data
 
 
-def test_what_cannot_be_replaced_is_not_acknowledged(zapfs: InProcessServer, chunks: Decaying) -> None:
+def test_put_fails_if_damaged_duplicate_cannot_be_replaced(zapfs: InProcessServer, chunks: Decaying) -> None:
     zapfs.put(b"old", noise(MIB))
     lose(zapfs, chunks, 0)
     chunks._bytes_max = MIB

@@ -41,7 +41,7 @@ def readers(resolver: FreshBucketResolver, table: Table, count: int) -> list["ge
     return begun
 
 
-def test_who_comes_during_a_read_shares_the_next_and_sees_what_changed(table: Table) -> None:
+def test_callers_arriving_during_read_share_next_read_and_see_changes(table: Table) -> None:
     resolver = FreshBucketResolver()
     [first] = readers(resolver, table, 1)
     table.row = replace(bucket(), region="changed")
@@ -53,7 +53,7 @@ def test_who_comes_during_a_read_shares_the_next_and_sees_what_changed(table: Ta
     assert table.reads == 2
 
 
-def test_a_read_that_failed_is_nobody_elses(table: Table) -> None:
+def test_failed_read_is_not_shared(table: Table) -> None:
     resolver = FreshBucketResolver()
     [first] = readers(resolver, table, 1)
     table.row = None

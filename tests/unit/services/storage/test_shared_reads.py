@@ -65,7 +65,7 @@ def test_a_gateway_silent_for_long_reads_nothing_any_more(gateways: Callable[[st
     assert one.oldest_ms() == one.clock[0] - limits.SHARED_READS_LAG_MS
 
 
-def test_gateways_that_are_gone_hide_nobody_and_leave_nothing(gateways: Callable[[str], Any]) -> None:
+def test_departed_gateways_are_cleaned_up_and_do_not_hide_active_ones(gateways: Callable[[str], Any]) -> None:
     for number in range(1_001):
         gateways(f"pod-{number}").publish_to_gateways()
     one, other = gateways("gateway"), gateways("pod-x")

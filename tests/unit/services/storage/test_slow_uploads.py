@@ -67,7 +67,7 @@ def upload(zapfs: InProcessServer, key: bytes, body: SlowBody, sealed: bool) -> 
 @pytest.mark.parametrize(
     "stop", [0, 1, 20 * KIB, 300 * KIB + 1, 3 * MIB + 7, 8 * MIB - 1, 8 * MIB, 9 * MIB, 12 * MIB - 1]
 )
-def test_uploads_that_stand_still_leave_room_for_others(zapfs: InProcessServer, sealed: bool, stop: int) -> None:
+def test_stalled_uploads_leave_room_for_others(zapfs: InProcessServer, sealed: bool, stop: int) -> None:
     data = noise(12 * MIB)
     slow = [SlowBody(data, [stop]) for _ in range(5)]
     uploads = [gevent.spawn(upload, zapfs, b"%d" % number, body, sealed) for number, body in enumerate(slow)]
@@ -97,7 +97,7 @@ def test_however_slow_its_client_an_upload_arrives_whole(zapfs: InProcessServer,
     assert zapfs.pool.lent_bytes == 0
 
 
-def test_without_a_file_to_be_had_only_what_has_come_stays_in_memory(zapfs: InProcessServer) -> None:
+def test_without_spill_file_only_received_bytes_stay_in_memory(zapfs: InProcessServer) -> None:
     zapfs.pool.aside = None
     data = noise(8 * MIB)
     slow = [SlowBody(data, [700 * KIB]) for _ in range(5)]
@@ -111,7 +111,7 @@ def test_without_a_file_to_be_had_only_what_has_come_stays_in_memory(zapfs: InPr
     assert zapfs.get(b"4") == data
 
 
-def test_a_client_that_goes_away_gives_everything_back(zapfs: InProcessServer) -> None:
+def test_client_disconnect_releases_all_resources(zapfs: InProcessServer) -> None:
     slow = [SlowBody(noise(12 * MIB), [9 * MIB]) for _ in range(4)]
     uploads = [gevent.spawn(upload, zapfs, b"%d" % number, body, number % 2 == 0) for number, body in enumerate(slow)]
     gevent.sleep(0.01)
@@ -124,7 +124,7 @@ def test_a_client_that_goes_away_gives_everything_back(zapfs: InProcessServer) -
     zapfs.put(b"other", noise(16 * MIB))
 
 
-def test_a_refusal_for_want_of_memory_says_so(zapfs: InProcessServer) -> None:
+def test_rejection_for_lack_of_memory_gives_reason(zapfs: InProcessServer) -> None:
     zapfs.pool._wait_seconds_max = 0.1
     with zapfs.pool.take(8 * MIB), zapfs.pool.take(8 * MIB), pytest.raises(S3Error) as refused:
         zapfs.put(b"key", noise(MIB))

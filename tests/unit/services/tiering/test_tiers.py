@@ -150,7 +150,7 @@ def test_a_copy_restored_before_the_move_stays_for_its_days(tiers: Tiers) -> Non
     assert tiers.refusal() == "InvalidObjectState"
 
 
-def test_a_remote_that_is_away_delays_and_loses_nothing(tiers: Tiers) -> None:
+def test_unreachable_remote_delays_transition_without_loss(tiers: Tiers) -> None:
     tiers.put(b"data")
     tiers.work()
     tiers.remote.fails = {"get_object": 99, "delete_object": 1}
@@ -164,7 +164,7 @@ def test_a_remote_that_is_away_delays_and_loses_nothing(tiers: Tiers) -> None:
     assert list(tiers.remote.objects()) == []
 
 
-def test_another_node_goes_on_when_a_remote_does_not_answer_one(tiers: Tiers) -> None:
+def test_another_node_takes_over_when_one_cannot_reach_remote(tiers: Tiers) -> None:
     tiers.put(b"data")
     tiers.remote.fails = {"put_object": 4}
     for worker, pause_s in ((tiers.worker, 0), (tiers.worker, 11), (tiers.make_worker("other"), 0)):
@@ -175,7 +175,7 @@ def test_another_node_goes_on_when_a_remote_does_not_answer_one(tiers: Tiers) ->
     assert len(list(tiers.remote.objects())) == 1
 
 
-def test_what_an_interrupted_move_sent_is_deleted(tiers: Tiers, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upload_of_interrupted_transition_is_deleted(tiers: Tiers, monkeypatch: pytest.MonkeyPatch) -> None:
     data = noise(3 * MIB)
     monkeypatch.setattr("app.core.limits.TIER_PART_BYTES", MIB)
     tiers.put(data)
@@ -194,7 +194,7 @@ def test_what_an_interrupted_move_sent_is_deleted(tiers: Tiers, monkeypatch: pyt
     assert (len(list(tiers.remote.objects())), tiers.remote.uploads) == (1, {})
 
 
-def test_a_node_that_stood_still_does_not_refer_to_what_the_next_one_deleted(tiers: Tiers) -> None:
+def test_stalled_node_does_not_reference_object_deleted_by_successor(tiers: Tiers) -> None:
     tiers.put(data := noise(MIB))
     send, other = tiers.remote.call, tiers.make_worker("other")
 
@@ -270,7 +270,7 @@ def test_a_tier_is_emptied_and_a_move_to_one_that_is_gone_is_forgotten(tiers: Ti
     assert (tiers.current().attributes.tier, tiers.zapfs.get(b"k")) == (None, b"c")
 
 
-def test_a_remote_that_lies_gets_no_version(tmp_path: Path) -> None:
+def test_version_is_not_transitioned_to_remote_that_corrupts_data(tmp_path: Path) -> None:
     tiers = Tiers(tmp_path, MemoryRemote("cold", versioned=False, etags=False))
     tiers.put(b"data")
     tiers.work()
@@ -303,7 +303,7 @@ def test_objects_keep_their_names_if_asked(tiers: Tiers) -> None:
     assert {each["StorageClass"] for each in tiers.remote.buckets["for-bucket"]} == {"GLACIER_IR"}
 
 
-def test_a_check_finds_what_either_side_lost(tiers: Tiers) -> None:
+def test_check_finds_local_and_remote_losses(tiers: Tiers) -> None:
     for key in (b"gone", b"changed", b"forgotten"):
         tiers.put(key, key=key)
     tiers.work()
