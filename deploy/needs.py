@@ -157,7 +157,10 @@ def _can_install() -> bool:
 
 
 def main(what: list[str]) -> int:
-    """`what`: run, test-system, rollout, brokers. Returns 0 once everything is installed."""
+    """Check or install the system packages for a make target.
+
+    `what`: run, test-system, rollout, brokers. Returns 0 once everything is installed.
+    """
     if _VERSION not in PYTHONS:
         say(f"{sys.executable} is Python {_VERSION}; ZapFS runs on {', '.join(PYTHONS)}")
         return 1

@@ -118,7 +118,7 @@ class _RaftStatusPoller:
     """Polls the status of the managers from the core on this machine."""
 
     def __init__(self, settings: Settings) -> None:
-        """`core`: a client of that core only, leader or not."""
+        """Poll through `core`, a client that connects only to the local core, even if it is not the leader."""
         self.core = RemoteCluster(manager_access(settings, [own_grpc_address(settings)]), monotonic)
         self._node_id = settings.node_id
         self._status: QuorumStatus | None = None

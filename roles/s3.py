@@ -217,7 +217,7 @@ def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> di
 
 
 def _profiles(cluster: CommandSocketClient, *, waits: bool = True) -> ProfileSelector:
-    """`waits`: for a storage class that was added a moment ago, which requests may name."""
+    """Build the profile selector. `waits`: for a storage class that was added a moment ago, which requests may name."""
     catch_up = cluster.catch_up if waits else bool
     return ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers, catch_up)
 

@@ -226,7 +226,7 @@ def _node_name(host: str) -> str:
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]
-    """`zapfs_inventory:` without arguments."""
+    """Validates the inventory. Usage: `zapfs_inventory:`, without arguments."""
 
     def run(self, tmp: str | None = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         variables = task_vars or {}

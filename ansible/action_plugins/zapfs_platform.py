@@ -80,7 +80,8 @@ def _accepted_tags(host: Mapping[str, str]) -> set[tags.Tag]:
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]
-    """`zapfs_platform: {host: [LINE], runs_zapfs: BOOLEAN, wheels: [PATH]}`."""
+    """Checks that a host's platform is supported. Usage: `zapfs_platform: {host: [LINE], runs_zapfs: BOOLEAN, wheels:
+    [PATH]}`."""
 
     _VALID_ARGS = frozenset({"host", "runs_zapfs", "wheels"})
 

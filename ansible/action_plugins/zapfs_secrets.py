@@ -76,7 +76,7 @@ def rotated(known: Mapping[str, str], step: str) -> dict[str, str]:
 
 
 def completed(known: Mapping[str, str]) -> dict[str, str]:
-    """`known` with the secrets that it lacks. A new cluster also gets TLS between its nodes."""
+    """Return `known` with its missing secrets generated. A new cluster also gets TLS between its nodes."""
     new_cluster = {} if known else {"zapfs_node_tls": "true"}
     return {**known, **{name: make() for name, make in SECRETS.items() if not known.get(name)}, **new_cluster}
 
@@ -150,7 +150,8 @@ _Dumper.add_representer(
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]
-    """`zapfs_secrets: {path: FILE, tls_names: [NAME], rotation: STEP}`. Check mode writes nothing.
+    """Maintains the secrets file. Usage: `zapfs_secrets: {path: FILE, tls_names: [NAME], rotation: STEP}`. Check mode
+    writes nothing.
 
     With names, the file also gets a certificate for them and its authority; zapfs_ca.pem beside it is for clients.
     """

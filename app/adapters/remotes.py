@@ -28,8 +28,11 @@ _sending: Final = gevent.local.local()  # `headers`: what the request of this gr
 
 
 class RemoteClocks:
-    """`minute()`: of the day, in the time zone of this machine. `monotonic()`: seconds. `pause(seconds)`. `now_s()`:
-    since the epoch."""
+    """The time sources of a remote's client.
+
+    `minute()`: of the day, in the time zone of this machine. `monotonic()`: seconds. `pause(seconds)`. `now_s()`:
+    since the epoch.
+    """
 
     def __init__(
         self,
@@ -85,7 +88,7 @@ class RemoteClient:
     def __init__(
         self, remote: Remote, connect: Callable[[], Any], clocks: RemoteClocks, getter: ObjectGetter | None = None
     ) -> None:
-        """`connect()`: a boto3 client. `getter`: reads objects without one."""
+        """Set up access to one remote. `connect()`: a boto3 client. `getter`: reads objects without one."""
         self.remote = remote
         self._getter = getter
         self._connect = connect

@@ -56,8 +56,11 @@ class S3Clients:
     def __init__(
         self, http: NodeHttp, region: str, more_headers: MoreHeaders = dict, *, signs_bodies: bool = True
     ) -> None:
-        """`more_headers()`: sent with each request, unsigned. `signs_bodies`: a body is read twice, first for its
-        digest."""
+        """Set the options of all clients.
+
+        `more_headers()`: sent with each request, unsigned. `signs_bodies`: a body is read twice, first for its
+        digest.
+        """
         self._http = http
         self._region = region
         self._more_headers = more_headers

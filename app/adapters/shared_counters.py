@@ -39,7 +39,9 @@ class MappedCounters:
     """
 
     def __init__(self, path: Path, counts: bool = True) -> None:
-        """`path`: created when missing, in a directory that every start empties. Raises OSError.
+        """Map the counter file.
+
+        `path`: created when missing, in a directory that every start empties. Raises OSError.
 
         `counts`: False for a process that only sets the number of gateways.
         """

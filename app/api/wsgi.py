@@ -65,7 +65,8 @@ class _Readable(Protocol):
 
 
 class InputBody:
-    """`wsgi.input` as a Body, for gunicorn's stock workers. `length`: bytes left, None with chunked transfer coding."""
+    """Exposes `wsgi.input` as a Body, for gunicorn's stock workers. `length`: bytes left, None with chunked transfer
+    coding."""
 
     def __init__(self, source: _Readable, length: int | None) -> None:
         self.length = length

@@ -23,7 +23,7 @@ that the container's command names."""
 
 
 def write_health_url(data_dir: Path, scheme: str, address: tuple[str, int]) -> None:
-    """`address`: of this machine. On a full disk it is not written; the server starts all the same."""
+    """Record the local `address` for `zapfs health`. Errors are ignored, so that a server starts on a full disk."""
     for file in _files(data_dir):
         with suppress(OSError):
             file.write_text(f"{scheme}://{Bind(*address)}")

@@ -514,7 +514,7 @@ class ProgressDisplay:
         self._last = ""
 
     def show(self, share: float, left: str) -> None:
-        """`share`: 0..1. `left`: a text on what is left."""
+        """Display the progress. `share`: 0..1. `left`: describes the remaining work."""
         percent = f"{share * 100:3.0f} %  {left}"
         if percent == self._last:
             return

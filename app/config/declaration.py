@@ -30,9 +30,12 @@ SUBJECTS: Final = (ADDRESSES, TLS, CLUSTER, MEMBERS, KEYS, BUCKETS, LOGS, BACKUP
 
 
 class _Traits(TypedDict, total=False):
-    """`rare`: shown by --help-all only. `secret`: never taken from the command line, which every process of the machine
+    """The optional properties of a setting.
+
+    `rare`: shown by --help-all only. `secret`: never taken from the command line, which every process of the machine
     can read, and left out of reprs. `old`: the name it had before, still accepted. `shown_default`: where the default
-    depends on the machine."""
+    depends on the machine.
+    """
 
     rare: bool
     secret: bool

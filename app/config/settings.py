@@ -68,7 +68,7 @@ _STORAGE_CLASSES: Final = ("STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONE
 
 
 class SettingsError(Exception):
-    """`mistakes`: every mistake found, one line each, naming where the value came from."""
+    """The settings are invalid. `mistakes`: every mistake found, one line each, naming where the value came from."""
 
     def __init__(self, mistakes: list[str]) -> None:
         self.mistakes = mistakes

@@ -55,7 +55,9 @@ class Lineage(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """- `members`: the list that this member is configured with.
+    """The state that a database member reports to the others.
+
+    - `members`: the list that this member is configured with.
     - `position`: Galera's sequence number of the last applied write; -1 for none.
     - `token`: random; changes whenever the member enters WAITING.
     - `detail`: for operators.
@@ -85,7 +87,7 @@ class Action(StrEnum):
 
 
 class Decision(NamedTuple):
-    """`lineage`: of the cluster to join or to bootstrap."""
+    """The next action of a database member. `lineage`: of the cluster to join or to bootstrap."""
 
     action: Action
     reason: str

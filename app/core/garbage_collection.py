@@ -54,7 +54,10 @@ class ExpiredBlob(NamedTuple):
 
 
 class QuarantineTotals(NamedTuple):
-    """`oldest_write_ms`: when the oldest of the blobs was written, 0 without blobs."""
+    """The number and size of quarantined blobs.
+
+    `oldest_write_ms`: when the oldest of the blobs was written, 0 without blobs.
+    """
 
     blobs: int = 0
     stored_bytes: int = 0
@@ -77,7 +80,10 @@ def are_too_many_orphans(orphans: QuarantineTotals, chunks: int, stored_bytes: i
 
 
 class ClockReading(NamedTuple):
-    """`uptime_ms`: since the boot `boot_id`, time in suspend included. Setting the date does not change it."""
+    """A simultaneous reading of the date and the uptime.
+
+    `uptime_ms`: since the boot `boot_id`, time in suspend included. Setting the date does not change it.
+    """
 
     date_ms: int
     boot_id: str

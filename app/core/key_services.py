@@ -18,8 +18,11 @@ AWS: Final = "aws-kms"
 
 
 class HeldMaterial(NamedTuple):
-    """`service`: its name in the setting kms_services. `key`: the key's name there. `ciphertext`: what the service made
-    and can decrypt, as it writes it."""
+    """Key material that is encrypted by an external key service.
+
+    `service`: its name in the setting kms_services. `key`: the key's name there. `ciphertext`: what the service made
+    and can decrypt, as it writes it.
+    """
 
     service: str
     key: str
@@ -40,8 +43,11 @@ def held_material(stored: bytes) -> HeldMaterial | None:
 
 
 class ServiceAddress(NamedTuple):
-    """`url`: of the service's API. `place`: the mount path of Vault's transit engine, or AWS's region. `options`: of
-    the query: ca, namespace, profile."""
+    """The parsed address of a key service.
+
+    `url`: of the service's API. `place`: the mount path of Vault's transit engine, or AWS's region. `options`: of
+    the query: ca, namespace, profile.
+    """
 
     kind: str
     url: str

@@ -26,8 +26,11 @@ class Witness(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Lineage:
-    """`runs`: name and first position, oldest first; empty for a database of release 0.2.0 or earlier. `floor`:
-    witnesses below this position do not count. `schema`: SQLite's schema version at the last start."""
+    """The identity and history of a server's database.
+
+    `runs`: name and first position, oldest first; empty for a database of release 0.2.0 or earlier. `floor`:
+    witnesses below this position do not count. `schema`: SQLite's schema version at the last start.
+    """
 
     database_id: str = ""
     position: int = 0

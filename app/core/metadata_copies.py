@@ -19,7 +19,9 @@ class Standby:
 
 @dataclass(frozen=True, slots=True)
 class MetadataCopies:
-    """- `path`: the directory that has the database.
+    """The status of a server's database and standbys.
+
+    - `path`: the directory that has the database.
     - `problem`: known damage of the database or of a state file, with the next step; "" if there is none.
     - `set_aside`: directories with databases that were replaced, and kept for the operator to delete.
     - `verified_ms`: when the scrub last finished a pass over the database; 0 before the first one.

@@ -87,7 +87,7 @@ class Checksum(NamedTuple):
         return cls(algorithm, value, kind)
 
     def text(self) -> str:
-        """`ALGORITHM KIND VALUE`, as it is stored."""
+        """Return `ALGORITHM KIND VALUE`, as it is stored."""
         return f"{self.algorithm} {self.kind} {self.value}"
 
 
@@ -383,8 +383,11 @@ BodyPiece = bytes | memoryview | FileSpan
 
 
 class Usage(NamedTuple):
-    """`objects`: versions, delete markers included. `bytes`: of all versions. `part_bytes`: of the parts of uploads
-    in progress. `snapshot_bytes`: of removed versions that are kept for snapshots, each counted once."""
+    """The storage used by a bucket or account.
+
+    `objects`: versions, delete markers included. `bytes`: of all versions. `part_bytes`: of the parts of uploads
+    in progress. `snapshot_bytes`: of removed versions that are kept for snapshots, each counted once.
+    """
 
     objects: int
     bytes: int
@@ -478,7 +481,7 @@ _MONTHS: Final = ("", "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "S
 
 
 def http_date(time_ms: int) -> str:
-    """`Sun, 06 Nov 1994 08:49:37 GMT`, as in Last-Modified."""
+    """Format a time like `Sun, 06 Nov 1994 08:49:37 GMT`, as in Last-Modified."""
     return _http_date(time_ms // 1000)
 
 
@@ -490,7 +493,8 @@ def _http_date(time_s: int) -> str:
 
 
 def iso_time(time_ms: int) -> str:
-    """`2009-10-12T17:50:30.000Z`, as in documents. The milliseconds are always zero, as in AWS's answers."""
+    """Format a time like `2009-10-12T17:50:30.000Z`, as in documents. The milliseconds are always zero, as in AWS's
+    answers."""
     return _iso_time(time_ms // 1000)
 
 
@@ -519,7 +523,7 @@ def parse_iso_time(text: str) -> int | None:
 
 
 def precise_iso_time(time_ms: int) -> str:
-    """`2009-10-12T17:50:30.123Z`, as in event records."""
+    """Format a time like `2009-10-12T17:50:30.123Z`, as in event records."""
     return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 

@@ -106,8 +106,11 @@ class NotLeader(Unavailable):
 
 @dataclass(frozen=True, slots=True)
 class LogStatus:
-    """`leader`: a node id, "" while none is heard. `behind`: committed entries not applied here. `members`: Raft
-    addresses by node id, this manager included."""
+    """One manager's view of the replicated log.
+
+    `leader`: a node id, "" while none is heard. `behind`: committed entries not applied here. `members`: Raft
+    addresses by node id, this manager included.
+    """
 
     leader: str
     term: int

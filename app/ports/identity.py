@@ -56,8 +56,11 @@ class SignInAttempt(NamedTuple):
 
 
 class ProvenIdentity(NamedTuple):
-    """`token`: an id token of this sign-in; its signature is not verified yet. `name`: how the provider calls the
-    person."""
+    """The result of a sign-in at an OIDC provider.
+
+    `token`: an id token of this sign-in; its signature is not verified yet. `name`: how the provider calls the
+    person.
+    """
 
     token: str
     name: str

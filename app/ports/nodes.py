@@ -5,8 +5,11 @@ from typing import NamedTuple, Protocol
 
 
 class NodeAddress(NamedTuple):
-    """`url`: http://HOST:PORT or https://HOST:PORT. `certificate`: the only one accepted, as PEM. `authorities`:
-    certificate authorities that are trusted besides the system's, as PEM."""
+    """The URL of a node, and the certificates to trust for it.
+
+    `url`: http://HOST:PORT or https://HOST:PORT. `certificate`: the only one accepted, as PEM. `authorities`:
+    certificate authorities that are trusted besides the system's, as PEM.
+    """
 
     url: str
     certificate: str = ""

@@ -49,8 +49,11 @@ class BlobRange(NamedTuple):
 
 
 class BlobFootprint(NamedTuple):
-    """`stored_bytes`: on all devices together; 0 when none has anything of the blob. `incomplete`: it is certain that
-    too few fragments exist to read it."""
+    """The space that a blob occupies.
+
+    `stored_bytes`: on all devices together; 0 when none has anything of the blob. `incomplete`: it is certain that
+    too few fragments exist to read it.
+    """
 
     stored_bytes: int
     incomplete: bool = False
@@ -99,7 +102,7 @@ class ChunkStore(Protocol):
         try again later."""
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
-        """`delete` for each blob, in order, made durable together."""
+        """Perform `delete` for each blob, in order, made durable together."""
         ...
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
@@ -178,8 +181,8 @@ class DeviceStore(Protocol):
         ...
 
     def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
-        """`put` for each fragment of up to SMALL_RANGE_BYTES_MAX, with shared syncs. Returns None or the error for
-        each. Raises Unavailable."""
+        """Perform `put` for each fragment of up to SMALL_RANGE_BYTES_MAX, with shared syncs. Returns None or the error
+        for each. Raises Unavailable."""
         ...
 
     def stats(self) -> ChunkStoreStats: ...
@@ -211,8 +214,11 @@ class DeviceTimeout(Unavailable):
 
 @dataclass(frozen=True, slots=True)
 class DeviceHealth:
-    """`status`: up, failing (too many recent errors) or down (hangs, is gone, was never opened). `errors`: since the
-    process started. `why`: one line, "" when up."""
+    """The health of a local device.
+
+    `status`: up, failing (too many recent errors) or down (hangs, is gone, was never opened). `errors`: since the
+    process started. `why`: one line, "" when up.
+    """
 
     status: str
     errors: int = 0
@@ -311,7 +317,10 @@ class Compressor(Protocol):
 
 
 class PreparedDisk(NamedTuple):
-    """`device_id`: as in the disk's marker. `capacity_bytes`: of its file system."""
+    """A disk that is ready to be registered.
+
+    `device_id`: as in the disk's marker. `capacity_bytes`: of its file system.
+    """
 
     device_id: str
     capacity_bytes: int

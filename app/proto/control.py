@@ -183,7 +183,10 @@ SERVICE: Final = "zapfs.control.Control"
 
 @dataclass(frozen=True, slots=True)
 class RpcMethod:
-    """`request`, `reply`: message classes. `streams`: the server sends a stream of replies."""
+    """A method of the control protocol.
+
+    `request`, `reply`: message classes. `streams`: the server sends a stream of replies.
+    """
 
     name: str
     request: type[Any]

@@ -41,7 +41,10 @@ class _QueuedItem(Generic[T]):
 
 
 class BatchQueue(Generic[T, R]):
-    """`process(items)` returns one outcome per item, in order. If it raises, so does `submit` for each item."""
+    """Processes concurrently submitted items in batches.
+
+    `process(items)` returns one outcome per item, in order. If it raises, so does `submit` for each item.
+    """
 
     def __init__(self, process: Callable[[list[T]], Sequence[R]], size_of: Callable[[T], int], limits: BatchLimits):
         self._process = process

@@ -89,7 +89,7 @@ class ReusedMemory:
 
 
 def _size_class(length: int) -> int:
-    """`length` rounded up by less than a quarter, so that objects of different sizes share buffers."""
+    """Return `length` rounded up by less than a quarter, so that objects of different sizes share buffers."""
     step = 1 << (length.bit_length() - 3)
     return -(-length // step) * step
 

@@ -74,7 +74,7 @@ class SideThread:
 
 
 def call_within(seconds: float, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """`function(*args)` in a thread of its own; TimeoutError after `seconds`, when the call is left to itself."""
+    """Call `function(*args)` in a new thread. After `seconds`, raise TimeoutError and leave the call running."""
     thread = SideThread()
     try:
         return thread.begin(function, *args, **kwargs).wait(seconds)

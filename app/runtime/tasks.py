@@ -228,7 +228,7 @@ class Job(Generic[T]):
 
 
 class ThreadPool:
-    """`threads` native threads for work that would block the hub, such as hashing and disk access.
+    """A pool of `threads` native threads for work that would block the hub, such as hashing and disk access.
 
     Greenlets wait for their jobs. The queue is bounded by its users: a greenlet has only a few jobs in it, and the
     worker's connections bound the number of greenlets.

@@ -49,7 +49,10 @@ class UploadBody(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClockAndIds:
-    """`now_ms()`: milliseconds since the epoch. `new_id()`: 16 unique bytes in order of time."""
+    """The sources of time and unique ids.
+
+    `now_ms()`: milliseconds since the epoch. `new_id()`: 16 unique bytes in order of time.
+    """
 
     now_ms: Callable[[], int]
     new_id: Callable[[], bytes]

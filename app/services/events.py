@@ -149,8 +149,11 @@ class DeliveryCounts(NamedTuple):
 
 
 class DeliverySettings(NamedTuple):
-    """`targets`: by ARN. `region`: the server's. `keep_ms`: how long delivery of a record is attempted before it is
-    dropped. `minio`: messages have MinIO's form."""
+    """The options of event delivery.
+
+    `targets`: by ARN. `region`: the server's. `keep_ms`: how long delivery of a record is attempted before it is
+    dropped. `minio`: messages have MinIO's form.
+    """
 
     targets: Mapping[str, EventTarget]
     region: str
@@ -173,7 +176,10 @@ class DeliverySettings(NamedTuple):
 
 
 class _Outcome(NamedTuple):
-    """`later`: the task for the next attempt, None when no further one is needed."""
+    """The result of one delivery attempt.
+
+    `later`: the task for the next attempt, None when no further one is needed.
+    """
 
     task: Task
     later: Task | None

@@ -323,7 +323,7 @@ def _sealed_versions(key: KmsKey) -> Iterator[tuple[int, bytes]]:
 
 
 class SealedSecret(NamedTuple):
-    """`name`: what it was sealed under: the access key, or `Remote.secret_name`."""
+    """An encrypted secret. `name`: what it was sealed under: the access key, or `Remote.secret_name`."""
 
     name: str
     sealed: bytes
@@ -368,7 +368,10 @@ OpenMaterial = Callable[[str, int, bytes], bytes]
 
 
 class WrappingKey(NamedTuple):
-    """`material`: 32 bytes. `version`: stored with each data key that it wraps. `arn`: of the key, for responses."""
+    """The version of a KMS key that wraps data keys.
+
+    `material`: 32 bytes. `version`: stored with each data key that it wraps. `arn`: of the key, for responses.
+    """
 
     material: bytes
     version: int

@@ -28,7 +28,10 @@ from app.services.context import CommandSubmitter, RequestContext
 
 
 class BucketSummary(NamedTuple):
-    """`owner`: the account's name, or its canonical id if the account was deleted."""
+    """A bucket with its usage and limits.
+
+    `owner`: the account's name, or its canonical id if the account was deleted.
+    """
 
     bucket: Bucket
     owner: str

@@ -65,7 +65,7 @@ class RemoteSettings:
         remotes: Remotes,
         try_tier: Callable[[RemoteStore, Tier], object],
     ) -> None:
-        """`try_tier`: raises CommandRefused unless a tier works at a changed remote."""
+        """Set up the service. `try_tier`: raises CommandRefused unless a tier works at a changed remote."""
         self._try_tier = try_tier
         self._commands = commands
         self._seal = seal

@@ -26,7 +26,10 @@ _AFTER_ALL_KEYS: Final = b"\xff"  # keys are UTF-8
 
 
 class ScanLimits(NamedTuple):
-    """`rows`: of a window. `decoded_rows`: of a window whose attributes are read, up to 10 KiB a row."""
+    """The limits on one search step.
+
+    `rows`: of a window. `decoded_rows`: of a window whose attributes are read, up to 10 KiB a row.
+    """
 
     seconds: float = 1.0
     rows: int = 10_000
@@ -34,7 +37,7 @@ class ScanLimits(NamedTuple):
 
 
 class SearchQuery(NamedTuple):
-    """`limit`: the most hits of one call."""
+    """The parameters of a search. `limit`: the most hits of one call."""
 
     bucket: str
     prefix: bytes = b""
@@ -44,8 +47,11 @@ class SearchQuery(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """`examined`: rows in this call. `cursor`: the key at which the next call starts, None at the end. `migrating`: the
-    bucket is being migrated, and objects that are only at the source are not examined."""
+    """The progress of a search after one step.
+
+    `examined`: rows in this call. `cursor`: the key at which the next call starts, None at the end. `migrating`: the
+    bucket is being migrated, and objects that are only at the source are not examined.
+    """
 
     examined: int
     cursor: bytes | None

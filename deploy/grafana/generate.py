@@ -21,9 +21,12 @@ Steps = Sequence[tuple[float, str]]
 
 @dataclass(frozen=True)
 class Panel:
-    """`queries`: legend -> PromQL. `kind`: timeseries, stat, bargauge or table. `size`: width, of 24, and height.
+    """A panel of a Grafana dashboard.
+
+    `queries`: legend -> PromQL. `kind`: timeseries, stat, bargauge or table. `size`: width, of 24, and height.
     `words`: value -> what is shown instead. `nothing`: shown where no series is. `named`: a
-    stat shows its legend too. `colors`: regular expression for legends -> colour."""
+    stat shows its legend too. `colors`: regular expression for legends -> colour.
+    """
 
     title: str
     queries: Mapping[str, str]

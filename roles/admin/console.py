@@ -47,7 +47,7 @@ _OF_GATEWAYS: Final = {
 
 
 class ConsoleDeps(NamedTuple):
-    """`endpoints`: of this process's admin API."""
+    """The dependencies of the web console. `endpoints`: of this process's admin API."""
 
     cluster: Cluster
     sealer: Sealer

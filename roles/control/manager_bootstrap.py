@@ -113,7 +113,7 @@ class ManagerBootstrap:
     def __init__(
         self, config: InheritedConfig, member: ManagerMember, authority: ControlPlane, say: Callable[[str], object]
     ) -> None:
-        """`say` gets a line for each thing created, generated secrets included."""
+        """Set up the bootstrap. `say` gets a line for each thing created, generated secrets included."""
         self._config = config
         self._say = say
         self._member = member

@@ -118,8 +118,11 @@ class RootKeys:
 
 @dataclass(slots=True)
 class _HistoryRecord:
-    """`laid`: the access key that a start installed last, or found in force. `gone`: keys that an operator removed.
-    `digests`: of the pairs of both, by access key. `restored`: the backup the control state came from, or ""."""
+    """The stored history of root access keys.
+
+    `laid`: the access key that a start installed last, or found in force. `gone`: keys that an operator removed.
+    `digests`: of the pairs of both, by access key. `restored`: the backup the control state came from, or "".
+    """
 
     salt: str = field(default_factory=lambda: os.urandom(16).hex())
     restored: str = ""

@@ -51,7 +51,7 @@ class MasterKeyWatcher:
         copy: Callable[[], object] = bool,
         catch_up: Callable[[], object] = bool,
     ) -> None:
-        """`copy` is called before a new key is used, `catch_up` before an old one is forgotten."""
+        """Set up the watcher. `copy` is called before a new key is used, `catch_up` before an old one is forgotten."""
         self._copy = copy
         self._catch_up = catch_up
         self._path = path

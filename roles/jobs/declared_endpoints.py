@@ -18,8 +18,11 @@ def build(
     authenticator: AdminAuthenticator,
     *preparations: Callable[[], object],
 ) -> list[Endpoint]:
-    """`preparations`: run before each request. They bring the control state up to date, and raise Unavailable while
-    the database must not be used."""
+    """Build the endpoints for declared state.
+
+    `preparations`: run before each request. They bring the control state up to date, and raise Unavailable while
+    the database must not be used.
+    """
 
     @cache
     def applier() -> DeclaredState:

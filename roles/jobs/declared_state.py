@@ -63,7 +63,7 @@ def build_applier(
     authenticator: AdminAuthenticator,
     preparations: Sequence[Callable[[], object]],
 ) -> Applier:
-    """`preparations`: see declared_endpoints.py."""
+    """Build the service that applies declared state. For `preparations`, see declared_endpoints.py."""
     store, cluster = deps.store, deps.cluster
 
     def gate() -> None:

@@ -39,14 +39,14 @@ class JobHost(NamedTuple):
 
 
 class JobServices(NamedTuple):
-    """`jobs` serves the admin API."""
+    """The services for durable jobs. `jobs` serves the admin API."""
 
     jobs: Jobs
     runner: JobRunner
 
 
 def build_job_services(host: JobHost, wake: Callable[[], object], counts: JobCounts) -> JobServices:
-    """`wake`: makes the runner take a turn."""
+    """Build the services for durable jobs. `wake`: makes the runner take a turn."""
     running, deps = host.running, host.deps
     services, queue, state = _object_services(host), JobQueue(deps.store), deps.cluster.state
     failed, minio = partial(running.log.failure, "job failed"), running.config.settings.minio_compatibility

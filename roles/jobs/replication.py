@@ -65,7 +65,7 @@ class OwnStore:
 def remotes_and_own_store(
     running: WorkerProcess, cluster: Cluster, sealer: Sealer
 ) -> tuple[Remotes, Callable[[], RemoteStore]]:
-    """`remotes` and `own_store` of BackgroundDeps."""
+    """Build `remotes` and `own_store` of BackgroundDeps."""
     return remote_clients(cluster, sealer), OwnStore(running, cluster, sealer).get
 
 

@@ -37,8 +37,11 @@ class BackgroundDeps(NamedTuple):
 
 
 class Transfers(NamedTuple):
-    """`objects`: writes and reads objects here, in the name of any caller. `outgoing`: sends versions to remotes.
-    `reader`, `writer`: of their bytes alone."""
+    """The services that move objects to and from remotes.
+
+    `objects`: writes and reads objects here, in the name of any caller. `outgoing`: sends versions to remotes.
+    `reader`, `writer`: of their bytes alone.
+    """
 
     objects: Objects
     outgoing: OutgoingObjects

@@ -12,7 +12,10 @@ from roles.node.inherited_config import InheritedConfig
 
 
 class GatewayUrls(NamedTuple):
-    """`s3_url`, `admin_url`: "" if managers cannot reach that address. `certificate`: what both use, as PEM."""
+    """The addresses that a gateway advertises to managers.
+
+    `s3_url`, `admin_url`: "" if managers cannot reach that address. `certificate`: what both use, as PEM.
+    """
 
     s3_url: str
     admin_url: str

@@ -19,7 +19,10 @@ _FILE: Final = "server.json"
 
 @dataclass(frozen=True, slots=True)
 class ServerAddress:
-    """`endpoint`: URL of the admin API, "" if it is not known. `certificate`: the one it uses, as PEM."""
+    """The information with which local commands reach a running server.
+
+    `endpoint`: URL of the admin API, "" if it is not known. `certificate`: the one it uses, as PEM.
+    """
 
     endpoint: str = ""
     master_key_file: Path | None = None
@@ -27,7 +30,10 @@ class ServerAddress:
 
 
 def write_server_address(directory: DataDir, address: tuple[str, int] | None, settings: Settings) -> None:
-    """`address`: of the admin API; None for nodes that serve only a part of it. Raises CannotStart."""
+    """Record how local commands reach this server.
+
+    `address`: of the admin API; None for nodes that serve only a part of it. Raises CannotStart.
+    """
     encrypted = tls.is_encrypted(settings, tls.ADMIN)
     content = {
         "endpoint": f"{tls.scheme(settings, tls.ADMIN)}://{Bind(*address)}" if address else "",

@@ -7,7 +7,10 @@ from roles.node.process import WorkerProcess
 
 
 def start_verification(running: WorkerProcess, repair: Callable[[], bool]) -> None:
-    """`repair`: that of the process's StateFileWriter or StateFileMirror."""
+    """Schedule the periodic verification of the control state files.
+
+    `repair`: that of the process's StateFileWriter or StateFileMirror.
+    """
 
     def step() -> None:
         if repair():

@@ -25,7 +25,10 @@ _UPKEEP_SECONDS: Final = 10.0
 
 
 class NodeDevices:
-    """`opened`: the devices of this node by device id; it may grow and shrink."""
+    """Maintains and reports the devices of one node.
+
+    `opened`: the devices of this node by device id; it may grow and shrink.
+    """
 
     def __init__(
         self,

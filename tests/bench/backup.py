@@ -40,7 +40,7 @@ GENERATION_BYTES = 8
 
 @dataclass
 class Figures:
-    """`first`, `second`: results of the backups. `…_mib`: peak anonymous memory."""
+    """The measurements of one run. `first`, `second`: results of the backups. `…_mib`: peak anonymous memory."""
 
     objects: int
     object_bytes: int = 0

@@ -74,7 +74,7 @@ class Layout:
 
 
 class FourDisks(Layout):
-    """`zapfs server`."""
+    """A `zapfs server` with four disks."""
 
     name, data, hosts = "4 disks, 2+2", 2, 1
 
@@ -172,8 +172,11 @@ Store = FourDisks | SixHosts
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`limit`: heal_bytes_per_s of each host. `verified_max`: with more chunks, fsck is left out, and only about so
-    many are read through S3. `clients`: one client writes and reads during the rebuild."""
+    """The parameters of one rebuild.
+
+    `limit`: heal_bytes_per_s of each host. `verified_max`: with more chunks, fsck is left out, and only about so
+    many are read through S3. `clients`: one client writes and reads during the rebuild.
+    """
 
     chunks: int
     chunk_bytes: int
@@ -184,8 +187,11 @@ class Case:
 
 @dataclass(slots=True)
 class Rebuild:
-    """`progress`: (seconds, fragments on the new disk) whenever the reported number changed. `written`: fragments that
-    repair and rebalancing wrote. `growth_bytes`: the most that the resident memory of a process grew."""
+    """The measurements of one rebuild.
+
+    `progress`: (seconds, fragments on the new disk) whenever the reported number changed. `written`: fragments that
+    repair and rebalancing wrote. `growth_bytes`: the most that the resident memory of a process grew.
+    """
 
     seconds: float = 0.0
     cpu_s: float = 0.0

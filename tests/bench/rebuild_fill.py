@@ -35,8 +35,11 @@ _OBJECT_BYTES_MAX = 32 << 20
 
 
 class Dataset(NamedTuple):
-    """`data_dir`: of the server or the gateway, whose bucket exists already. `disks`: the paths of all devices.
-    `written_ms`: the time in the ids."""
+    """The data with which a store is filled.
+
+    `data_dir`: of the server or the gateway, whose bucket exists already. `disks`: the paths of all devices.
+    `written_ms`: the time in the ids.
+    """
 
     data_dir: str
     disks: list[str]

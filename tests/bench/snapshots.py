@@ -156,7 +156,7 @@ def _line(name: str, rates: list[float], cpus: list[float]) -> str:
 
 
 def server_table(root: Path, commit: str, rounds: int, seconds: float) -> Iterator[str]:
-    """`commit`: "" leaves out the comparison with it."""
+    """Measure a server, and yield the lines of the table. `commit`: "" leaves out the comparison with it."""
     yield "\n| S3 | requests/s | ratio | CPU | ratio |\n|---|---|---|---|---|"
     with Server(root / "new", workers=1, credentials=KEYS) as new:
         side = Side(new, seconds)

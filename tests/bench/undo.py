@@ -181,7 +181,10 @@ class Drill:
             self._attack_snapshot(shell)
 
     def _delete(self, shell: Shell, by_rm: int) -> None:
-        """`aws s3 rm` sends a request for each key, so the keys above `by_rm` are deleted in batches."""
+        """Delete all objects.
+
+        `aws s3 rm` sends a request for each key, so the keys above `by_rm` are deleted in batches.
+        """
 
         def delete_batch(first: int) -> None:
             batch = [{"Key": key_of(number)} for number in range(first, min(first + 1_000, self.count))]

@@ -34,8 +34,11 @@ MAVEN = "https://repo.maven.apache.org/maven2"
 
 
 class Broker:
-    """`urls`: of the targets that it has, by name. Everything it keeps is in `directory`, with a file `password`.
-    `certificates`: options of a URL with those that a client needs where it asks for one."""
+    """A message broker process.
+
+    `urls`: of the targets that it has, by name. Everything it keeps is in `directory`, with a file `password`.
+    `certificates`: options of a URL with those that a client needs where it asks for one.
+    """
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir()

@@ -30,7 +30,7 @@ class Growth:
 
 
 def pieces(total: int, start: int = 0) -> Iterator[bytes]:
-    """`total` bytes that never repeat, in pieces of 1 MiB."""
+    """Yield `total` bytes that never repeat, in pieces of 1 MiB."""
     base = hashlib.shake_128(b"memory").digest(PIECE)
     for at in range(start, start + total, PIECE):
         yield (at.to_bytes(16, "big") + base[16:])[: min(PIECE, start + total - at)]

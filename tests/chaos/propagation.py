@@ -108,7 +108,7 @@ def gateways(root: Path) -> Iterator[Doors]:
 
 @contextmanager
 def one_machine(root: Path) -> Iterator[Doors]:
-    """`zapfs server` with four workers."""
+    """Run `zapfs server` with four workers."""
     with Server(root / "data", workers=4, dev=True) as server:
         yield Doors(server.admin_port, [server.s3_port], server.credentials)
 

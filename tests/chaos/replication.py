@@ -89,7 +89,7 @@ class Site:
     """A server, and the door by which the other one reaches it."""
 
     def __init__(self, name: str, credentials: Credentials, port: Callable[[], int]) -> None:
-        """`port()`: of S3, now."""
+        """Set up the site. `port()` returns its current S3 port."""
         self.name = name
         self.credentials = credentials
         self._port = port

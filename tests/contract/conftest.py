@@ -60,6 +60,6 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def enabled(store: MetadataStore) -> MetadataStore:
-    """`store`, its bucket with versioning enabled."""
+    """Return `store` with versioning enabled on its bucket."""
     switch(store, Versioning.ENABLED)
     return store

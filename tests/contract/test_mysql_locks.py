@@ -47,7 +47,7 @@ class First:
         self._trips.send()
 
     def then(self, call: Callable[..., Any], *args: Any) -> Any:
-        """`call` waits for a row of ours; it goes on when we have committed. Its outcome, raised or returned."""
+        """Run `call` until it blocks on a row of this transaction, then commit. Return or raise its outcome."""
         second = gevent.spawn(call, *args)
         with gevent.Timeout(10):
             while not self._waiting():

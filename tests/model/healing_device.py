@@ -10,7 +10,7 @@ from app.ports.storage import ChunkStoreStats
 
 
 class WorldDevice:
-    """`before(what, device, fragment)` is called ahead of every call of somebody's, and may raise or yield."""
+    """A simulated device. `before(what, device, fragment)` runs before every call, and may raise or yield."""
 
     def __init__(self, number, before, clock):
         self.number = number

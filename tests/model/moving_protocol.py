@@ -16,7 +16,10 @@ FINAL = ("done", "failed", "crashed")
 
 
 class Mover(NamedTuple):
-    """`at`: where it stands; `blob`: what it uploaded or found; `old`: past ATTEMPT_SECONDS_MAX since the upload."""
+    """The state of the process that moves a chunk.
+
+    `at`: where it stands; `blob`: what it uploaded or found; `old`: past ATTEMPT_SECONDS_MAX since the upload.
+    """
 
     at: str = "start"
     blob: int = 0

@@ -64,7 +64,10 @@ class State:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """`broken` is None when every reachable state is safe; `trace` is a shortest way to the first that is not."""
+    """The result of the model check.
+
+    `broken` is None when every reachable state is safe; `trace` is a shortest way to the first that is not.
+    """
 
     states: int
     broken: str | None

@@ -16,7 +16,10 @@ FINAL = ("done", "failed", "crashed")
 
 
 class Attempt(NamedTuple):
-    """`at`: where it stands; `found`: the blob the row named; `own`: what it uploaded; `old`: past the rule of ages."""
+    """The state of one write attempt.
+
+    `at`: where it stands; `found`: the blob the row named; `own`: what it uploaded; `old`: past the rule of ages.
+    """
 
     at: str = "start"
     found: int = -1

@@ -31,7 +31,10 @@ def held(version: Version | None) -> bool:
 
 @dataclass
 class Stacks:
-    """`keys`: newest first; a key without version is not in it. `given`: the greatest seq while the key was there."""
+    """A model of the versions of each key.
+
+    `keys`: newest first; a key without version is not in it. `given`: the greatest seq while the key was there.
+    """
 
     versioning: Versioning = Versioning.OFF
     keys: dict[bytes, list[Entry]] = field(default_factory=dict)

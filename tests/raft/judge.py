@@ -52,7 +52,7 @@ class Judge:
         self._floor = max(self._floor, length)
 
     def at_the_end(self, states):
-        """`states`: node -> its operations."""
+        """Check the final state of every node. `states`: node -> its operations."""
         lengths = {node: len(operations) for node, operations in states.items()}
         if len(set(lengths.values())) != 1:
             raise Violation(f"the members did not come together: {lengths}")

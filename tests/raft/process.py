@@ -26,7 +26,10 @@ class Member:
         self.process = None
 
     def start(self, *, may_exit=False):
-        """`may_exit`: the member may refuse its directory and exit before it reports that it is up."""
+        """Start the member's process.
+
+        `may_exit`: the member may refuse its directory and exit before it reports that it is up.
+        """
         command = [sys.executable, "-m", "tests.raft.process", self.name, str(self.directory), self.start_as]
         self.process = subprocess.Popen(
             [*command, json.dumps(self.peers)], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -65,7 +65,7 @@ class Inventory:
         return found
 
     def play(self, playbook: str, *arguments: str, check: bool = True) -> "Played":
-        """`ansible-playbook -i INVENTORY PLAYBOOK`, in the folder of the playbooks."""
+        """Run `ansible-playbook -i INVENTORY PLAYBOOK`, in the folder of the playbooks."""
         program = Path(sys.executable).with_name("ansible-playbook")
         command = [*self.run.inside, program, "-i", self.path, playbook, *arguments]
         environment = os.environ | {"ANSIBLE_FORCE_COLOR": "0", "ANSIBLE_HOME": str(self.folder / ".ansible")}

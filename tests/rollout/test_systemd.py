@@ -29,7 +29,7 @@ class Reader:
     """Copies the page's blocks: to the shell of their own machine, or to root's on the server."""
 
     def __init__(self, run: Run, host: Host, desk: Path) -> None:
-        """`desk`: a directory that stands for the source directory, and may be written to."""
+        """Use `desk`, a writable directory, in place of the source directory."""
         self.run, self.host, self.desk = run, host, desk
         for name in ("build", "README.md"):
             (desk / name).symlink_to(ROOT / name)

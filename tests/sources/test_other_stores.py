@@ -25,7 +25,7 @@ pytestmark = pytest.mark.timeout(600)
 
 
 class Source(NamedTuple):
-    """`name`: of its remote, and the prefix of its buckets."""
+    """An S3 server to migrate from. `name`: of its remote, and the prefix of its buckets."""
 
     name: str
     url: str

@@ -56,7 +56,10 @@ class SignedIn(CredentialStore):
 
 
 class ConsoleCluster:
-    """`flask`: the console, where root is signed in. Every host has `disks` disks."""
+    """A simulated cluster with a console.
+
+    `flask`: the console, where root is signed in. Every host has `disks` disks.
+    """
 
     def __init__(self, directory: Path, hosts: int, disks: int, zones: int = 1) -> None:
         self.writer = StateFileWriter(directory, create=True)

@@ -55,7 +55,7 @@ def _sent(value):
 
 
 class Form:
-    """`fields`: name -> the values that a browser would send."""
+    """A parsed HTML form. `fields`: name -> the values that a browser would send."""
 
     def __init__(self, action: str) -> None:
         self.action, self.has_main_button = action, False

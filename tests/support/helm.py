@@ -24,14 +24,14 @@ def program() -> str:
 
 
 def run(*words: str, kubeconfig: Path | None = None) -> "subprocess.CompletedProcess[str]":
-    """`helm ...`, without the user's configuration. It reaches no cluster but that of `kubeconfig`."""
+    """Run `helm ...`, without the user's configuration. It reaches no cluster but that of `kubeconfig`."""
     with tempfile.TemporaryDirectory() as home:
         environment = os.environ | {"HOME": home, "KUBECONFIG": str(kubeconfig or f"{home}/none")}
         return subprocess.run([program(), *words], env=environment, capture_output=True, text=True, check=False)
 
 
 def template(values: Mapping[str, Any], *options: str) -> "subprocess.CompletedProcess[str]":
-    """`helm template` with a file of these values."""
+    """Run `helm template` with a file of these values."""
     with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
         yaml.safe_dump(dict(values), file)
         file.flush()

@@ -15,7 +15,7 @@ from tests.support.identities import Identities
 
 
 class IamService(Identities):
-    """`Identities` with the IAM actions."""
+    """Extends `Identities` with the IAM actions."""
 
     def __init__(self):
         super().__init__()

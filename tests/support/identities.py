@@ -38,7 +38,7 @@ def user_arn(name, account=TEAM):
 
 
 class Identities:
-    """`now_ms` is the time; `submit` applies a command at once."""
+    """An in-memory control state with IAM entities. `now_ms` is the time; `submit` applies a command at once."""
 
     def __init__(self):
         self.now_ms = NOW_MS

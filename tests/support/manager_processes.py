@@ -100,7 +100,7 @@ class Manager:
             connection.close()
 
     def admin(self, *words: str) -> "subprocess.CompletedProcess[str]":
-        """`zapfs admin ...` against the face."""
+        """Run `zapfs admin ...` against this manager's admin API."""
         endpoint = f"http://127.0.0.1:{self.admin_port}"
         command = [*preloaded("zapfs"), "admin", *words, "--dev", "--endpoint", endpoint]
         return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)

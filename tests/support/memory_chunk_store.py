@@ -55,7 +55,7 @@ class MemoryStore:
         return True
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
-        """`delete` for each, in order."""
+        """Perform `delete` for each, in order."""
         return [self.delete(blob_id) for blob_id in blob_ids]
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:

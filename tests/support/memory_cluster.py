@@ -166,7 +166,7 @@ def placed_name(profile: int, number: int) -> BlobName:
 
 
 class MemoryCluster:
-    """`devices` devices, one per node; group g begins at device 1 + g % devices and goes on round. Numbers from 1."""
+    """An in-memory cluster with one device per node, numbered from 1. Group g starts at 1 + g % devices and wraps."""
 
     def __init__(self, offload: ThreadPool, profile: Profile, devices: int, **ground: Any) -> None:
         self.profile = profile

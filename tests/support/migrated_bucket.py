@@ -48,7 +48,10 @@ def migrations_of(zapfs: InProcessServer, there: OtherStore, copier: Any = None)
 
 
 class Move:
-    """`started`: created by `migrate start` with the source's settings, and not directly."""
+    """A bucket migration under test.
+
+    `started`: created by `migrate start` with the source's settings, and not directly.
+    """
 
     def __init__(self, zapfs: InProcessServer, there: OtherStore, *, started: bool = False) -> None:
         self.zapfs, self.there = zapfs, there

@@ -10,7 +10,10 @@ from tests.support.wire.signer import Credentials
 
 
 class Operator:
-    """`s3`: a client of the server. `seconds`: how long a pass or a comparison may take."""
+    """Runs the bucket migration commands against a server.
+
+    `s3`: a client of the server. `seconds`: how long a pass or a comparison may take.
+    """
 
     def __init__(self, server: Server, seconds: float = 60) -> None:
         self._seconds = seconds
@@ -21,7 +24,7 @@ class Operator:
         self.request = AdminClient(self._endpoint, keys, "us-east-1").request
 
     def cli(self, *words: str) -> "subprocess.CompletedProcess[str]":
-        """`zapfs admin ...`, whatever its exit status."""
+        """Run `zapfs admin ...`, whatever its exit status."""
         place = "--endpoint", self._endpoint, "--data-dir", str(self.server.data_dir), "--dev"
         return self.server.launch_raw(["admin", *words, *place])
 

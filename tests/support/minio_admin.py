@@ -48,7 +48,10 @@ class Reply(NamedTuple):
 
 
 class InProcessAdmin:
-    """`derivations`: how many keys the server has derived. `outcomes`: as they reach the logs."""
+    """MinIO's admin API, served in the test process.
+
+    `derivations`: how many keys the server has derived. `outcomes`: as they reach the logs.
+    """
 
     def __init__(self, server: InProcessServer) -> None:
         self.server, sealer = server, server.accounts.sealer
@@ -91,8 +94,11 @@ class InProcessAdmin:
         return _derive(secret, salt, algorithm)
 
     def call(self, line: str, key: str = ROOT, secret: str = "", token: str = "", **options: Any) -> Reply:
-        """`line`: the method and the path after the prefix. `key`: "" for an unsigned request. `options`: the query,
-        and the body as `plain`, `sealed` or `raw`."""
+        """Send one request.
+
+        `line`: the method and the path after the prefix. `key`: "" for an unsigned request. `options`: the query,
+        and the body as `plain`, `sealed` or `raw`.
+        """
         (method, path), secret, body = line.split(), secret or secret_of(key), options.pop("raw", b"")
         if "plain" in options:
             body = json.dumps(options.pop("plain")).encode()

@@ -89,7 +89,7 @@ class Side:
 
 
 class Pair(NamedTuple):
-    """`server`: the process behind `zapfs`."""
+    """A MinIO server and a ZapFS server to compare. `server`: the process behind `zapfs`."""
 
     minio: Side
     zapfs: Side

@@ -59,7 +59,10 @@ HARMLESS = (
 
 
 class Rejected(NamedTuple):
-    """`requests`: parameter -> the operation and the arguments that send it, beside Bucket and Key."""
+    """An unsupported feature, and the requests that use it.
+
+    `requests`: parameter -> the operation and the arguments that send it, beside Bucket and Key.
+    """
 
     feature: str
     requests: Mapping[str, tuple[str, Mapping[str, Any]]]

@@ -217,7 +217,7 @@ class Server:
         return RawClient("127.0.0.1", self.s3_port, credentials or self.credentials)
 
     def admin(self, *arguments: str) -> str:
-        """`zapfs admin ...` against this server; its output. Fails the test on another exit status than 0."""
+        """Run `zapfs admin ...` against this server; its output. Fails the test on another exit status than 0."""
         whom = ["--endpoint", f"http://127.0.0.1:{self.admin_port}", "--data-dir", str(self.data_dir)]
         done = self.launch_raw(["admin", *arguments, *whom, *(["--dev"] if self.dev else [])])
         if done.returncode != 0:
@@ -234,7 +234,7 @@ class Server:
         return keys
 
     def fsck(self) -> "subprocess.CompletedProcess[str]":
-        """`zapfs fsck` on the data directory of a stopped server."""
+        """Run `zapfs fsck` on the data directory of a stopped server."""
         return self.launch_raw(["fsck", "--data-dir", str(self.data_dir)], timeout_s=110.0)
 
     # --- within

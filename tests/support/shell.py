@@ -70,7 +70,7 @@ class Shell:
         return done.stdout
 
     def aws(self, *arguments: str) -> str:
-        """`aws --endpoint-url ... ARGUMENTS`."""
+        """Run `aws --endpoint-url ... ARGUMENTS`."""
         return self.run(*preloaded("aws"), "--endpoint-url", self.server.endpoint, *arguments)
 
     def aws_v2(self, *arguments: str) -> str:
@@ -79,13 +79,13 @@ class Shell:
         return self.run(str(program), "--endpoint-url", self.server.endpoint, *arguments)
 
     def rclone(self, *arguments: str) -> str:
-        """`rclone ARGUMENTS` with the remote z:."""
+        """Run `rclone ARGUMENTS` with the remote z:."""
         return self.run("rclone", "--retries", "1", *arguments)
 
     def s3cmd(self, *arguments: str) -> str:
-        """`s3cmd ARGUMENTS`."""
+        """Run `s3cmd ARGUMENTS`."""
         return self.run("s3cmd", "--no-progress", "-c", str(self.home / ".s3cfg"), *arguments)
 
     def s5cmd(self, *arguments: str) -> str:
-        """`s5cmd ARGUMENTS`."""
+        """Run `s5cmd ARGUMENTS`."""
         return self.run("s5cmd", "--endpoint-url", self.server.endpoint, "--retry-count", "0", *arguments)

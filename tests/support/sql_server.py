@@ -147,7 +147,7 @@ class Mysql(SqlServer):
 
 
 class Vitess(Mysql):
-    """`vtcombo` from PATH, which is vtgate and its tablets in one process, in front of one MySQL server.
+    """Runs `vtcombo` from PATH, which is vtgate and its tablets in one process, in front of one MySQL server.
 
     It refuses to run as root, so root starts it as the user nobody.
     """

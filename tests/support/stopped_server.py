@@ -38,7 +38,7 @@ def contents(root: Path) -> dict[Path, bytes]:
 
 
 class Machine:
-    """`root/data` and the devices `root/NAME`. Each counts as a file system of its own."""
+    """A server with `root/data` and the devices `root/NAME`. Each counts as a file system of its own."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch, devices: Sequence[str] = "") -> None:
         self.root, self.devices = root, devices

@@ -34,7 +34,10 @@ START_SECONDS_MAX = 30.0
 
 @dataclass(slots=True)
 class BlobHost:
-    """`roots`: directories of the devices. `device_ids`: in the same order, once started."""
+    """A file host process under test.
+
+    `roots`: directories of the devices. `device_ids`: in the same order, once started.
+    """
 
     data: Path
     roots: tuple[Path, ...]

@@ -10,7 +10,7 @@ from tests.support.wire.signer import Credentials
 
 
 class MinioStyleServer(Server):
-    """`arguments`: the directories."""
+    """A server started with MinIO's command line. `arguments`: the directories."""
 
     def command(self):
         addresses = ("--address", f"127.0.0.1:{self.s3_port}", "--console-address", f"127.0.0.1:{self.admin_port}")

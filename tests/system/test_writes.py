@@ -32,7 +32,10 @@ EVENTS = ["s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectRestore:Complete
 
 
 class Written(NamedTuple):
-    """`source`: the attributes of the source, or of the object that the write replaces."""
+    """The result of a write under test.
+
+    `source`: the attributes of the source, or of the object that the write replaces.
+    """
 
     source: dict[str, Any]
     bucket: str

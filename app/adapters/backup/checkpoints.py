@@ -38,7 +38,10 @@ class Checkpoint(NamedTuple):
 
 
 class FolderContents(NamedTuple):
-    """`manifests`: by directory. `unreadable`: a line for each directory whose manifest cannot be used."""
+    """The checkpoints found in one folder.
+
+    `manifests`: by directory. `unreadable`: a line for each directory whose manifest cannot be used.
+    """
 
     manifests: dict[Path, CheckpointManifest]
     unreadable: list[str]

@@ -49,8 +49,11 @@ _SEQ_MAX: Final = 2**63 - 1
 
 
 class NamedObject(NamedTuple):
-    """`version`: its id as S3 shows it, "upload" for an incomplete multipart upload, or "snapshot" for an object that
-    only snapshots have."""
+    """An object version, as identified in reports.
+
+    `version`: its id as S3 shows it, "upload" for an incomplete multipart upload, or "snapshot" for an object that
+    only snapshots have.
+    """
 
     bucket: str
     key: bytes

@@ -20,7 +20,10 @@ Manifest = TypeVar("Manifest", BackupManifest, DatabaseManifest)
 
 
 class Listing(NamedTuple, Generic[Manifest]):
-    """`backups`: newest first. `unreadable`: a line for each manifest that cannot be used."""
+    """The backups found at a destination.
+
+    `backups`: newest first. `unreadable`: a line for each manifest that cannot be used.
+    """
 
     backups: list[Manifest]
     unreadable: list[str]

@@ -23,7 +23,10 @@ class Watchdog:
         self._has_given_up = False
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
-        """`function` must wait cooperatively. Raises what it raises, and Unavailable."""
+        """Call `function` under the time limit.
+
+        `function` must wait cooperatively. Raises what it raises, and Unavailable.
+        """
         self._require_response()
         waited_s, running = 0.0, gevent.spawn(_outcome, function, arguments)
         try:

@@ -97,7 +97,9 @@ class StateFileWriter:
         create: bool = False,
         copy: Callable[[ClusterState], object] = bool,
     ) -> None:
-        """`create`: begin with an empty state where there is none. `copy` is called with the state after each change of
+        """Open the control state for writing.
+
+        `create`: begin with an empty state where there is none. `copy` is called with the state after each change of
         the files, before it is acknowledged; it may block.
 
         Without `create` a missing state raises Missing, because its accounts may have been lost. Raises Unavailable
@@ -311,7 +313,7 @@ class CommandSocketClient:
     """app.ports.cluster.Cluster for workers: follows the state on disk, and submits commands over the node's socket."""
 
     def __init__(self, directory: Path, follower: StateFileFollower) -> None:
-        """`directory`: of the state and the socket."""
+        """Use the state and the socket in `directory`."""
         self._directory = directory
         self._follower = follower
         self._follow_at = self._last_check_s = 0.0

@@ -30,7 +30,9 @@ class ControlStateMachine:
     """app.adapters.raft.StateMachine. A repeated command creates neither a version nor a delta."""
 
     def __init__(self, halt: Callable[[str], NoReturn]) -> None:
-        """`halt` ends the process. It is called for an entry or snapshot of a later release that this one cannot read.
+        """Create the state machine.
+
+        `halt` ends the process. It is called for an entry or snapshot of a later release that this one cannot read.
 
         Skipping the entry would lead to another state than that of the other managers.
         """

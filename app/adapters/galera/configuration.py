@@ -16,7 +16,10 @@ _FILE_BYTES: Final = (16 * MIB, 2 * GIB)  # least and most, of the redo log and 
 
 
 class MemberAddress(NamedTuple):
-    """`host`: an IPv6 address has brackets. `port`: the first of MEMBER_PORTS."""
+    """The network address of a database member.
+
+    `host`: an IPv6 address has brackets. `port`: the first of MEMBER_PORTS.
+    """
 
     host: str
     port: int
@@ -39,7 +42,10 @@ class MemberAddress(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MemberOptions:
-    """`name`, `members`: HOST:PORT. `bind`: the listen address, without a port. `extra`: another options file."""
+    """The options from which a member's MariaDB configuration is generated.
+
+    `name`, `members`: HOST:PORT. `bind`: the listen address, without a port. `extra`: another options file.
+    """
 
     name: str
     members: tuple[str, ...]

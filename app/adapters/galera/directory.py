@@ -22,7 +22,10 @@ _IGNORED: Final = ("lost+found",)
 
 @dataclass(frozen=True, slots=True)
 class MemberDirectory:
-    """`root`: the supervisor's own files. `data`: MariaDB's data directory. Methods raise OSError and StoreError."""
+    """The files of one database member.
+
+    `root`: the supervisor's own files. `data`: MariaDB's data directory. Methods raise OSError and StoreError.
+    """
 
     root: Path
     data: Path

@@ -50,7 +50,10 @@ class Position(NamedTuple):
 
 
 class ServerStatus(NamedTuple):
-    """`has_majority`: it is in Galera's primary component. `is_caught_up`: it also has all the cluster's writes."""
+    """The Galera status of a running server.
+
+    `has_majority`: it is in Galera's primary component. `is_caught_up`: it also has all the cluster's writes.
+    """
 
     has_majority: bool
     is_caught_up: bool

@@ -54,7 +54,7 @@ class PurposeSealer:
     __slots__ = ("_ciphers", "_random")
 
     def __init__(self, keys: Mapping[str, bytes], random: Random) -> None:
-        """`keys`: by the ids of their master keys; the first one seals."""
+        """Use `keys`, indexed by the ids of their master keys. The first one seals."""
         self._random = random
         self._ciphers: tuple[bytes, Mapping[bytes, AESGCM]]
         self.set_keys(keys)
@@ -99,7 +99,9 @@ class Sealer:
     """Seals and opens secrets and KMS key material. Caches at most SECRETS_OPEN_MAX opened secrets."""
 
     def __init__(self, master_key: bytes, random: Random, more: Sequence[bytes] = ()) -> None:
-        """`master_key` seals and opens, the keys in `more` only open. `random(n)` returns n random bytes.
+        """Set up the master keys.
+
+        `master_key` seals and opens, the keys in `more` only open. `random(n)` returns n random bytes.
 
         Raises ValueError unless every key has 32 bytes.
         """

@@ -26,7 +26,10 @@ _NEVER: Final = float("-inf")
 
 
 class _Answer:
-    """`secret`: b"" for none. `at`: when the service gave it. `asking`: held by who asks the service."""
+    """A cached response of a key service.
+
+    `secret`: b"" for none. `at`: when it was received. `asking`: held during a request to the service.
+    """
 
     __slots__ = ("asking", "at", "secret")
 

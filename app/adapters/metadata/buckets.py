@@ -256,7 +256,7 @@ class BucketCache:
     """
 
     def __init__(self, path: str) -> None:
-        """`path`: the shared file, created when missing. Its content need not survive a reboot."""
+        """Open the cache. `path`: the shared file, created when missing. Its content need not survive a reboot."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             os.ftruncate(fd, mmap.PAGESIZE)

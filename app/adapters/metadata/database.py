@@ -358,7 +358,7 @@ def attributes_text(attributes: Attributes) -> str | None:
 
 @lru_cache(maxsize=ATTRIBUTES_SHARED_MAX)
 def _header_text(header: tuple[str, str]) -> str:
-    """`attributes_text` of one header and nothing else: mostly one of a few content types."""
+    """Return `attributes_text` for a single header, which is usually one of a few content types."""
     return _json([dict([header]), {}, {}])
 
 

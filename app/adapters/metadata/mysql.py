@@ -332,7 +332,7 @@ class MysqlStore(SqlStore):
     """The MetadataStore on a migrated MySQL or MariaDB database, for any number of gateways. Created after the fork."""
 
     def __init__(self, url: str, connections: int) -> None:
-        """`url`: see `parse_mysql_url`. `connections`: at most so many at a time.
+        """Connect to `url` (see `parse_mysql_url`), with a pool of at most `connections`.
 
         Opens the first connection. Raises Unavailable, UnsupportedServer, ReadOnlyServer.
         """

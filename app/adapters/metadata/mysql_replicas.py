@@ -42,7 +42,10 @@ _GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "
 
 
 class Observation(NamedTuple):
-    """`replication`, `members`: as in DatabaseReport. `replicas`: hosts that may fail at the same time."""
+    """The observed replication state of the database.
+
+    `replication`, `members`: as in DatabaseReport. `replicas`: hosts that may fail at the same time.
+    """
 
     replication: str
     members: tuple[DatabaseMember, ...]

@@ -494,7 +494,7 @@ def _delete_version_row(db: SqlSession, stack: VersionStack, version: Version, k
 
 
 def _plan_versioned_insert(db: SqlSession, stack: VersionStack, version: Version) -> VersionInsert:
-    """`plan_insert` for a bucket whose versioning is enabled or suspended."""
+    """Implement `plan_insert` for a bucket whose versioning is enabled or suspended."""
     head = stack.head
     before = _marks_read(db, (stack.bucket_id, stack.key))
     newest_seq = _newest_seq(db, stack) if head is None else head.seq
@@ -511,7 +511,7 @@ def _plan_versioned_insert(db: SqlSession, stack: VersionStack, version: Version
 
 
 def _plan_placed_insert(db: SqlSession, stack: VersionStack, version: Version) -> VersionInsert:
-    """`plan_insert` for a version that has its id and number already. Raises PlaceTaken."""
+    """Implement `plan_insert` for a version that has its id and number already. Raises PlaceTaken."""
     if stack.versioning == _OFF:
         raise PlaceTaken("versioning is not enabled on the bucket")
     key, head = (stack.bucket_id, stack.key), stack.head

@@ -339,7 +339,10 @@ class GroupCommit:
         committed: Callable[[int], None],
         copy: LogCopy | None = None,
     ) -> None:
-        """`committed(operations)` is called after each batch that changed something. `copy`: see open_copy."""
+        """Set up batched commits.
+
+        `committed(operations)` is called after each batch that changed something. `copy`: see open_copy.
+        """
         self._db = connection
         self._copy = copy
         if copy is not None and copy.syncs:

@@ -13,7 +13,10 @@ from app.core.errors import Unavailable
 
 
 def is_vitess(connection: Any, server: Mapping[str, str]) -> bool:
-    """`server`: the session's variables. They come from the MySQL server behind vtgate, but the greeting does not."""
+    """Return whether the connection leads to Vitess.
+
+    `server`: the session's variables. They come from the MySQL server behind vtgate, but the greeting does not.
+    """
     greeting = str(connection.server_version)
     if "vitess" in greeting.lower():
         return True

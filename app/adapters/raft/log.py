@@ -122,7 +122,8 @@ _LENGTH: Final = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """`state` after the entry at `index`, which has `term`, and the members (id -> address) at that entry."""
+    """A Raft snapshot: `state` after the entry at `index`, which has `term`, and the members (id -> address) at that
+    entry."""
 
     index: int
     term: int

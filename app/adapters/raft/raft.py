@@ -73,7 +73,7 @@ class Raft(PySyncObjAdapter):
         network: Any,
         options: RaftOptions,
     ) -> None:
-        """`stored`: the node's files, and the log and snapshot that `open_log` read from them."""
+        """Start from `stored`: the files of the node, and the log and snapshot that `open_log` read from them."""
         self.disk, journal, snapshot = stored
         self.machine = machine
         self.network: Any = network

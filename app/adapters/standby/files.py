@@ -48,7 +48,10 @@ def control_witness(state: ClusterState, run: str) -> Witness:
 
 
 class _Change(NamedTuple):
-    """`data`: None removes the file. `end`: if not 0, `data` is the head of the journal and its lines from there on."""
+    """A file change to apply to a standby.
+
+    `data`: None removes the file. `end`: if not 0, `data` is the head of the journal and its lines from there on.
+    """
 
     folder: str
     name: str
@@ -63,8 +66,11 @@ class ServerFiles:
     def __init__(
         self, root: Path, database: Path, folders: tuple[str, ...] = FOLDERS, is_valid: IsValid = _is_present
     ) -> None:
-        """`root`: the data directory. A standby keeps its version of a file that is not valid. Raises
-        FileNotFoundError for a directory that is not a running server's."""
+        """Track the files of one server.
+
+        `root`: the data directory. A standby keeps its version of a file that is not valid. Raises
+        FileNotFoundError for a directory that is not a running server's.
+        """
         self._root = root
         self._database = database
         self._folders = folders

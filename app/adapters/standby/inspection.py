@@ -38,7 +38,9 @@ _REFUSED_STARTS_MAX: Final = 10_000  # each is a chance of 1 in 2**32 to overloo
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """- `lineage`: None if it cannot be read.
+    """The result of checking one copy of the database.
+
+    - `lineage`: None if it cannot be read.
     - `problem`: why the database must not be used, as the rest of a sentence about it; "" if there is no reason.
     - `damaged`: pages that do not match their checksums.
     - `is_verified`: whether it had checksums. `is_rewritten`: whether another program ran VACUUM on it.

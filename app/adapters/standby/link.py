@@ -31,7 +31,9 @@ _READS_MAX: Final = 3  # a reader without the lock may see half a write
 
 
 class StandbyLink(NamedTuple):
-    """- `place`, `target`: id and directory of the standby.
+    """The replication progress of one standby.
+
+    - `place`, `target`: id and directory of the standby.
     - `attempt`: identifies this standby among all that the run has created.
     - `phase`: SEEDING, COMPLETE, or ENDING while it is being recorded that the standby is no longer complete.
     - `log`, `salts`, `frames`, `digest`: number of its current log file, the salts of SQLite's log that the file
@@ -49,9 +51,12 @@ class StandbyLink(NamedTuple):
 
 
 class LinkState(NamedTuple):
-    """`boot`: of the machine. `has_disks`: whether the server can have standbys. `attempts`: the last attempt.
+    """The standby state that all processes of a server share.
+
+    `boot`: of the machine. `has_disks`: whether the server can have standbys. `attempts`: the last attempt.
     `fault`: DISK_FAILED or DAMAGED when nothing more must be committed, else "". `detail`: the error that caused the
-    fault; without a fault, corruption that the start could not repair."""
+    fault; without a fault, corruption that the start could not repair.
+    """
 
     boot: str = ""
     database_id: str = ""

@@ -41,8 +41,11 @@ class LogCopy:
     """The share of one process. All methods but `close` are called under the commit lock of the database."""
 
     def __init__(self, database: str, link: CopyLink) -> None:
-        """`database`: its path. Connections that read it must be open as long as this, here or in other processes.
-        Raises OSError, Corrupt."""
+        """Prepare to copy the write-ahead log of a database.
+
+        `database`: its path. Connections that read it must be open as long as this, here or in other processes.
+        Raises OSError, Corrupt.
+        """
         self._directory = Path(database).parents[1]
         self._link = link
         self._boot = boot_id()
@@ -146,7 +149,7 @@ class _Copier:
     """Writes the log files of one standby. All methods run in its thread, and raise OSError."""
 
     def __init__(self, source: int) -> None:
-        """`source`: descriptor of SQLite's log."""
+        """Copy from `source`, the file descriptor of SQLite's log."""
         self.thread = SideThread()
         self._source = os.dup(source)
         self._frames: mmap.mmap | None = None

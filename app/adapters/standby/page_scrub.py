@@ -31,8 +31,11 @@ class PageScrub:
     valid head."""
 
     def __init__(self, database: Path, lock: Lock = nullcontext, *, reads_disk: bool = True) -> None:
-        """`lock` stops the commits of a database that is in use. `reads_disk`: verify the database file on the disk as
-        well as in the page cache, from which SQLite reads it."""
+        """Open the files to verify.
+
+        `lock` stops the commits of a database that is in use. `reads_disk`: verify the database file on the disk as
+        well as in the page cache, from which SQLite reads it.
+        """
         self._reads_disk = reads_disk
         self._path = database
         self._lock = lock

@@ -51,7 +51,9 @@ _GROW_BYTES: Final = 64 << 10
 
 
 class SumsHead(NamedTuple):
-    """- `boot`: the boot id in which commits change the file, or CLEAN.
+    """The header of the page checksum file.
+
+    - `boot`: the boot id in which commits change the file, or CLEAN.
     - `run`, `position`: of the last recorded commit; they show that the file belongs to the database.
     - `salts`, `frames`, `digest`: the log, how many of its frames are recorded, and their digest.
     - `pages`: the size of the database.
@@ -75,7 +77,7 @@ class SumsHead(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """`frame`: 0 for a page that was read from the database file."""
+    """The checksum of one page, and its origin. `frame`: 0 for a page that was read from the database file."""
 
     checksum: int
     log: int = 0

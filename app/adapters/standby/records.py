@@ -29,8 +29,11 @@ FORMAT: Final = 2  # 1: release 0.2.0, with one standby in `copy` and no checksu
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """`path`: absolute. `is_mounted`: whether it was on another file system than `/`; an empty directory there that is
-    on `/` is a mount point without its disk. `is_device`: False for the configured data directory."""
+    """A directory that can hold the database or a standby.
+
+    `path`: absolute. `is_mounted`: whether it was on another file system than `/`; an empty directory there that is
+    on `/` is a mount point without its disk. `is_device`: False for the configured data directory.
+    """
 
     path: str
     is_mounted: bool
@@ -39,7 +42,10 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class ServerRecord:
-    """`database`, `standbys`: ids of places. A standby is listed only while it has every acknowledged change."""
+    """The contents of `server.json`.
+
+    `database`, `standbys`: ids of places. A standby is listed only while it has every acknowledged change.
+    """
 
     server: str
     number: int

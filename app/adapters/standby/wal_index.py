@@ -15,8 +15,11 @@ _descriptors: dict[tuple[int, int], int] = {}
 
 
 class Committed(NamedTuple):
-    """`frames`: how many are committed. `backfilled`: how many of them a checkpoint has copied into the database.
-    `attempted`: how many a checkpoint may have begun to copy."""
+    """The commit and checkpoint progress of the write-ahead log.
+
+    `frames`: how many are committed. `backfilled`: how many of them a checkpoint has copied into the database.
+    `attempted`: how many a checkpoint may have begun to copy.
+    """
 
     frames: int = 0
     salts: int = 0
@@ -28,7 +31,7 @@ class WalIndex:
     """The index of a database that this process has connections to. For one thread at a time."""
 
     def __init__(self, database: str) -> None:
-        """`database`: its path. Raises OSError."""
+        """Open the WAL index of the database at the path `database`. Raises OSError."""
         path = f"{database}-shm"
         found = os.stat(path)
         key = found.st_dev, found.st_ino

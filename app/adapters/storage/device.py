@@ -49,7 +49,10 @@ class SegmentDevice:
     """app.ports.storage.DeviceStore over a SegmentStore, which it owns and closes."""
 
     def __init__(self, device_id: str, store: SegmentStore, clock: Callable[[], float] = float) -> None:
-        """`clock`: monotonic seconds, which limit the time of a batch of reads; by default it stands still."""
+        """Wrap a segment store.
+
+        `clock`: monotonic seconds, which limit the time of a batch of reads; by default it stands still.
+        """
         self.device_id = device_id
         self._clock = clock
         self._store = store

@@ -70,7 +70,7 @@ class BlockSums:
         self._end = 0
 
     def add(self, received: int) -> None:
-        """`received`: how many bytes of the body have arrived."""
+        """Checksum the complete blocks among the first `received` bytes of the body."""
         end = received if received == len(self._body) else received - received % BLOCK_BYTES
         if end > self._end:
             self._sums.append(block_checksums(self._body[self._end : end]))

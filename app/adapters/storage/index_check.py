@@ -77,7 +77,10 @@ def clean_state(device: DeviceFiles) -> str:
 
 @dataclass(frozen=True, slots=True)
 class IndexSummary:
-    """`digest`: of all entries. `last`: the highest offset of an entry, by segment id."""
+    """The result of reading a whole index.
+
+    `digest`: of all entries. `last`: the highest offset of an entry, by segment id.
+    """
 
     digest: int
     last: dict[int, int]

@@ -34,8 +34,11 @@ def entry_digest(blob_id: bytes, value: bytes) -> int:
 
 
 def _walk(path: str) -> dict[str, Any]:
-    """`digest`: of all entries. `last`: pairs of segment id and the highest offset of its entries. Raises ValueError
-    and the errors of the driver for a damaged index."""
+    """Read the whole index and return its summary.
+
+    `digest`: of all entries. `last`: pairs of segment id and the highest offset of its entries. Raises ValueError
+    and the errors of the driver for a damaged index.
+    """
     with lmdb.open(path, readonly=True, max_dbs=2, max_spare_txns=0) as env:
         blobs, segments = env.open_db(b"blobs", create=False), env.open_db(b"segments", create=False)
         with env.begin() as txn:

@@ -56,7 +56,10 @@ class RecoveryReport:
 
 @dataclass(frozen=True, slots=True)
 class DeviceMarker:
-    """`device_id`: 32 hex digits. `cluster_id`: "" until the device is claimed. `node_id`: where it was last used."""
+    """The identity stored on a device.
+
+    `device_id`: 32 hex digits. `cluster_id`: "" until the device is claimed. `node_id`: where it was last used.
+    """
 
     device_id: str
     cluster_id: str

@@ -112,7 +112,7 @@ class DeviceFiles:
 
     @property
     def _where(self) -> str:
-        """`files` as text: a deletion builds up to 48 paths, and a Path costs 5 us."""
+        """Return `files` as text: a deletion builds up to 48 paths, and a Path costs 5 us."""
         return str(self.root) if self.directory < 0 else f"/proc/self/fd/{self.directory}"
 
     @property

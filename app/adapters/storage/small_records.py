@@ -21,7 +21,10 @@ _Record = tuple[BlobId, RecordLocation]
 
 
 class SmallRead(NamedTuple):
-    """`bytes_max`: of all payloads. `from_disk`: past the page cache. `clock`: monotonic seconds."""
+    """The options for a batch of small reads.
+
+    `bytes_max`: of all payloads. `from_disk`: past the page cache. `clock`: monotonic seconds.
+    """
 
     bytes_max: int
     from_disk: bool

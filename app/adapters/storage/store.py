@@ -99,7 +99,7 @@ class SegmentStore:
             raise copy_error(error)
 
     def put_many(self, blobs: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
-        """`put` for each blob, with a shared fdatasync. Returns None or the error for each, in order."""
+        """Perform `put` for each blob, with a shared fdatasync. Returns None or the error for each, in order."""
         return self._writes.submit_many([self._write_of(name, data) for name, data in blobs])
 
     def _write_of(self, name: BlobName, data: memoryview) -> "BlobWrite":

@@ -34,8 +34,11 @@ class JobShape(Shape):
 
 
 class ScheduleShape(Shape):
-    """`destination`: where scheduled backups are stored. `interval_s`: 0 without a schedule. `last_ms`: when the newest
-    complete backup or checkpoint began, 0 for none. `warning`: as in /ready. `jobs`: the latest jobs, newest first."""
+    """The status of scheduled backups or checkpoints.
+
+    `destination`: where scheduled backups are stored. `interval_s`: 0 without a schedule. `last_ms`: when the newest
+    complete backup or checkpoint began, 0 for none. `warning`: as in /ready. `jobs`: the latest jobs, newest first.
+    """
 
     destination: str
     interval_s: int
@@ -45,15 +48,21 @@ class ScheduleShape(Shape):
 
 
 class BackupDestinationShape(Shape):
-    """`destination`: an absolute directory on the server, remote:NAME/BUCKET[/PREFIX] or the URL of a bucket; "" for
-    the setting server_backup_to."""
+    """The destination of server backups.
+
+    `destination`: an absolute directory on the server, remote:NAME/BUCKET[/PREFIX] or the URL of a bucket; "" for
+    the setting server_backup_to.
+    """
 
     destination: str = ""
 
 
 class NewServerBackupShape(BackupDestinationShape):
-    """`destination`: an absolute directory on the server, remote:NAME/BUCKET[/PREFIX] or the URL of a bucket; "" for
-    the setting server_backup_to. `initialize`: use it although it had backups before and is empty now."""
+    """A request to back up the server.
+
+    `destination`: an absolute directory on the server, remote:NAME/BUCKET[/PREFIX] or the URL of a bucket; "" for
+    the setting server_backup_to. `initialize`: use it although it had backups before and is empty now.
+    """
 
     initialize: bool = False
 
@@ -64,7 +73,7 @@ class Schedule(Protocol):
     jobs: Jobs
 
     def status(self) -> tuple[str, int, int]:
-        """`destination`, `interval_s` and `last_ms` of ScheduleShape."""
+        """Return `destination`, `interval_s` and `last_ms` of ScheduleShape."""
 
     def conditions(self) -> Iterable[Condition]:
         """Report failures, for the health model."""

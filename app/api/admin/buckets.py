@@ -31,7 +31,7 @@ from app.services.storage.storage_classes import BucketProfiles
 
 
 class BucketProfileShape(Shape):
-    """`storage_class`: stores the bucket's STANDARD objects; "" if none is set."""
+    """The storage class of a bucket. `storage_class`: stores the bucket's STANDARD objects; "" if none is set."""
 
     storage_class: str
 
@@ -320,8 +320,11 @@ def lifecycle_endpoints(lifecycle: LifecycleStatus) -> list[Endpoint]:
 
 
 class LifecyclePreviewBody(Shape):
-    """`configuration`: rules as `aws s3api get-bucket-lifecycle-configuration` prints them, or as XML; without it, the
-    rules that the bucket has."""
+    """A request to preview lifecycle rules.
+
+    `configuration`: rules as `aws s3api get-bucket-lifecycle-configuration` prints them, or as XML; without it, the
+    rules that the bucket has.
+    """
 
     configuration: dict[str, Any] | str | None = None
 
@@ -340,8 +343,11 @@ class LifecycleEffectShape(Shape):
 
 
 class LifecyclePreviewShape(Shape):
-    """`checked`: versions and uploads that the rules were applied to. `complete`: everything that the rules select was
-    checked; otherwise every count is a lower bound."""
+    """The effects that lifecycle rules would have now.
+
+    `checked`: versions and uploads that the rules were applied to. `complete`: everything that the rules select was
+    checked; otherwise every count is a lower bound.
+    """
 
     effects: list[LifecycleEffectShape]
     checked: int
@@ -349,7 +355,10 @@ class LifecyclePreviewShape(Shape):
 
 
 class AccessPreviewBody(Shape):
-    """`policy`: a bucket policy as text, "" for none; without it, the policy that the bucket has."""
+    """A request to preview a bucket policy.
+
+    `policy`: a bucket policy as text, "" for none; without it, the policy that the bucket has.
+    """
 
     policy: Annotated[str, Field(max_length=4 * BUCKET_POLICY_BYTES_MAX)] | None = None
 
@@ -366,7 +375,10 @@ class FaultShape(Shape):
 
 
 class ExtentShape(Shape):
-    """`kind`: all, none, only (keys that match the patterns) or except (keys that do not match them)."""
+    """The keys to which a permission applies.
+
+    `kind`: all, none, only (keys that match the patterns) or except (keys that do not match them).
+    """
 
     kind: str
     patterns: list[str]

@@ -52,16 +52,22 @@ class ProfileShape(Shape):
 
 
 class HealingShape(Shape):
-    """`rate`: bytes per second on each file host, 0 for the host's own setting. `paused`: pause or resume this work.
-    Omitted fields are unchanged."""
+    """A change to the repair or rebalancing settings.
+
+    `rate`: bytes per second on each file host, 0 for the host's own setting. `paused`: pause or resume this work.
+    Omitted fields are unchanged.
+    """
 
     rate: int | None = None
     paused: bool | None = None
 
 
 class ScrubShape(HealingShape):
-    """`days`: all data is read once in this many days. `now`: start a pass immediately. `rate`, `paused`: as for
-    repair."""
+    """A change to the scrub settings.
+
+    `days`: all data is read once in this many days. `now`: start a pass immediately. `rate`, `paused`: as for
+    repair.
+    """
 
     days: int | None = None
     now: bool | None = None

@@ -5,7 +5,10 @@ from app.services.cluster.database_binding import DatabaseBinding
 
 
 class DatabaseAcceptanceShape(Shape):
-    """`accepted`: false if the database was already the right one. `message`: the next step."""
+    """The result of accepting a database.
+
+    `accepted`: false if the database was already the right one. `message`: the next step.
+    """
 
     accepted: bool
     database_id: str

@@ -13,7 +13,10 @@ Summary = Callable[[], Mapping[str, Any]]
 
 
 class ChangedDisks(NamedTuple):
-    """`rehearse(change)`: what a change would mean. `candidates()`: directories that could become disks."""
+    """The dependencies of the endpoints that change disks.
+
+    `rehearse(change)`: what a change would mean. `candidates()`: directories that could become disks.
+    """
 
     changes: DiskChanges
     rehearse: Callable[[Callable[[DiskChanges], object]], Mapping[str, Any]]
@@ -21,27 +24,30 @@ class ChangedDisks(NamedTuple):
 
 
 class DiskChangeShape(Shape):
-    """`dry_run`: only report the effect on redundancy and space."""
+    """The options of any disk change. `dry_run`: only report the effect on redundancy and space."""
 
     dry_run: bool = False
 
 
 class NewDisksShape(DiskChangeShape):
-    """`paths`: directories on the server, each on a separate disk."""
+    """A request to add disks. `paths`: directories on the server, each on a separate disk."""
 
     paths: list[str] = Field(min_length=1)
 
 
 class DiskShape(DiskChangeShape):
-    """`path`: the directory of a disk, as shown in the list of disks. `lost`: give up the old disk even if it may have
-    the only copy of some data."""
+    """A request to change one disk.
+
+    `path`: the directory of a disk, as shown in the list of disks. `lost`: give up the old disk even if it may have
+    the only copy of some data.
+    """
 
     path: str
     lost: bool = False
 
 
 class RemovedDiskShape(DiskShape):
-    """`lost`: do not move data off the disk first; rebuild it from the other disks."""
+    """A request to remove a disk. `lost`: do not move data off the disk first; rebuild it from the other disks."""
 
 
 _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object], type[Shape]], ...]] = (
@@ -71,7 +77,7 @@ _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object],
 
 
 def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoint]:
-    """`disks`: None on a server whose objects lie in its data directory."""
+    """Build the disk endpoints. `disks` is None on a server that stores its objects in its data directory."""
 
     def changed(change: Callable[[DiskChanges, Any], object]) -> Callable[[AdminRequest], UntypedAnswer]:
         def handle(request: AdminRequest) -> UntypedAnswer:

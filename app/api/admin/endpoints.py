@@ -173,7 +173,7 @@ def _call_handle(handle: HandleCall, endpoint: Endpoint, **path_parameters: str)
 
 
 def json_response(content: Mapping[str, Any], status: int = 200) -> Response:
-    """`content` as a JSON object and a newline."""
+    """Return a response with `content` as a JSON object and a newline."""
     return Response(json.dumps(content) + "\n", status, content_type="application/json")
 
 

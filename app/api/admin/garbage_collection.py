@@ -12,14 +12,20 @@ from app.services.background.garbage_collection import GarbageCollector, GcRepor
 
 
 class CollectionPauseShape(Shape):
-    """`reason`: shown while the pause lasts. `lifecycle`: pause lifecycle rules too."""
+    """A request to pause garbage collection.
+
+    `reason`: shown while the pause lasts. `lifecycle`: pause lifecycle rules too.
+    """
 
     reason: Annotated[str, Field(max_length=GC_PAUSE_REASON_CHARS_MAX)] = ""
     lifecycle: bool = False
 
 
 class CollectionResumeShape(Shape):
-    """`orphans`: confirm that the quarantined blobs are garbage. `clock`: confirm that the date is correct."""
+    """A request to resume garbage collection.
+
+    `orphans`: confirm that the quarantined blobs are garbage. `clock`: confirm that the date is correct.
+    """
 
     orphans: bool = False
     clock: bool = False

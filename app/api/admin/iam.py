@@ -79,7 +79,7 @@ class NewKeyShape(Shape):
 
 
 class KeyChangeShape(Shape):
-    """`active`: whether requests signed with the key are accepted."""
+    """A change to an access key. `active`: whether requests signed with the key are accepted."""
 
     active: bool
 
@@ -118,7 +118,10 @@ class AccountsShape(Shape):
 
 
 class AccountChangeShape(Shape):
-    """`disabled`: reject every access key and session of the account and of its users and roles."""
+    """A change to an account.
+
+    `disabled`: reject every access key and session of the account and of its users and roles.
+    """
 
     disabled: bool
 
@@ -223,7 +226,7 @@ class KeyUseShape(Shape):
 
 
 def key_use_endpoint(last_used: Callable[[str], Mapping[str, str]]) -> Endpoint:
-    """`last_used(account)`: by access key."""
+    """Build the endpoint that reports when access keys were last used. `last_used(account)`: by access key."""
     return Endpoint(
         "GET",
         "/iam/access-keys/last-used",
@@ -565,7 +568,7 @@ class GroupChangeShape(Shape):
 
 
 class RoleChangeShape(Shape):
-    """`description`: the role's new description."""
+    """A change to a role. `description`: the role's new description."""
 
     description: str
 
@@ -799,7 +802,7 @@ def _user_key_endpoints(control: Accounts, iam: Iam) -> list[Endpoint]:
 
 
 class NewTokenShape(Shape):
-    """`seconds`: lifetime of the token, 900..43200."""
+    """A request for a bearer token. `seconds`: lifetime of the token, 900..43200."""
 
     seconds: int = BEARER_SECONDS
 

@@ -311,7 +311,10 @@ class AuditShape(Shape):
 
 
 class AuditSource(NamedTuple):
-    """`kept`: see AuditShape. `search`: (filter, number, place) -> see search_audit_file."""
+    """Access to the audit log of one node.
+
+    `kept`: see AuditShape. `search`: (filter, number, place) -> see search_audit_file.
+    """
 
     node: str
     kept: str
@@ -406,8 +409,11 @@ class WorkShape(Shape):
 
 
 class WorkSource(NamedTuple):
-    """`tasks`: of this process, by name. `about`: what a task does, "" for one that is shown only while it fails.
-    `counts`: name of a task -> its numbers by name."""
+    """Access to the status of background tasks.
+
+    `tasks`: of this process, by name. `about`: what a task does, "" for one that is shown only while it fails.
+    `counts`: name of a task -> its numbers by name.
+    """
 
     tasks: Mapping[str, TaskRecord]
     about: Callable[[str], str]

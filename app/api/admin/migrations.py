@@ -28,7 +28,10 @@ class NewMigrationShape(Shape):
 
 
 class FinishShape(Shape):
-    """`force`: finish although versions or settings differ from the source, or cannot be checked."""
+    """A request to finish a bucket migration.
+
+    `force`: finish although versions or settings differ from the source, or cannot be checked.
+    """
 
     force: bool = False
 

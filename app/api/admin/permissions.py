@@ -68,13 +68,13 @@ class VersionsShape(Shape):
 
 
 class DefaultShape(Shape):
-    """`version`: the new default version, such as "v2"."""
+    """A request to set the default version of a policy. `version`: the new default version, such as "v2"."""
 
     version: str
 
 
 class BoundaryShape(Shape):
-    """`arn`: the ARN of a managed policy, either the account's own or a built-in one."""
+    """A permissions boundary. `arn`: the ARN of a managed policy, either the account's own or a built-in one."""
 
     arn: str
 

@@ -33,7 +33,7 @@ class ReplicationShape(Shape):
 
 
 class ResyncShape(Shape):
-    """`failed`: only versions that a destination rejected."""
+    """A request to replicate existing versions again. `failed`: only versions that a destination rejected."""
 
     failed: bool = False
 

@@ -20,7 +20,7 @@ class SavingsShape(Shape):
 
 
 class MeasuredSavingsShape(Shape):
-    """`savings`: null until the first measurement has finished."""
+    """The savings from compression and deduplication. `savings`: null until the first measurement has finished."""
 
     savings: SavingsShape | None
 

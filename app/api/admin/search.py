@@ -64,15 +64,21 @@ class ScanShape(Shape):
 
 
 class FoundShape(ScanShape):
-    """`objects`: in the order of keys, the next ones. In the other orders, the best ones of this step: merge the steps
-    to get the best of all."""
+    """The results of one search step.
+
+    `objects`: in the order of keys, the next ones. In the other orders, the best ones of this step: merge the steps
+    to get the best of all.
+    """
 
     objects: list[FoundObjectShape]
 
 
 class FolderSizeShape(Shape):
-    """`folder`: directly below the prefix, or the prefix itself for the objects that are in no such folder.
-    `noncurrent_versions`, `noncurrent_bytes`: null without s3:ListBucketVersions."""
+    """The size of one folder.
+
+    `folder`: directly below the prefix, or the prefix itself for the objects that are in no such folder.
+    `noncurrent_versions`, `noncurrent_bytes`: null without s3:ListBucketVersions.
+    """
 
     folder: str
     objects: int
@@ -82,7 +88,7 @@ class FolderSizeShape(Shape):
 
 
 class FolderSizesShape(ScanShape):
-    """`folders`: the sums of this step. Add up the steps."""
+    """The folder sizes from one scan step. `folders`: the sums of this step. Add up the steps."""
 
     folders: list[FolderSizeShape]
 

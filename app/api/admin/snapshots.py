@@ -65,7 +65,10 @@ class SnapshotsShape(Shape):
 
 
 class SnapshotLockShape(Shape):
-    """`duration`: of the lock from now on, such as "30d". It must not end before the present lock."""
+    """A request to lock a snapshot.
+
+    `duration`: of the lock from now on, such as "30d". It must not end before the present lock.
+    """
 
     duration: str
 
@@ -97,8 +100,11 @@ class SnapshotDiffShape(Shape):
 
 
 class NewScheduleShape(Shape):
-    """`keep`: each snapshot is deleted after this time, such as "2d". `locked`: it cannot be deleted earlier, which
-    also needs admin:LockSnapshot."""
+    """A request to set a snapshot schedule.
+
+    `keep`: each snapshot is deleted after this time, such as "2d". `locked`: it cannot be deleted earlier, which
+    also needs admin:LockSnapshot.
+    """
 
     keep: str
     locked: bool = False
@@ -127,8 +133,11 @@ class LatestSnapshotShape(Shape):
 
 
 class SnapshotStatusShape(Shape):
-    """`latest`: null without any snapshot. `overdue`: schedules whose snapshot is over 10 minutes late. `warning`: the
-    first of their buckets and the cause, otherwise ""."""
+    """The status of snapshots and their schedules.
+
+    `latest`: null without any snapshot. `overdue`: schedules whose snapshot is over 10 minutes late. `warning`: the
+    first of their buckets and the cause, otherwise "".
+    """
 
     latest: LatestSnapshotShape | None
     schedules: int
@@ -251,7 +260,7 @@ def _change_shape(entry: DiffEntry) -> SnapshotChangeShape:
 
 
 def schedule_endpoints(schedules: Schedules, buckets: BucketSummaries, changed: Callable[[], object]) -> list[Endpoint]:
-    """`changed`: called after a schedule was set."""
+    """Build the endpoints for snapshot schedules. `changed`: called after a schedule was set."""
 
     def get(request: AdminRequest) -> SnapshotSchedulesShape:
         return SnapshotSchedulesShape(schedules=[*map(_schedule_shape, schedules_of(_bucket(buckets, request)))])
@@ -301,7 +310,7 @@ def status_endpoints(latest: Callable[[], Snapshot | None], worker: SnapshotWork
 
 
 def older_gateway_endpoints(forget: Callable[[str], None]) -> list[Endpoint]:
-    """`forget`: see app/services/snapshots/gate.py."""
+    """Build the endpoint that forgets a gateway of an older release. `forget`: see app/services/snapshots/gate.py."""
 
     def delete(request: AdminRequest) -> None:
         forget(request.path_parameters["node_id"])

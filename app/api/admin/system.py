@@ -82,7 +82,7 @@ class KmsKeyChangeShape(Shape):
 
 
 class DeletionShape(Shape):
-    """`days`: the key's material is destroyed after this many days."""
+    """A request to schedule the deletion of a KMS key. `days`: the key's material is destroyed after this many days."""
 
     days: int = KMS_DELETION_DAYS_MAX
 
@@ -265,7 +265,10 @@ class TargetsShape(Shape):
 def backup_endpoints(
     backups: Backups, targets: Callable[[], Sequence[TargetStatus]], interval_s: int
 ) -> list[Endpoint]:
-    """`targets`: gives the state of each target. `interval_s`: seconds between scheduled backups."""
+    """Build the endpoints for control state backups.
+
+    `targets`: gives the state of each target. `interval_s`: seconds between scheduled backups.
+    """
 
     def create_backup(_: AdminRequest) -> RawAnswer:
         return RawAnswer(backups.make(), BACKUP_CONTENT_TYPE)
@@ -328,7 +331,7 @@ class ConfigurationShape(Shape):
 
 
 def configuration_endpoints(settings: Mapping[str, Any]) -> list[Endpoint]:
-    """`settings`: secrets must be masked already."""
+    """Build the endpoint that returns `settings`, whose secrets must already be masked."""
     response = ConfigurationShape(settings=dict(settings))
     summary = "Get the settings this process was started with, with secrets masked."
     return [

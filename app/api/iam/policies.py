@@ -314,13 +314,13 @@ def tags_page(request: IamRequest, tags: Mapping[str, str]) -> ResultValues:
 
 
 def with_tags(tags: Mapping[str, str], added: Mapping[str, str]) -> dict[str, str]:
-    """`tags` with `added`. Keys that differ only in case are the same; the new spelling replaces the old."""
+    """Merge `tags` with `added`. Keys that differ only in case are the same; the new spelling replaces the old."""
     names = {name.lower() for name in added}
     return {**{name: value for name, value in tags.items() if name.lower() not in names}, **added}
 
 
 def without_tags(tags: Mapping[str, str], removed: tuple[str, ...]) -> dict[str, str]:
-    """`tags` without the keys in `removed`, whatever their case."""
+    """Return `tags` without the keys in `removed`, whatever their case."""
     names = {name.lower() for name in removed}
     return {name: value for name, value in tags.items() if name.lower() not in names}
 

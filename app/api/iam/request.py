@@ -109,7 +109,7 @@ _MESSAGES: Final = {"InvalidClientTokenId": "The security token included in the 
 
 
 def result_document(action: str, namespace: str, values: ResultValues, request_id: str) -> bytes:
-    """`<ActionResponse>` with `<ActionResult>` and the request id."""
+    """Serialize `<ActionResponse>` with `<ActionResult>` and the request id."""
     writer = Writer(f"{action}Response", namespace)
     # Written even if empty: some clients require it.
     writer.open(f"{action}Result")
@@ -128,7 +128,7 @@ def translate_error(code: str, status: int, message: str) -> tuple[str, int, str
 
 
 def query_error_document(code: str, status: int, message: str, namespace: str, request_id: str) -> bytes:
-    """`<ErrorResponse>`."""
+    """Serialize an error as `<ErrorResponse>`."""
     writer = Writer("ErrorResponse", namespace)
     writer.open("Error")
     writer.text("Type", "Sender" if status < 500 else "Receiver")
@@ -182,7 +182,10 @@ class IamUseCases(NamedTuple):
 
 
 class EntityKind(NamedTuple):
-    """`kind`: as in ARNs, "user". `parameter`: that names one, "UserName". `word`: as in actions, "User"."""
+    """The names that the IAM API uses for one kind of entity.
+
+    `kind`: as in ARNs, "user". `parameter`: that names one, "UserName". `word`: as in actions, "User".
+    """
 
     kind: str
     parameter: str
@@ -265,7 +268,7 @@ class IamRequest:
             raise CommandRefused("ValidationError", f"Number the members of {name} consecutively, starting at 1.")
 
     def tags(self) -> dict[str, str]:
-        """`Tags.member.1.Key`, `Tags.member.1.Value` and so on. Keys must differ in more than case, as on AWS."""
+        """Parse `Tags.member.1.Key`, `Tags.member.1.Value` and so on. Keys must differ in more than case, as on AWS."""
         tags: dict[str, str] = {}
         number = 1
         while (key := self.form.get(f"Tags.member.{number}.Key")) is not None:
@@ -424,7 +427,7 @@ def _boundary_and_tags(entity: User | Role, tagged: bool) -> dict[str, ResultVal
 
 
 def user_values(account: Account, user: User, *, tagged: bool = True) -> ResultValues:
-    """`tagged`: with tags, which lists leave out."""
+    """Return the response fields of a user. `tagged`: with tags, which lists leave out."""
     return {
         "Path": user.path,
         "UserName": user.name,
@@ -456,7 +459,10 @@ def group_values(account: Account, group: Group) -> ResultValues:
 
 
 def role_values(account: Account, role: Role, trust: str, *, tagged: bool = True) -> ResultValues:
-    """`trust`: the trust policy, with names in place of ids. `tagged`: with tags, which lists leave out."""
+    """Return the response fields of a role.
+
+    `trust`: the trust policy, with names in place of ids. `tagged`: with tags, which lists leave out.
+    """
     description = {"Description": role.description} if role.description else {}
     return {
         "Path": role.path,
@@ -503,7 +509,7 @@ def count_policy_uses(account: Account) -> PolicyUses:
 
 
 def policy_values(account: Account, policy: ManagedPolicy, uses: PolicyUses, *, whole: bool = True) -> ResultValues:
-    """`whole`: with description and tags, which lists leave out."""
+    """Return the response fields of a managed policy. `whole`: with description and tags, which lists leave out."""
     policy_arn = arn_of_policy(account, policy)
     details: dict[str, str | Sequence[ResultValues]] = {}
     if whole and policy.description:
@@ -526,7 +532,7 @@ def policy_values(account: Account, policy: ManagedPolicy, uses: PolicyUses, *, 
 
 
 def policy_version_values(policy: ManagedPolicy, version: PolicyVersion, *, whole: bool = True) -> ResultValues:
-    """`whole`: with the policy's text."""
+    """Return the response fields of a policy version. `whole`: with the policy's text."""
     text = {"Document": encode_policy_text(version.text)} if whole else {}
     return {
         **text,

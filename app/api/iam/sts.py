@@ -36,7 +36,7 @@ class StsActions:
     def __init__(
         self, sessions: SecurityTokenService, web: WebIdentityLogin, directory: DirectoryLogin, *, minio: bool = False
     ) -> None:
-        """`minio`: AssumeRole needs no role."""
+        """Set up the actions. With `minio`, AssumeRole needs no role."""
         self._minio = minio
         self._sessions = sessions
         self._web = web

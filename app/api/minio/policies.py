@@ -58,7 +58,7 @@ def _require_each(call: AdminCall, verb: str, holder: User | Group, arns: Sequen
 
 
 def _change_attached(verb: str, call: AdminCall) -> Response:
-    """`verb`: Attach or Detach."""
+    """Attach or detach policies. `verb`: Attach or Detach."""
     _require_some_holder(call, verb)
     identities, fields = call.identities, call.sealed_fields("policies", "user", "group")
     user, group, names = fields.get("user", ""), fields.get("group", ""), fields.names("policies")

@@ -28,7 +28,10 @@ _TYPE_NAMES: Final = {str: "a string", int: "a number", bool: "true or false", l
 
 
 class AdminDeps(NamedTuple):
-    """`availability`: with its details; raises Unavailable. `catch_up`: waits for changes made at other gateways."""
+    """The dependencies of MinIO's admin API.
+
+    `availability`: with its details; raises Unavailable. `catch_up`: waits for changes made at other gateways.
+    """
 
     authenticator: Authenticator
     credentials: CredentialStore
@@ -41,8 +44,11 @@ class AdminDeps(NamedTuple):
 
 
 class Route(NamedTuple):
-    """`path`: after /minio/admin/v3/. `operation`: in logs, metrics and the audit log. `actions`: those that allow the
-    call at MinIO. `parameters`: all that the query may have."""
+    """A route of MinIO's admin API.
+
+    `path`: after /minio/admin/v3/. `operation`: in logs, metrics and the audit log. `actions`: those that allow the
+    call at MinIO. `parameters`: all that the query may have.
+    """
 
     method: str
     path: str

@@ -75,7 +75,10 @@ def _expiration_ms(text: str) -> int:
 
 
 def _with_fields(terms: ServiceTerms, fields: Fields, names: tuple[str, str, str, str]) -> ServiceTerms:
-    """`names`: of the members with the policy, name, description and expiration. Absent ones change nothing."""
+    """Apply the fields of a request to a service account.
+
+    `names`: of the members with the policy, name, description and expiration. Absent ones change nothing.
+    """
     policy, name, description, expiration = names
     if fields.has(policy):
         document: dict[str, Any] = fields.get(policy, {})

@@ -52,7 +52,10 @@ def _arn(bucket: str) -> str:
 
 
 class BucketHandlers:
-    """`region`: the server's own. `regions`: further ones that a LocationConstraint may name."""
+    """Handles the basic bucket operations.
+
+    `region`: the server's own. `regions`: further ones that a LocationConstraint may name.
+    """
 
     def __init__(self, buckets: Buckets, region: str, regions: Collection[str]) -> None:
         self._buckets = buckets
@@ -192,7 +195,7 @@ class BucketHandlers:
 
 
 class AclHandlers:
-    """`name_of`: gives an account's display name by its canonical id, "" for none."""
+    """Handles bucket and object ACLs. `name_of`: gives an account's display name by its canonical id, "" for none."""
 
     def __init__(self, access: BucketAccess, acls: ObjectAcls, name_of: Callable[[str], str]) -> None:
         self._access = access
@@ -473,7 +476,10 @@ _MINIMUMS: Final = frozenset({_MINIMUM_DEFAULT, MINIMUM_SIZE_VARIES.decode()})
 
 
 class RuleConfigDeps(NamedTuple):
-    """`storage_classes`: those a lifecycle rule may move objects to. `arns`: of the configured notification targets."""
+    """The dependencies of the lifecycle and notification handlers.
+
+    `storage_classes`: those a lifecycle rule may move objects to. `arns`: of the configured notification targets.
+    """
 
     configs: RuleConfigs
     storage_classes: Container[str]
@@ -482,7 +488,7 @@ class RuleConfigDeps(NamedTuple):
 
 
 class LifecycleHandlers:
-    """`storage_classes`: those a rule may move objects to."""
+    """Handles lifecycle configurations. `storage_classes`: those a rule may move objects to."""
 
     def __init__(
         self, configs: RuleConfigs, storage_classes: Container[str], extensions: Callable[[], Extensions]
@@ -526,7 +532,7 @@ class LifecycleHandlers:
 
 
 class NotificationHandlers:
-    """`arns`: of the configured notification targets."""
+    """Handles notification configurations. `arns`: of the configured notification targets."""
 
     def __init__(self, configs: RuleConfigs, arns: Collection[str], extensions: Callable[[], Extensions]) -> None:
         self._extensions = extensions

@@ -242,7 +242,7 @@ def _object_elements(objects: Sequence[ListedObject], url: bool) -> list[str]:
 
 @cache
 def _checksum_elements(names: str) -> str:
-    """`names`: of algorithm and kind."""
+    """Return the checksum elements of a listing entry. `names`: the algorithm and the type, separated by a space."""
     algorithm, kind = names.split(" ")
     return f"<ChecksumAlgorithm>{algorithm}</ChecksumAlgorithm><ChecksumType>{kind}</ChecksumType>"
 

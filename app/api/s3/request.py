@@ -223,7 +223,7 @@ def version_header(version_id: str, name: str = "x-amz-version-id") -> Headers:
 
 
 def version_expiration_headers(guard: Authorizer, request: S3Request, version: Version) -> Headers:
-    """`x-amz-expiration` of a version just written or read as the current one."""
+    """Return `x-amz-expiration` of a version just written or read as the current one."""
     bucket = request.call.stages.bucket
     if bucket is None or bucket.name != request.operation.bucket:  # that of a copy's source, for example
         if request.operation.bucket.endswith(ALIAS_SUFFIX):
@@ -236,13 +236,13 @@ def version_expiration_headers(guard: Authorizer, request: S3Request, version: V
 
 
 def upload_abort_headers(guard: Authorizer, request: S3Request, upload: Upload) -> Headers:
-    """`x-amz-abort-date` and `x-amz-abort-rule-id` of an upload in progress."""
+    """Return `x-amz-abort-date` and `x-amz-abort-rule-id` of an upload in progress."""
     document = guard.bucket_get_cached(request.operation.bucket).configs.get("lifecycle")
     return abort_headers(document, upload.key, upload.initiated_ms)
 
 
 def version_id_header(request: S3Request, version: Version) -> Headers:
-    """`x-amz-version-id`; none for the null version, unless the request names it."""
+    """Return `x-amz-version-id`; none for the null version, unless the request names it."""
     text = version_text(version)
     return [("x-amz-version-id", text)] if text != NULL_VERSION_ID or "versionId" in request.parameters else []
 

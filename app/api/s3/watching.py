@@ -26,7 +26,10 @@ _HEADERS: Final = (("Content-Type", "text/event-stream"), ("Cache-Control", "no-
 
 
 class WatchDeps(NamedTuple):
-    """`follow_state`: brings the control state up to date. `is_stopping`: whether the worker is shutting down."""
+    """The dependencies of event streams.
+
+    `follow_state`: brings the control state up to date. `is_stopping`: whether the worker is shutting down.
+    """
 
     store: MetadataStore
     guard: Authorizer

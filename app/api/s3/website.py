@@ -182,7 +182,10 @@ _CORS = "cors"
 
 
 class CorsHandler:
-    """`find`: gives a bucket by its name; raises Missing. `allows_by_default`: any origin, without rules."""
+    """Handles preflight requests and CORS response headers.
+
+    `find`: gives a bucket by its name; raises Missing. `allows_by_default`: any origin, without rules.
+    """
 
     def __init__(self, find: Callable[[str], Bucket], *, allows_by_default: bool = False) -> None:
         self._find = find

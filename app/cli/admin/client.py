@@ -97,8 +97,11 @@ class AdminClient:
     def __init__(
         self, endpoint: str, identity: AdminCredentials, region: str, trust: ssl.SSLContext | None = None
     ) -> None:
-        """`trust`: for https; None for the system's certificates. Raises ValueError for an endpoint that is not an HTTP
-        URL."""
+        """Validate and store the endpoint.
+
+        `trust`: for https; None for the system's certificates. Raises ValueError for an endpoint that is not an HTTP
+        URL.
+        """
         parts = urlsplit(endpoint)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0:
             raise ValueError(f"the endpoint must be {_ENDPOINT_FORMS}, not {endpoint!r}")

@@ -31,7 +31,7 @@ def _numbers(given: Any) -> list[int]:
 
 
 def _profile(given: Arguments) -> RequestBody:
-    """`redundancy`: a number of copies, or DATA+PARITY."""
+    """Build the request body that defines a profile. `redundancy`: a number of copies, or DATA+PARITY."""
     data, plus, parity = str(given["redundancy"]).partition("+")
     content: dict[str, Any] = {"data": int(data), "parity": int(parity)} if plus else {"copies": int(data)}
     if given.get("compression"):

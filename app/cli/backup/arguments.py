@@ -15,7 +15,10 @@ _JSON: Final = "print JSON"
 
 
 def add_commands(commands: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
-    """`commands`: the subparsers of `zapfs`. `connection`: has the flags for reaching the admin API."""
+    """Add the backup and checkpoint commands.
+
+    `commands`: the subparsers of `zapfs`. `connection`: has the flags for reaching the admin API.
+    """
     _add_backup(
         _verbs(commands, "backup", "back up or restore a server, including its objects"), connection, add_settings
     )

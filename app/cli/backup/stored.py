@@ -98,7 +98,7 @@ def _list(listing: Listing[BackupManifest], *, as_json: bool) -> int:
 
 
 def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadable: int, offload: ThreadPool) -> int:
-    """`unreadable`: the number of manifests that cannot be read."""
+    """Verify backups and return the exit status. `unreadable`: the number of manifests that cannot be read."""
     if not backups and not unreadable:
         raise Missing(f"{repository.name} has no finished backup")
     with (

@@ -29,10 +29,13 @@ _FULL: Final = (errno.ENOSPC, errno.EDQUOT)  # a full disk responds to requests,
 
 
 class DatabaseWatch:
-    """`restarts`: whether the server is to start again. `failed`: the directory that it must then leave out."""
+    """Detects the loss of a running server's database, and initiates a failover.
+
+    `restarts`: whether the server is to start again. `failed`: the directory that it must then leave out.
+    """
 
     def __init__(self, start: Start, settings: Settings) -> None:
-        """`settings.data_dir`: the directory of `start`. Takes over its lock."""
+        """Take over the lock of `start`, whose directory must be `settings.data_dir`."""
         self._directory = DataDir(start.directory)
         self._lock = start.lock
         self._link = CopyLink(self._directory.database)

@@ -46,7 +46,10 @@ _STRONG_PASSWORD_DISTINCT_CHARS: Final = 8
 
 @dataclass(slots=True)
 class MinioForm:
-    """`settings`: parsed values, which flags override. `notices`: lines for the operator."""
+    """The settings translated from MinIO's arguments and variables.
+
+    `settings`: parsed values, which flags override. `notices`: lines for the operator.
+    """
 
     settings: dict[str, Any] = field(default_factory=dict)
     notices: list[str] = field(default_factory=list)

@@ -97,8 +97,11 @@ class Supervisor:
         ready_seconds: float = READY_SECONDS_MAX,
         lost: Callable[[], str] = str,
     ) -> None:
-        """`ready_seconds`: how long the children may take until they serve; infinite if that depends on other machines.
-        `lost` is called every second; it returns why the server's directories were lost, "" while they are there."""
+        """Configure the supervision.
+
+        `ready_seconds`: how long the children may take until they serve; infinite if that depends on other machines.
+        `lost` is called every second; it returns why the server's directories were lost, "" while they are there.
+        """
         self._children = children
         self._drain_seconds = drain_seconds
         self._ready_seconds = ready_seconds
@@ -112,8 +115,11 @@ class Supervisor:
         self._wake_r, self._wake_w = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
 
     def run(self, probes: Sequence[Probe], announce: Callable[[], None]) -> int:
-        """`announce` is called once every probe succeeds. Returns 0 after a signal and a drained stop,
-        EXIT_NO_RESTART if a restart would not help, else EXIT_FAILED."""
+        """Run the children until they stop.
+
+        `announce` is called once every probe succeeds. Returns 0 after a signal and a drained stop,
+        EXIT_NO_RESTART if a restart would not help, else EXIT_FAILED.
+        """
         prefork.discard_unused()
         signal.set_wakeup_fd(self._wake_w, warn_on_full_buffer=False)
         for number in _STOPS:

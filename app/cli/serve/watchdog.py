@@ -17,7 +17,10 @@ _LOOKS = 4  # within the time of the watchdog; so many in a row must find that n
 
 @dataclass(slots=True)
 class _Sighting:
-    """`wakes`: how often the main thread had waited for something, as text. `same`: looks that found this number."""
+    """The last observed activity of a process.
+
+    `wakes`: how often the main thread had waited, as text. `same`: the checks that found this number.
+    """
 
     wakes: str
     same: int = 0

@@ -35,7 +35,7 @@ def merge_query_headers(headers: Mapping[str, str], query: str) -> Mapping[str, 
 
 
 def merge_upload_headers(merged: Mapping[str, str], headers: Mapping[str, str], query: str) -> Mapping[str, str]:
-    """`merged`, from `merge_query_headers`, for a request whose body is the content of an object or part.
+    """Adjust `merged`, from `merge_query_headers`, for a request whose body is the content of an object or part.
 
     A URL for an upload is signed before its content is known: the JavaScript SDK signs the checksum of an empty body.
     A checksum in the query therefore counts only when the signed headers name it. `headers`: those of the request

@@ -42,8 +42,11 @@ class KeyTree:
 
 @dataclass(frozen=True, slots=True)
 class CopyCounts:
-    """`chunks`: that the database refers to. `copied_…`: that the destination did not have. `missing_chunks`: that the
-    server could not read. `written_bytes`: added to the destination, database included."""
+    """The amount of data that a backup covers and has copied.
+
+    `chunks`: that the database refers to. `copied_…`: that the destination did not have. `missing_chunks`: that the
+    server could not read. `written_bytes`: added to the destination, database included.
+    """
 
     chunks: int = 0
     chunk_bytes: int = 0

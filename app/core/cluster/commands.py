@@ -212,7 +212,10 @@ class RestoredMap:
 
 @dataclass(frozen=True, slots=True)
 class BeginRestore:
-    """`restore_id`: 32 hex digits, new for each restore. `version`: of the backup."""
+    """Starts a restore of the control state.
+
+    `restore_id`: 32 hex digits, new for each restore. `version`: of the backup.
+    """
 
     command_id: str
     restore_id: str
@@ -489,7 +492,7 @@ class RotateKmsKey:
 
 @dataclass(frozen=True, slots=True)
 class SetKmsKeyState:
-    """`state`: Enabled, Disabled or PendingDeletion; the latter with `deletion_ms`."""
+    """Changes the state of a KMS key. `state`: Enabled, Disabled or PendingDeletion; the latter with `deletion_ms`."""
 
     command_id: str
     key_id: str
@@ -744,7 +747,10 @@ class SeedEntity:
 
 @dataclass(frozen=True, slots=True)
 class SeedAccount:
-    """`name`: "root" for the root account, which exists already and keeps its key. `entities`: groups before users."""
+    """An account declared in the seed file.
+
+    `name`: "root" for the root account, which exists already and keeps its key. `entities`: groups before users.
+    """
 
     name: str
     email: str = ""

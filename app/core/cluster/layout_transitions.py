@@ -165,7 +165,7 @@ def _replace_devices(state: ClusterState, command: ReplaceDevices) -> ClusterSta
 
 
 def _with_device_states(placement: Placement, wanted: Mapping[int, str], *, silent: bool) -> Placement:
-    """`wanted`: the new state by device number. At most one epoch begins."""
+    """Change the states of devices. `wanted`: the new state by device number. At most one epoch begins."""
     named = _devices(placement, wanted)
     changing = [device for device in named if device.state != wanted[device.number]]
     for device in changing:

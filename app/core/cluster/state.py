@@ -137,8 +137,11 @@ OMITTED_IF_DEFAULT: Final = {"omitted_if_default": True}
 
 @dataclass(frozen=True, slots=True)
 class AccessKey:
-    """`sealed_secret`: encrypted, and bound to the access key. `created_ms`: 0 for keys of releases that did not
-    store it."""
+    """A stored access key.
+
+    `sealed_secret`: encrypted, and bound to the access key. `created_ms`: 0 for keys of releases that did not
+    store it.
+    """
 
     access_key: str
     sealed_secret: bytes
@@ -172,9 +175,12 @@ NO_SERVICE_TERMS: Final = ServiceTerms()
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """`path`: begins and ends with "/". `unique_id`: AIDA and 17 characters, never reused. `inline`: policy name ->
+    """An IAM user.
+
+    `path`: begins and ends with "/". `unique_id`: AIDA and 17 characters, never reused. `inline`: policy name ->
     text. `attached`: ARNs of managed policies. `boundary`: ARN of one, "" for none. `groups`: names. `disabled`: the
-    user's keys, and the sessions started with them, are refused."""
+    user's keys, and the sessions started with them, are refused.
+    """
 
     name: str
     unique_id: str
@@ -223,8 +229,11 @@ class Role:
 
 @dataclass(frozen=True, slots=True)
 class PolicyVersion:
-    """`version_id`: v1, v2, … A number is never reused within its policy. `source`: the MinIO policy that `text`
-    was translated from, "" for none."""
+    """One version of a managed policy.
+
+    `version_id`: v1, v2, … A number is never reused within its policy. `source`: the MinIO policy that `text`
+    was translated from, "" for none.
+    """
 
     version_id: str
     text: str
@@ -234,7 +243,10 @@ class PolicyVersion:
 
 @dataclass(frozen=True, slots=True)
 class ManagedPolicy:
-    """`unique_id`: ANPA and 17 characters. `versions`: oldest first. `last`: the highest version number ever used."""
+    """A managed IAM policy with its versions.
+
+    `unique_id`: ANPA and 17 characters. `versions`: oldest first. `last`: the highest version number ever used.
+    """
 
     name: str
     unique_id: str
@@ -272,7 +284,9 @@ class OidcProvider:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """`account_id`: 12 digits. `canonical_id`: S3's owner id, 64 hex digits unless chosen otherwise. `root`: may
+    """An account with its IAM entities.
+
+    `account_id`: 12 digits. `canonical_id`: S3's owner id, 64 hex digits unless chosen otherwise. `root`: may
     administer the system. `display_name`: shown beside the canonical id, "" for the name. `keys`: the account's own
     access keys. Users, groups, roles, managed policies and OIDC providers: by name. `disabled`: all credentials of
     the account are refused.
@@ -352,10 +366,13 @@ DEFAULT_KMS_ALIAS: Final = "alias/aws/s3"
 
 @dataclass(frozen=True, slots=True)
 class KmsKey:
-    """`versions`: encrypted materials of 32 bytes, or those of a key service (core/key_services.py), newest last. A
+    """A KMS key with its versions.
+
+    `versions`: encrypted materials of 32 bytes, or those of a key service (core/key_services.py), newest last. A
     version's number is its index, which never changes. `arn`: arn:aws:kms:REGION:ACCOUNT:key/ID. `aliases`: begin with
     "alias/". `deletion_ms`: the end of the waiting period of a deletion, 0 without one. A Deleted key has no
-    versions."""
+    versions.
+    """
 
     key_id: str
     arn: str

@@ -21,7 +21,9 @@ ZSTD = "zstd"
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """`number`: 1..255 (0 means no profile, on a single machine). `storage_class`: the name that clients use.
+    """The redundancy and compression of a storage class.
+
+    `number`: 1..255 (0 means no profile, on a single machine). `storage_class`: the name that clients use.
 
     `data`, `parity`: fragments of erasure coding. For n copies `erasure` is False, `data` 1 and `parity` n - 1.
     `compression`: none or zstd, applied to each chunk that it makes smaller. `inline_bytes`: contents up to this size
@@ -87,9 +89,12 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """`number`: assigned at registration, never reused; layouts refer to it. `device_id`: 32 hex digits, as in the
+    """A registered storage device.
+
+    `number`: assigned at registration, never reused; layouts refer to it. `device_id`: 32 hex digits, as in the
     device's marker file. `capacity_bytes`: the weight in the layout. `silent`: OUT only because its node sends no
-    heartbeats; it returns to IN when they resume."""
+    heartbeats; it returns to IN when they resume.
+    """
 
     number: int
     device_id: str
@@ -254,7 +259,10 @@ def group_range(group: int, groups: int) -> tuple[bytes, bytes | None]:
 
 @dataclass(frozen=True, slots=True)
 class DeviceReport:
-    """`status`: up, failing (too many errors, not used for a while) or down. `errors`: since the process started."""
+    """The status that a node reports for one device.
+
+    `status`: up, failing (too many errors, not used for a while) or down. `errors`: since the process started.
+    """
 
     number: int
     status: str

@@ -34,8 +34,11 @@ class DatabaseMember:
 
 @dataclass(frozen=True, slots=True)
 class BackupReport:
-    """`destination`: "" without a schedule. `last_ms`: when the newest verified backup began; 0 for none, and None
-    while that is unknown. `error`: of the last attempt. `host`: the host name, if the backup is on a local disk."""
+    """The status of database backups, as a gateway reports it.
+
+    `destination`: "" without a schedule. `last_ms`: when the newest verified backup began; 0 for none, and None
+    while that is unknown. `error`: of the last attempt. `host`: the host name, if the backup is on a local disk.
+    """
 
     destination: str = ""
     interval_s: int = 0
@@ -46,7 +49,10 @@ class BackupReport:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseReport:
-    """`replication`: GALERA, GROUP_REPLICATION, or "" for neither. `members`: none without a recent observation."""
+    """The status of the database, as a gateway reports it.
+
+    `replication`: GALERA, GROUP_REPLICATION, or "" for neither. `members`: none without a recent observation.
+    """
 
     replication: str = ""
     members: tuple[DatabaseMember, ...] = ()

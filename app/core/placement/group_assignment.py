@@ -101,7 +101,10 @@ _FINE: Final = 1 << 16  # loads are computed in fractions of a group, then round
 
 @dataclass(frozen=True, slots=True)
 class SpreadBounds:
-    """`of_node`, `of_zone`: most fragments of one group there. `node`, `zone`: index of each device's node and zone."""
+    """The limits that spread a group's fragments over nodes and zones.
+
+    `of_node`, `of_zone`: most fragments of one group there. `node`, `zone`: index of each device's node and zone.
+    """
 
     width: int
     of_node: int
@@ -532,7 +535,10 @@ def disk_losses_survived(placement: Placement, profile: Profile) -> int:
 
 
 def _losses(share: tuple[int, ...], spare: int) -> int:
-    """`share`: fragments of a group per host or device, most first. `spare`: fragments that can be lost."""
+    """Return how many hosts or devices can fail in the worst case.
+
+    `share`: fragments of a group per host or device, most first. `spare`: fragments that can be lost.
+    """
     lost = list(accumulate(share))
     return sum(count <= spare for count in lost)
 

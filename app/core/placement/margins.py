@@ -22,7 +22,10 @@ def smallest(margins: Iterable[Margin | None]) -> Margin | None:
 
 
 def margin_of(placement: Placement, profile: Profile, where: Mapping[int, Collection[int]]) -> Margin:
-    """`where`: device numbers by fragment index. A lower bound: a fragment on several devices counts on one of them."""
+    """Return how many host and disk failures a blob tolerates.
+
+    `where`: device numbers by fragment index. A lower bound: a fragment on several devices counts on one of them.
+    """
     disks = [min(devices) for devices in where.values() if devices]
     spare = len(disks) - profile.needed
 

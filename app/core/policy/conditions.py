@@ -178,7 +178,7 @@ S3_KEYS: Final = frozenset(
 
 
 def canonical_key(name: str) -> str:
-    """`aws:PrincipalTag/Team` -> `aws:principaltag/Team`."""
+    """Normalize the case of a condition key: `aws:PrincipalTag/Team` -> `aws:principaltag/Team`."""
     family, slash, tag = name.partition("/")
     return family.lower() + slash + tag
 
@@ -344,7 +344,10 @@ class ArnPattern:
     __slots__ = ("_head", "_segments", "_tail", "fixed", "whole")
 
     def __init__(self, tokens: Sequence[Token]) -> None:
-        """`whole`: the pattern has every segment of an ARN, or is "*". `fixed`: it matches a single ARN."""
+        """Store the compiled pattern.
+
+        `whole`: the pattern has every segment of an ARN, or is "*". `fixed`: it matches a single ARN.
+        """
         self._segments: tuple[Pattern, ...] = ()
         self._head: str | None = None
         self.whole, self.fixed = True, False
@@ -392,8 +395,11 @@ _IF_EXISTS: Final = "IfExists"
 
 
 class _OperatorSpec(NamedTuple):
-    """`compile`: makes a test from the policy's text. `template`: makes it from tokens instead, for operators whose
-    values can contain variables; `wild`: and wildcards. `negated`: true when no value matches."""
+    """The implementation of a condition operator.
+
+    `compile`: makes a test from the policy's text. `template`: makes it from tokens instead, for operators whose
+    values can contain variables; `wild`: and wildcards. `negated`: true when no value matches.
+    """
 
     compile: Callable[[str], Test] | None
     template: Callable[[tuple[Token, ...]], Test] | None
@@ -462,8 +468,11 @@ _BY_FOLDED_NAME: Final = {name.lower(): name for name in (*_OPERATORS, "Null")}
 
 
 class Operator(NamedTuple):
-    """`name`: as in AWS's list. `qualifier`: FOR_ALL_VALUES, FOR_ANY_VALUE or "". `if_exists`: true for a key without
-    a value."""
+    """A parsed condition operator.
+
+    `name`: as in AWS's list. `qualifier`: FOR_ALL_VALUES, FOR_ANY_VALUE or "". `if_exists`: true for a key without
+    a value.
+    """
 
     name: str
     qualifier: str = ""
@@ -490,8 +499,11 @@ class Condition:
     __slots__ = ("_family", "_fixed", "_templates", "key", "operator", "values")
 
     def __init__(self, operator: Operator, key: str, values: tuple[str, ...], variables: bool) -> None:
-        """`variables`: whether the policy's version has variables. Raises ValueError for a value that the operator
-        cannot compare."""
+        """Compile the values.
+
+        `variables`: whether the policy's version has variables. Raises ValueError for a value that the operator
+        cannot compare.
+        """
         self.operator = operator
         self.key = key
         self.values = values

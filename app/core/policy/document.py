@@ -161,7 +161,10 @@ class Actions:
 
 
 class AttachedPolicy(NamedTuple):
-    """`kind`: managed, inline, group-managed, group-inline, boundary or session. `name`: for the log."""
+    """A policy that applies to a principal.
+
+    `kind`: managed, inline, group-managed, group-inline, boundary or session. `name`: for the log.
+    """
 
     kind: str
     name: str
@@ -248,7 +251,10 @@ class PrincipalElement:
     __slots__ = ("_accounts", "_arns", "_canonical", "_federations", "_ids", "_services", "everybody")
 
     def __init__(self, named: Iterable[tuple[str, str]]) -> None:
-        """`named`: (AWS, CanonicalUser, Federated or Service; text). Raises ValueError for a malformed principal."""
+        """Parse the principals.
+
+        `named`: (AWS, CanonicalUser, Federated or Service; text). Raises ValueError for a malformed principal.
+        """
         self.everybody = False
         self._accounts: set[str] = set()
         self._arns: set[str] = set()
@@ -357,8 +363,11 @@ class Negation(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """`sid`: "" without one. `index`: counted from 0. `audience`: the principals, None in identity policies.
-    `resources`: None in trust policies, which apply to their role."""
+    """A compiled policy statement.
+
+    `sid`: "" without one. `index`: counted from 0. `audience`: the principals, None in identity policies.
+    `resources`: None in trust policies, which apply to their role.
+    """
 
     sid: str
     index: int

@@ -49,9 +49,12 @@ _WITHOUT_POLICY: Final = {
 
 
 class Decision(NamedTuple):
-    """`kind`, `name`: the policy that decided (a kind of AttachedPolicy, or resource, acl, owner, root, service; ""
+    """The result of a policy evaluation.
+
+    `kind`, `name`: the policy that decided (a kind of AttachedPolicy, or resource, acl, owner, root, service; ""
     for none). `sid`, `statement`: its statement, counted from 0 (-1: none). `missing`: the kind of policy that should
-    allow the request and does not."""
+    allow the request and does not.
+    """
 
     effect: Effect
     kind: str = ""

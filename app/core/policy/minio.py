@@ -32,7 +32,10 @@ Json = dict[str, Any]
 
 
 class Translation(NamedTuple):
-    """`losses`: one line for each permission that the source grants and the statements do not."""
+    """The statements translated from a MinIO policy.
+
+    `losses`: one line for each permission that the source grants and the statements do not.
+    """
 
     statements: list[Json]
     losses: list[str]
@@ -71,7 +74,10 @@ _ELEMENTS: Final = {"Sid", "Effect", "Principal", "Action", "NotAction", "Resour
 
 
 class _Source(NamedTuple):
-    """`actions`: in lower case. `resources`: of S3, without the ARN's prefix. `conditions`: (operator, key, values)."""
+    """A parsed statement of a MinIO policy.
+
+    `actions`: in lower case. `resources`: of S3, without the ARN's prefix. `conditions`: (operator, key, values).
+    """
 
     number: int
     allows: bool

@@ -21,8 +21,11 @@ _DECODER: Final = json.JSONDecoder()
 
 
 class FaultPlace(NamedTuple):
-    """`message`: what is wrong. `start`, `end`: the faulty characters, counted from 0. `line`, `column`: of the first,
-    counted from 1."""
+    """An error in a policy, with its position in the text.
+
+    `message`: what is wrong. `start`, `end`: the faulty characters, counted from 0. `line`, `column`: of the first,
+    counted from 1.
+    """
 
     message: str
     start: int

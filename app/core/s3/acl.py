@@ -170,7 +170,10 @@ _KINDS: Final = {"id": "id", "uri": "uri", "emailaddress": "email"}
 
 
 class RequestedGrant(NamedTuple):
-    """`kind`: id (canonical id), uri (a group) or email. `value`: as the client sent it."""
+    """An ACL grant whose grantee is not resolved yet.
+
+    `kind`: id (canonical id), uri (a group) or email. `value`: as the client sent it.
+    """
 
     kind: str
     value: str

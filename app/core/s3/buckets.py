@@ -79,7 +79,7 @@ _GRAMMAR: Final = Grammar(_ROOT, Record(Field("LocationConstraint", text_leaf())
 
 
 class CreateBucketOptions(NamedTuple):
-    """`location`: the LocationConstraint, "" without one."""
+    """The options in the body of CreateBucket. `location`: the LocationConstraint, "" without one."""
 
     location: str = ""
     tags: Mapping[str, str] = {}

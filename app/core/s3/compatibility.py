@@ -21,7 +21,7 @@ class Extensions(Enum):
 
     @classmethod
     def of(cls, *, is_enabled: bool, are_readable: bool) -> "Extensions":
-        """`are_readable`: by every node."""
+        """Return the state of the extensions. `are_readable`: whether every node can read them."""
         return cls.OFF if not is_enabled else cls.ON if are_readable else cls.WAITING
 
     def require(self, feature: str, code: str, fields: dict[str, str] | None = None) -> None:

@@ -61,7 +61,7 @@ def parse_tag_keys(query: str) -> list[str]:
 
 
 def tags_document(tags: Tags) -> Writer:
-    """`<ListTagsForResourceResult>`, ordered by key."""
+    """Serialize tags as `<ListTagsForResourceResult>`, ordered by key."""
     writer = Writer("ListTagsForResourceResult", CONTROL_NAMESPACE)
     writer.open("Tags")
     tag_rules.write_tags(writer, tags)

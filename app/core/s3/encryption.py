@@ -195,8 +195,11 @@ ENCRYPTION_CONFIG: Final = "encryption"
 
 
 class DefaultEncryption(NamedTuple):
-    """`scheme`: AES256, aws:kms, aws:kms:dsse or "" (none). `key_name`: "" for the default key.
-    `blocks_customer_keys`: writes with SSE-C are refused."""
+    """The default encryption of a bucket.
+
+    `scheme`: AES256, aws:kms, aws:kms:dsse or "" (none). `key_name`: "" for the default key.
+    `blocks_customer_keys`: writes with SSE-C are refused.
+    """
 
     scheme: str = ""
     key_name: str = ""

@@ -22,8 +22,11 @@ NATS: Final = "nats"
 
 
 class _Kind(NamedTuple):
-    """`ports`: without and with TLS. `path`: what a decoded path matches, and its form for people. `options`: names of
-    a query besides those of certificates. `many`: the URL may name several hosts."""
+    """The URL syntax for one kind of broker.
+
+    `ports`: without and with TLS. `path`: what a decoded path matches, and its form for people. `options`: names of
+    a query besides those of certificates. `many`: the URL may name several hosts.
+    """
 
     ports: tuple[int, int]
     path: tuple[str, str]
@@ -46,7 +49,7 @@ _HOST: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]{0,252}|\[[0-9a-fA-F:.]+\]
 
 
 class BrokerHost(NamedTuple):
-    """`name`: or an address."""
+    """One server of a broker. `name`: a host name or an address."""
 
     name: str
     port: int
@@ -57,8 +60,11 @@ class BrokerHost(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BrokerAddress:
-    """`kind`: kafka, amqp, redis or nats. `path`: the topic, virtual host, database or subject. `options`: the
-    query."""
+    """The parsed URL of a message broker.
+
+    `kind`: kafka, amqp, redis or nats. `path`: the topic, virtual host, database or subject. `options`: the
+    query.
+    """
 
     kind: str
     tls: bool

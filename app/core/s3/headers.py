@@ -179,8 +179,11 @@ def checksum_headers(version: Version, headers: Mapping[str, str]) -> list[tuple
 
 
 class WriteOptions(NamedTuple):
-    """`attributes`: headers, user metadata, storage class and tags. None: not requested. `origin`: of a version that
-    comes from another store, whose lock is kept as it is; no header sets it."""
+    """The options that a request sets for a new version.
+
+    `attributes`: headers, user metadata, storage class and tags. None: not requested. `origin`: of a version that
+    comes from another store, whose lock is kept as it is; no header sets it.
+    """
 
     attributes: Attributes = Attributes()
     acl: AclRequest | None = None
@@ -268,7 +271,7 @@ def check_bucket_tag_count(tags: Tags) -> None:
 
 
 def tagging_document(tags: Tags) -> bytes:
-    """`<Tagging>`, ordered by key."""
+    """Serialize tags as `<Tagging>`, ordered by key."""
     writer = Writer("Tagging")
     writer.open("TagSet")
     write_tags(writer, tags)

@@ -282,7 +282,7 @@ def _coldness(storage_class: str) -> int:
 def expiration_headers(
     document: bytes | None, key: bytes, size: int, since_ms: int, tags: Mapping[str, str]
 ) -> list[tuple[str, str]]:
-    """`x-amz-expiration` of a current version, [] when no rule expires it.
+    """Return `x-amz-expiration` of a current version, [] when no rule expires it.
 
     The date is by calendar days, also when a debug clock is set. An unreadable configuration expires nothing.
     """
@@ -295,7 +295,7 @@ def expiration_headers(
 
 
 def abort_headers(document: bytes | None, key: bytes, initiated_ms: int) -> list[tuple[str, str]]:
-    """`x-amz-abort-date` and `x-amz-abort-rule-id` of an upload in progress, [] when no rule aborts it."""
+    """Return `x-amz-abort-date` and `x-amz-abort-rule-id` of an upload in progress, [] when no rule aborts it."""
     action = None if document is None else _calendar_evaluator(document).next_abort(key, initiated_ms)
     if action is None:
         return []

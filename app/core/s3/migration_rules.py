@@ -20,8 +20,11 @@ _SELECTION: Final = ("ID", "Status", "Filter")
 
 
 class Translation(NamedTuple):
-    """`document`: as stored, None if no rule is left. `changes`: rules that apply with a difference. `omissions`: rules
-    and actions that do not apply at all."""
+    """A rule configuration translated from a migration source.
+
+    `document`: as stored, None if no rule is left. `changes`: rules that apply with a difference. `omissions`: rules
+    and actions that do not apply at all.
+    """
 
     document: bytes | None
     changes: list[str]
@@ -114,7 +117,10 @@ def _add_omitted_days(rule: Element) -> None:
 def translate_notifications(
     document: bytes, arns: Collection[str], extensions: Extensions = Extensions.OFF
 ) -> Translation:
-    """`arns`: the configured targets. Raises S3Error if the document as a whole is invalid."""
+    """Translate the notification rules of a migration source.
+
+    `arns`: the configured targets. Raises S3Error if the document as a whole is invalid.
+    """
     kept: list[Element] = []
     stored, changes, omissions = None, [], []
     known = EVENTS | ACCESS_EVENTS if extensions is Extensions.ON else EVENTS

@@ -77,7 +77,7 @@ class Watch(NamedTuple):
             raise S3Error("InvalidArgument", "The prefix or the suffix is longer than a key.")
 
     def selects(self, event: str, key: bytes) -> bool:
-        """`key`: empty for an event of the bucket itself."""
+        """Return whether the watch matches an event. `key`: empty for an event of the bucket itself."""
         named = f"s3:{event}" in self.events or f"s3:{event.partition(':')[0]}:*" in self.events
         return named and (not key or (key.startswith(self.prefix.encode()) and key.endswith(self.suffix.encode())))
 

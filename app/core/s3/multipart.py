@@ -192,7 +192,7 @@ def _check_sizes(chosen: Sequence[Part]) -> None:
 
 
 def completed_etag(parts: Sequence[Part]) -> str:
-    """`md5(concatenated binary md5s)-N`, unquoted."""
+    """Return the ETag of a multipart object: `md5(concatenated binary md5s)-N`, unquoted."""
     return checksums.multipart_etag([bytes.fromhex(part.etag) for part in parts])
 
 

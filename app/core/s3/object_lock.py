@@ -155,7 +155,7 @@ def parse_retention(document: bytes, now_ms: int) -> ObjectLock:
 
 
 def retention_document(lock: ObjectLock) -> bytes:
-    """`<Retention>`. Raises NoSuchObjectLockConfiguration when the lock has no retention."""
+    """Serialize `<Retention>`. Raises NoSuchObjectLockConfiguration when the lock has no retention."""
     if not lock.mode:
         raise S3Error("NoSuchObjectLockConfiguration")
     writer = Writer("Retention")
@@ -170,7 +170,7 @@ def parse_legal_hold(document: bytes) -> bool:
 
 
 def legal_hold_document(lock: ObjectLock) -> bytes:
-    """`<LegalHold>`. Raises NoSuchObjectLockConfiguration when none was ever set."""
+    """Serialize `<LegalHold>`. Raises NoSuchObjectLockConfiguration when none was ever set."""
     if not (lock.legal_hold or lock.hold_off):
         raise S3Error("NoSuchObjectLockConfiguration")
     writer = Writer("LegalHold")

@@ -280,8 +280,11 @@ _NO_PARAMETERS: Final[Mapping[str, str]] = {}
 
 
 class Operation(NamedTuple):
-    """`bucket` is "" and `key` b"" where the operation has none. `parameters`: decoded, without those of the
-    signature."""
+    """The S3 operation that a request addresses.
+
+    `bucket` is "" and `key` b"" where the operation has none. `parameters`: decoded, without those of the
+    signature.
+    """
 
     name: str
     bucket: str

@@ -33,7 +33,10 @@ _QUOTED: Final = re.compile(rb'\\(["\\])')
 
 
 class PostedForm(NamedTuple):
-    """`fields`: by lower-case name, in the order sent, without the file. `file`: its content, to be read once."""
+    """A parsed POST upload form.
+
+    `fields`: by lower-case name, in the order sent, without the file. `file`: its content, to be read once.
+    """
 
     fields: Mapping[str, str]
     filename: str
@@ -267,7 +270,10 @@ _SIZE_DIGITS_MAX: Final = 15  # far above the largest object
 
 
 class FormCondition(NamedTuple):
-    """`operator`: eq or starts-with. `name`: of the field, in lower case. `shown`: the condition as in the policy."""
+    """One condition of a POST policy.
+
+    `operator`: eq or starts-with. `name`: of the field, in lower case. `shown`: the condition as in the policy.
+    """
 
     operator: str
     name: str
@@ -287,7 +293,10 @@ class FormCondition(NamedTuple):
 
 
 class FormPolicy(NamedTuple):
-    """`expires_s`: seconds since the epoch. `size`: least and most bytes of the file, None without a condition."""
+    """A parsed POST policy.
+
+    `expires_s`: seconds since the epoch. `size`: least and most bytes of the file, None without a condition.
+    """
 
     expires_s: float
     conditions: tuple[FormCondition, ...]

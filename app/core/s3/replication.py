@@ -301,7 +301,10 @@ def settled(sent: Replication, now: Replication, destination: Destination, outco
 
 
 def sent_to(state: Replication, destination: Destination, outcome: str) -> Replication:
-    """`outcome`: PENDING, COMPLETED or FAILED, followed by the version's id at a destination that gave it another."""
+    """Return the replication state with a new outcome for one destination.
+
+    `outcome`: PENDING, COMPLETED or FAILED, followed by the version's id at a destination that gave it another.
+    """
     return state._replace(sent=tuple((dict(state.sent) | {destination.token: outcome}).items()))
 
 

@@ -128,7 +128,7 @@ def parse_restore_request(document: bytes) -> int:
 
 
 def restore_headers(tier: TierState) -> list[tuple[str, str]]:
-    """`x-amz-restore`, [] for a version that was not restored."""
+    """Return `x-amz-restore`, [] for a version that was not restored."""
     if not (tier.restoring or tier.restored_ms):
         return []
     if not tier.restored_ms:

@@ -55,8 +55,11 @@ class RoutingRule(NamedTuple):
 
 
 class WebsiteConfig(NamedTuple):
-    """`suffix`: of index documents. `error`: key of the error document, "" for none. `all_to`: where every request is
-    redirected to, None for nowhere."""
+    """The website configuration of a bucket.
+
+    `suffix`: of index documents. `error`: key of the error document, "" for none. `all_to`: where every request is
+    redirected to, None for nowhere.
+    """
 
     suffix: str
     error: str

@@ -62,7 +62,7 @@ def key_text(key: bytes, url: bool) -> str:
 
 
 def key_texts(keys: Sequence[bytes], url: bool) -> list[str]:
-    """`key_text` of each key of a page: those of most pages need no escaping, which is seen at once."""
+    """Return `key_text` of each key, with a fast path for pages that need no escaping."""
     lines = b"\n".join(keys)
     if _PLAIN_LINES.fullmatch(lines) and lines.count(b"\n") == len(keys) - 1:
         return lines.decode("ascii").split("\n")
@@ -430,7 +430,7 @@ class Grammar:
         return writer.document()
 
     def canonical(self, document: bytes) -> bytes:
-        """`write(parse(document))`."""
+        """Normalize a document: `write(parse(document))`."""
         return self.write(self.parse(document))
 
     def _stored(self, document: bytes) -> Node:

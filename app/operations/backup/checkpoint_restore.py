@@ -54,8 +54,11 @@ _KEY: Final = f"secrets/{credentials.MASTER_KEY_FILE}"
 
 
 class RecoveryRequest(NamedTuple):
-    """`candidates`: the first one with an intact copy is used. `keys`: master keys that the operator gave.
-    `with_control_state`: use the checkpoint's even if a newer one exists."""
+    """The parameters of a checkpoint restore.
+
+    `candidates`: the first one with an intact copy is used. `keys`: master keys that the operator gave.
+    `with_control_state`: use the checkpoint's even if a newer one exists.
+    """
 
     candidates: Sequence[Checkpoint]
     keys: Sequence[bytes]
@@ -67,8 +70,11 @@ class RecoveryRequest(NamedTuple):
 
 @dataclass(slots=True)
 class RecoveryReport:
-    """`lost`: objects of the checkpoint whose data is gone. `newer`: objects that only the replaced database has; None
-    if that cannot be read. `unnamed_…`: data on the devices that the checkpoint does not refer to."""
+    """The result of a checkpoint restore.
+
+    `lost`: objects of the checkpoint whose data is gone. `newer`: objects that only the replaced database has; None
+    if that cannot be read. `unnamed_…`: data on the devices that the checkpoint does not refer to.
+    """
 
     checkpoint: Checkpoint
     lost: ObjectList = field(default_factory=ObjectList)

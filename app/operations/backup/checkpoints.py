@@ -232,7 +232,8 @@ class Checkpoints:
 
 
 def _on_disk(offload: ThreadPool, size: int, function: Callable[..., T], path: Path, *more: Any) -> T:
-    """`function(path, *more)` with a time limit for `size` bytes: one hanging disk must not stop all checkpoints."""
+    """Call `function(path, *more)` with a time limit for `size` bytes: one hanging disk must not stop all
+    checkpoints."""
     seconds = limits.DEVICE_CALL_SECONDS_MAX + size / limits.CHECKPOINT_BYTES_PER_S_MIN
     with translating_os_errors(path.absolute()):
         return offload.call(lambda: call_within(seconds, function, path, *more))

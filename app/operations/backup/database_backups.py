@@ -50,7 +50,10 @@ class BackupRunning(Conflict):
 
 
 class DatabaseBackupDeps(NamedTuple):
-    """`expected()`: the cluster's database and its highest known position. `holder`: names this process in locks."""
+    """The dependencies of database backups.
+
+    `expected()`: the cluster's database and its highest known position. `holder`: names this process in locks.
+    """
 
     store: MetadataStore
     sealer: Sealer

@@ -29,8 +29,11 @@ def open_repository(
     run: RunBlocking,
     authorities: str = "",
 ) -> Repository:
-    """`remotes` is called only for a destination that names one. `authorities`: certificates to trust for a URL, as
-    PEM. Raises StoreError."""
+    """Open the backup repository at a destination.
+
+    `remotes` is called only for a destination that names one. `authorities`: certificates to trust for a URL, as
+    PEM. Raises StoreError.
+    """
     if destination.directory:
         return Repository(DirectoryFiles(Path(destination.directory), run, settings.disk_reserve_bytes))
     store = (

@@ -21,7 +21,7 @@ from app.runtime.tasks import ThreadPool
 
 @dataclass(slots=True)
 class ObjectList:
-    """`first`: at most OBJECTS_SHOWN_MAX lines. `file`: has all of them."""
+    """A list of objects for a report. `first`: at most OBJECTS_SHOWN_MAX lines. `file`: has all of them."""
 
     count: int = 0
     size: int = 0

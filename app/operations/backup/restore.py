@@ -61,7 +61,10 @@ _IGNORED = frozenset({"lost+found", data_dir.LOCK})
 
 
 class RestoreRequest(NamedTuple):
-    """`keys`: master keys that the operator gave besides those of the settings. `say` gets lines for the operator."""
+    """The parameters of a server restore.
+
+    `keys`: master keys that the operator gave besides those of the settings. `say` gets lines for the operator.
+    """
 
     repository: Repository
     manifest: BackupManifest

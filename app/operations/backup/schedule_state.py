@@ -29,7 +29,7 @@ class ScheduleState:
                 self._error, self._failed_ms, self.is_damaged = note["error"], note["failed_ms"], note["damaged"]
 
     def is_due(self, now_ms: int, interval_s: int, complete_ms: int) -> bool:
-        """`complete_ms`: when the newest complete backup began."""
+        """Return whether a scheduled backup should start now. `complete_ms`: when the newest complete backup began."""
         if self._failed_ms:
             return not 0 <= now_ms - self._failed_ms < min(interval_s, limits.BACKUP_RETRY_SECONDS) * 1000
         return self.is_damaged or not 0 <= now_ms - complete_ms < interval_s * 1000

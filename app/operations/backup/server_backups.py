@@ -114,7 +114,10 @@ class ServerBackups:
             self.start_backup(self.destination(""))
 
     def _look_for_damage(self) -> None:
-        """`zapfs backup verify` needs no server, so it leaves its report at the destination."""
+        """Check the destination for a damage report.
+
+        `zapfs backup verify` needs no server, so it leaves its report at the destination.
+        """
         destination, offload, jobs = self.destination(""), self._source.running.offload, list(self.jobs.recent)
         watchdog = Watchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
         with (
@@ -254,7 +257,10 @@ class ServerBackups:
 
     @contextmanager
     def _session(self, job: Job, destination: Destination, *, initialize: bool | None) -> Iterator[_Session]:
-        """`initialize`: None never begins a destination, False only one that this server has not used."""
+        """Open and lock a destination for one operation.
+
+        `initialize`: None never begins a destination, False only one that this server has not used.
+        """
         if is_isolated(self._source.store):
             raise Conflict(ISOLATED)
         with (

@@ -27,7 +27,10 @@ from app.services.lookups import read_note
 
 
 class MetadataCopy(NamedTuple):
-    """`control`: the encrypted backup of `state`. `master_keys`: ids of the keys that it needs."""
+    """A copy of the database and the control state.
+
+    `control`: the encrypted backup of `state`. `master_keys`: ids of the keys that it needs.
+    """
 
     snapshot: Snapshot
     database: DatabaseSummary
@@ -46,7 +49,10 @@ class BackupProcess(NamedTuple):
 
 
 class MetadataSource:
-    """`damage`: why the database failed its last check, "" if it passed."""
+    """Makes verified copies of a running server's metadata.
+
+    `damage`: why the database failed its last check, "" if it passed.
+    """
 
     def __init__(self, running: BackupProcess, store: MetadataStore, cluster: Cluster, sealer: Sealer) -> None:
         self.running = running

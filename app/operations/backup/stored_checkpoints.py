@@ -15,7 +15,10 @@ from app.runtime.side_thread import call_within
 
 
 class FoundCheckpoints(NamedTuple):
-    """`checkpoints`: newest first. `problems`: a line for each directory that could not be read."""
+    """The checkpoints found on a server's disks.
+
+    `checkpoints`: newest first. `problems`: a line for each directory that could not be read.
+    """
 
     checkpoints: list[Checkpoint]
     problems: list[str]

@@ -27,8 +27,11 @@ from app.operations.options import NodeOptions
 
 
 class Checked(NamedTuple):
-    """`kind`: database, standby, control state, file, outdated or set aside. `problem`: the rest of a sentence about
-    it, "" for none. `detail`: what was verified."""
+    """The result of checking one file or database copy.
+
+    `kind`: database, standby, control state, file, outdated or set aside. `problem`: the rest of a sentence about
+    it, "" for none. `detail`: what was verified.
+    """
 
     kind: str
     path: Path

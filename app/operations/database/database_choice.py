@@ -28,7 +28,9 @@ RECOVERY_PAGE: Final = "docs/recovery.md"
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """- `directory`: the data directory of this run. `lock`: its lock, which the caller closes.
+    """The database and standbys with which a server starts.
+
+    - `directory`: the data directory of this run. `lock`: its lock, which the caller closes.
     - `chosen`: its database; None for a new server. It has a problem only if reads detect all of its damage.
     - `standbys`: the directories that have the same database, or lack its last, unacknowledged commit.
     - `rejected`: the other copies, each with its problem.

@@ -123,10 +123,16 @@ class SmallFiles:
 
 
 class DatabaseScrub:
-    """`damage`: why the server must stop using the database, "" while there is no reason."""
+    """Verifies the database of a running server in the background.
+
+    `damage`: why the server must stop using the database, "" while there is no reason.
+    """
 
     def __init__(self, settings: NodeOptions, notice: str, say: Say) -> None:
-        """`settings.data_dir`: has the database. `notice`: a problem that is known already. `say` gets warnings."""
+        """Set up the scrub.
+
+        `settings.data_dir`: has the database. `notice`: a problem that is known already. `say` gets warnings.
+        """
         self._directory = DataDir(settings.data_dir)
         self._notice = notice
         self._say = say

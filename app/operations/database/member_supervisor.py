@@ -45,7 +45,9 @@ _FULL_COPY_AFTER: Final = 2  # failed starts, before a member stops trying an in
 
 
 class MemberSupervisor:
-    """`run` needs the main thread, whose death kills the server. `respond` may be called from any thread.
+    """Starts and supervises the MariaDB server of one database member.
+
+    `run` needs the main thread, whose death kills the server. `respond` may be called from any thread.
 
     `log(level, event, reason)` writes a record.
     """

@@ -41,7 +41,9 @@ class _Found(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """- `configured`: the places of the settings, the data directory first.
+    """The state of all directories that can hold a server's database.
+
+    - `configured`: the places of the settings, the data directory first.
     - `record`: the newest one, with the paths at which the places are now; None for a server that has none.
     - `present`: the path of each place that responds and belongs to this server, by id.
     - `evidence`: the witness files, by directory.

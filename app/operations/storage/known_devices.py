@@ -18,8 +18,8 @@ REMOVED: Final = ""
 
 
 def relocated(known: Mapping[str, str], found: Mapping[str, str]) -> dict[str, str]:
-    """`known`, corrected for devices that are mounted at each other's paths. Both map paths to device ids; `found` is
-    what the markers say.
+    """Return `known`, corrected for devices that are mounted at each other's paths. Both map paths to device ids;
+    `found` is what the markers say.
 
     A device that is at its known path stays there, even if another path has a copy of it. A device that is found
     nowhere and has lost its path takes one that became free, so that it is still reported as missing.

@@ -30,7 +30,10 @@ def host_devices(settings: StorageOptions) -> list[DeviceFiles]:
 
 @dataclass(frozen=True, slots=True)
 class PreparedDevices:
-    """`known`: device id by path. `down`: a line for each device that could not be prepared."""
+    """The result of preparing the configured devices.
+
+    `known`: device id by path. `down`: a line for each device that could not be prepared.
+    """
 
     known: Mapping[str, str]
     down: tuple[str, ...]

@@ -32,7 +32,7 @@ class CertificateError(Exception):
 
 
 class CertificateFiles(NamedTuple):
-    """`key` is the same file when it holds both. Both are PEM."""
+    """The paths of a certificate and its private key. `key` is the same file when it holds both. Both are PEM."""
 
     certificate: Path
     key: Path

@@ -396,7 +396,7 @@ class ChunkedBody(_FramedBody):
 
 
 class InputFile:
-    """`wsgi.input` of a request: a file that reads its body.
+    """The `wsgi.input` of a request: a file that reads its body.
 
     The file buffers, so an application that reads it must not call `receive` of the body as well. The buffer is created
     by the first read.
@@ -414,7 +414,7 @@ class InputFile:
         return self._reader
 
     def read(self, size: int | None = -1) -> bytes:
-        """`size` bytes, or all that are left; fewer only at the end of the body."""
+        """Read `size` bytes, or all that are left; fewer only at the end of the body."""
         return self._open().read(size)
 
     def readinto(self, buffer: bytearray | memoryview) -> int:
@@ -452,14 +452,14 @@ _keys: dict[str, str] = {"content-type": "CONTENT_TYPE", "content-length": "CONT
 
 
 def listener_environ(prepared: Environ, local: object) -> Environ:
-    """`prepared` with the address of a listener, as returned by getsockname()."""
+    """Return a copy of `prepared` with the address of a listener, as returned by getsockname()."""
     environ = prepared.copy()
     environ["SERVER_NAME"], environ["SERVER_PORT"] = _host_and_port(local)
     return environ
 
 
 def client_environ(prepared: Environ, remote: object) -> Environ:
-    """`prepared` with the address of a client, as returned by accept()."""
+    """Return a copy of `prepared` with the address of a client, as returned by accept()."""
     environ = prepared.copy()
     environ["REMOTE_ADDR"], environ["REMOTE_PORT"] = _host_and_port(remote)
     return environ

@@ -119,7 +119,10 @@ class ActivityRecorder:
     """Writes to the history what the processes did since the last call of `step`."""
 
     def __init__(self, counted: Path, history: History, now_s: Callable[[], float]) -> None:
-        """`counted`: the directory of the processes' files. What they counted before is not recorded."""
+        """Start recording from the current counts.
+
+        `counted`: the directory of the processes' files. What they counted before is not recorded.
+        """
         self._counted = counted
         self._history = history
         self._now_s = now_s

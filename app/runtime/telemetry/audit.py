@@ -40,7 +40,10 @@ class AuditQueue:
     """Lines for one sink, FILE_SINK or WEBHOOK_SINK. Call `flush` periodically, and never twice at once."""
 
     def __init__(self, name: str, deliver: Deliver, make_dropped_line: Callable[[str, int], bytes]) -> None:
-        """`make_dropped_line` returns the line that reports a number of dropped lines: (sink, count) -> line."""
+        """Create an empty queue.
+
+        `make_dropped_line` returns the line that reports a number of dropped lines: (sink, count) -> line.
+        """
         self._name = name
         self._deliver = deliver
         self._make_dropped_line = make_dropped_line
@@ -78,7 +81,7 @@ class AuditQueue:
         return batch
 
     def flush_or_drop(self) -> None:
-        """`flush` at the end of the process: lines that cannot be delivered count as dropped."""
+        """Perform `flush` at the end of the process: lines that cannot be delivered count as dropped."""
         try:
             self.flush()
         except Unavailable:

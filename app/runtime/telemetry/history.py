@@ -39,8 +39,11 @@ class HistoryFile:
     """One file, opened for each call. Its methods raise Unavailable when it cannot be used, as on a full disk."""
 
     def __init__(self, path: Path, step_s: int, steps: int, sums: Sequence[str], latest: Sequence[str]) -> None:
-        """`steps`: how many are kept. `sums`: names of numbers that are added up within a step. `latest`: names of
-        those of which a step keeps the last."""
+        """Define the layout of the file.
+
+        `steps`: how many are kept. `sums`: names of numbers that are added up within a step. `latest`: names of
+        those of which a step keeps the last.
+        """
         self.step_s = step_s
         self.seconds = step_s * steps
         self._path = path
@@ -129,8 +132,11 @@ class History:
     def __init__(
         self, path: Path, resolutions: Sequence[tuple[int, int]], sums: Sequence[str], latest: Sequence[str]
     ) -> None:
-        """`path`: of the files, without the length of their steps. `resolutions`: (seconds of a step, steps kept), the
-        finest first. `sums`, `latest`: see HistoryFile."""
+        """Define one file for each resolution.
+
+        `path`: of the files, without the length of their steps. `resolutions`: (seconds of a step, steps kept), the
+        finest first. `sums`, `latest`: see HistoryFile.
+        """
         self._files = [
             HistoryFile(path.with_name(f"{path.name}-{step_s}"), step_s, steps, sums, latest)
             for step_s, steps in resolutions

@@ -72,7 +72,7 @@ class _Series:
     )
 
     def __init__(self, operation: str, status: int) -> None:
-        """`status`: the first digit."""
+        """Start with empty sums. `status`: the first digit of the HTTP status."""
         self._key = operation, status
         self._requests = _requests.labels(operation, f"{status}xx")
         self._received = _received.labels(operation)

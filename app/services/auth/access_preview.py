@@ -68,9 +68,12 @@ class Access(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class AccessPreview:
-    """`fault`: why the policy is not valid; then nothing else is told. `locks_out`: the caller could not change the
+    """The access that a bucket policy would grant.
+
+    `fault`: why the policy is not valid; then nothing else is told. `locks_out`: the caller could not change the
     policy again. `refused`: the policy is public, and the bucket's public access block refuses such policies.
-    `others`: principals in the policies that were not asked about, such as sessions."""
+    `others`: principals in the policies that were not asked about, such as sessions.
+    """
 
     fault: FaultPlace | None = None
     locks_out: bool = False

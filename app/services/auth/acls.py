@@ -145,7 +145,7 @@ class BucketRef(NamedTuple):
 
 
 class BucketAcl(NamedTuple):
-    """`owner`: canonical id of the bucket's owner."""
+    """The ACL of a bucket. `owner`: canonical id of the bucket's owner."""
 
     owner: str
     grants: tuple[Grant, ...]

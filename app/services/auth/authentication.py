@@ -79,7 +79,7 @@ class CredentialStore:
     """Finds credentials in the control state held in memory. One per process."""
 
     def __init__(self, cluster: Cluster, unseal: UnsealSecret, tokens: SessionTokenReader | None = None) -> None:
-        """`tokens`: None where temporary credentials are not accepted."""
+        """Start with an empty cache. `tokens`: None where temporary credentials are not accepted."""
         self._cluster = cluster
         self._unseal = unseal
         self._tokens = tokens
@@ -147,7 +147,10 @@ class CredentialStore:
         return state
 
     def _add_to_cache(self, name: str, cached: _CachedCaller) -> _CachedCaller:
-        """`name`: an access key or a session token. Tokens are longer than any access key, so the two never collide."""
+        """Cache credentials, and evict the oldest beyond the limit.
+
+        `name`: an access key or a session token. Tokens are longer than any access key, so the two never collide.
+        """
         self._cache[name] = cached
         while len(self._cache) > CALLERS_KEPT_MAX:
             self._cache.popitem(last=False)

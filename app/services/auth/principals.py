@@ -23,7 +23,7 @@ class PrincipalTranslator:
     """One per process that stores or shows policies."""
 
     def __init__(self, cluster: Cluster, catch_up: Callable[[], object] = lambda: None) -> None:
-        """`catch_up`: waits until this process has what was acknowledged elsewhere before."""
+        """Set up the translator. `catch_up` waits until this process has all previously acknowledged changes."""
         self._cluster = cluster
         self._catch_up = catch_up
         self._state: ClusterState | None = None

@@ -55,9 +55,12 @@ class ObjectLookup(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SimulationRequest:
-    """`principal`: ARN of a user, a role or an account's root user, or "anonymous". `context`: condition keys and
+    """A request for the policy simulator.
+
+    `principal`: ARN of a user, a role or an account's root user, or "anonymous". `context`: condition keys and
     values that replace those of a request. `resource_policy`: used instead of the bucket's policy, None for the
-    bucket's own. `session_policies`: further limit the principal's permissions."""
+    bucket's own. `session_policies`: further limit the principal's permissions.
+    """
 
     principal: str
     action: str
@@ -68,10 +71,13 @@ class SimulationRequest:
 
 
 class SimulationResult(NamedTuple):
-    """`decision`: allowed, explicitDeny or implicitDeny. `kind`, `policy` and `statement` (its Sid, otherwise its
+    """The decision of the policy simulator, and its reasons.
+
+    `decision`: allowed, explicitDeny or implicitDeny. `kind`, `policy` and `statement` (its Sid, otherwise its
     number): what decided, "" for nothing. `missing`: the kind of policy that would have had to allow it.
     `considered`: (kind, name) of the policies evaluated. `resource_policy`: "its own", "given", "none", "not known
-    here" or "not told"."""
+    here" or "not told".
+    """
 
     decision: str
     kind: str

@@ -16,7 +16,7 @@ HEADER: Final = "x-zapfs-viewer"
 
 
 class Viewer(NamedTuple):
-    """`address`: of the person's browser. `secure`: it uses TLS."""
+    """The connection of a console user. `address`: of the person's browser. `secure`: it uses TLS."""
 
     address: str
     secure: bool

@@ -53,5 +53,5 @@ class RowCounter:
         return self._known(EVENT_QUEUE, self._store.tasks_count(EVENT_QUEUE, limits.COUNT_EXACT_ROWS))
 
     def _known(self, kind: str, found: int) -> int:
-        """`found` is exact below COUNT_EXACT_ROWS, where the store stops counting."""
+        """Return the best known row count. `found` is exact below COUNT_EXACT_ROWS, where the store stops counting."""
         return found if found < limits.COUNT_EXACT_ROWS else max(found, self._counted.get(kind, 0))

@@ -34,8 +34,11 @@ LEASE = "gc"
 
 @dataclass(frozen=True, slots=True)
 class GcSettings:
-    """`holder`: the name of this process in the lease. `grace_ms`: how long unreferenced blobs are kept.
-    `quarantine_ms`: the same for blobs that only look orphaned."""
+    """The options of garbage collection.
+
+    `holder`: the name of this process in the lease. `grace_ms`: how long unreferenced blobs are kept.
+    `quarantine_ms`: the same for blobs that only look orphaned.
+    """
 
     holder: str
     grace_ms: int

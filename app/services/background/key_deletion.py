@@ -22,7 +22,10 @@ _SHORTEST_WAIT_MS: Final = limits.KMS_DELETION_DAYS_MIN * 86_400_000
 
 
 class _Progress(NamedTuple):
-    """`reached_ms` was certain at this process's `uptime_ms`. `saved_ms`: the date in the note."""
+    """The date that is known to have passed.
+
+    `reached_ms` was certain at this process's `uptime_ms`. `saved_ms`: the date in the note.
+    """
 
     reached_ms: int
     uptime_ms: int

@@ -365,7 +365,10 @@ class PlannedAction(NamedTuple):
 
 
 class PlannedPage(NamedTuple):
-    """`checked`: versions, or uploads in progress, that the rules were applied to."""
+    """The lifecycle actions due for one page of rows.
+
+    `checked`: versions, or uploads in progress, that the rules were applied to.
+    """
 
     checked: int
     actions: tuple[PlannedAction, ...]
@@ -384,9 +387,12 @@ def _keeps_locked(version: Version, action: DueAction, now_ms: int) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class LifecycleSettings:
-    """`holder`: the name of this process in the lease. `pause(rows)`: called after that many rows were checked or
+    """The options of the lifecycle sweep.
+
+    `holder`: the name of this process in the lease. `pause(rows)`: called after that many rows were checked or
     deleted, limits the rate of the sweep. `move_bytes_min`: see app.core.s3.lifecycle.LifecycleEvaluator.
-    `clock_jump_ms()`: see ClockGuard.jump_ms. `failed`: called with the reason when a step of a bucket fails."""
+    `clock_jump_ms()`: see ClockGuard.jump_ms. `failed`: called with the reason when a step of a bucket fails.
+    """
 
     holder: str
     clock: LifecycleClock

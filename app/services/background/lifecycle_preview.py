@@ -38,8 +38,11 @@ class LifecycleEffect:
 
 @dataclass(slots=True)
 class LifecyclePreview:
-    """`checked`: versions and uploads that the rules were applied to. `complete`: these were all that the rules select;
-    otherwise the counts are lower bounds."""
+    """The effects that lifecycle rules would have now.
+
+    `checked`: versions and uploads that the rules were applied to. `complete`: these were all that the rules select;
+    otherwise the counts are lower bounds.
+    """
 
     effects: list[LifecycleEffect]
     checked: int

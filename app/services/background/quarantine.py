@@ -24,7 +24,10 @@ Warn = Callable[[str, int, str], object]
 
 
 class QuarantineSummary(NamedTuple):
-    """`too_many`: no blob leaves the quarantine until an operator confirms them."""
+    """The size and state of the quarantine.
+
+    `too_many`: no blob leaves the quarantine until an operator confirms them.
+    """
 
     blobs: int = 0
     stored_bytes: int = 0
@@ -32,7 +35,10 @@ class QuarantineSummary(NamedTuple):
 
 
 class Quarantine:
-    """`count_chunks()`: the number of chunk rows. All methods raise StoreError."""
+    """Holds orphaned blobs for a period before they are deleted.
+
+    `count_chunks()`: the number of chunk rows. All methods raise StoreError.
+    """
 
     def __init__(self, store: MetadataStore, chunks: ChunkStore, count_chunks: Callable[[], int], warn: Warn) -> None:
         self._store = store

@@ -28,7 +28,10 @@ StoredLengths = Callable[[Sequence[BlobId]], Mapping[BlobId, int]]
 
 @dataclass(slots=True)
 class _Sums:
-    """`placed`: bytes of chunks whose profile compresses. `probed`: those of them whose saving was measured."""
+    """The running totals of one measurement.
+
+    `placed`: bytes of chunks whose profile compresses. `probed`: those of them whose saving was measured.
+    """
 
     unique: int = 0
     saved: int = 0
@@ -39,7 +42,10 @@ class _Sums:
 
 
 class SavingsMeter:
-    """`own`: the lengths of blobs in the data directory. `placed`: the devices. Either is None if there is none."""
+    """Measures the space saved by compression and deduplication.
+
+    `own`: the lengths of blobs in the data directory. `placed`: the devices. Either is None if there is none.
+    """
 
     def __init__(
         self,

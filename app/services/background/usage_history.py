@@ -28,7 +28,10 @@ class _BucketSize(NamedTuple):
 
 
 class UsageHistory:
-    """`pause` is called after each page of buckets, so that other work gets its turn."""
+    """Records the usage of buckets over time.
+
+    `pause` is called after each page of buckets, so that other work gets its turn.
+    """
 
     def __init__(
         self,

@@ -19,7 +19,10 @@ FAILED: Final = "failed"
 
 @dataclass(slots=True)
 class Job:
-    """`result`: JSON values; a failed job may have a partial one. `error`: why it failed."""
+    """One run of a backup or checkpoint operation.
+
+    `result`: JSON values; a failed job may have a partial one. `error`: why it failed.
+    """
 
     job_id: str
     kind: str
@@ -54,7 +57,10 @@ class Job:
 
 
 class Jobs:
-    """`on_end` gets each finished job. `on_bug` gets exceptions other than store errors."""
+    """Runs backup and checkpoint operations in the background.
+
+    `on_end` gets each finished job. `on_bug` gets exceptions other than store errors.
+    """
 
     def __init__(
         self, sources: ClockAndIds, on_end: Callable[[Job], object], on_bug: Callable[[Exception], object]

@@ -43,7 +43,10 @@ _QUOTA_BYTES_MAX: Final = 4096  # of MinIO's response
 
 
 class _Setting(NamedTuple):
-    """`root`: how the document begins. `permission`: that reading it needs."""
+    """A bucket configuration to read from the source.
+
+    `root`: how the document begins. `permission`: that reading it needs.
+    """
 
     name: str
     operation: str

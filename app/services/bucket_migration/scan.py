@@ -60,8 +60,11 @@ class Failure(NamedTuple):
 
 
 class _Peak(NamedTuple):
-    """`versions`: the most that the source has listed since the last pass without deletions. `lost_ms`: after a mass
-    deletion, the time of the newest lost version. Objects that are newer do not make up for the loss."""
+    """The baseline for detecting mass deletions at the source.
+
+    `versions`: the most that the source has listed since the last pass without deletions. `lost_ms`: after a mass
+    deletion, the time of the newest lost version. Objects that are newer do not make up for the loss.
+    """
 
     versions: int = 0
     lost_ms: int = 0
@@ -76,8 +79,11 @@ class MovingPlace(NamedTuple):
 
 
 class BucketPass:
-    """`requests`: bounds what is asked of the source at once. `save()`: stores the progress, and raises what ends the
-    pass early."""
+    """One pass that copies a source bucket.
+
+    `requests`: bounds what is asked of the source at once. `save()`: stores the progress, and raises what ends the
+    pass early.
+    """
 
     def __init__(
         self,

@@ -69,7 +69,7 @@ class BucketComparison:
 
 
 class BucketComparer:
-    """`pause()`: called after each page, lets others work."""
+    """Compares a migrated bucket with its source. `pause()`: called after each page, lets others work."""
 
     def __init__(self, store: MetadataStore, copier: VersionCopier, pause: Callable[[], object]) -> None:
         self._store = store
@@ -307,7 +307,10 @@ def _contradicts(one: Checksum, other: Checksum) -> bool:
 
 
 def _is_copy_of(copy: Version, current: SourceVersion) -> bool:
-    """`current`: from HeadObject, where some stores omit the version id."""
+    """Return whether the version id, size and ETag match.
+
+    `current`: from HeadObject, where some stores omit the version id.
+    """
     has_id = current.version == "null" or current.stored_id == copy.version_id
     return has_id and current.size == copy.size and current.etag in ("", copy.etag)
 

@@ -57,7 +57,10 @@ class MigrationStopped(Exception):
 
 
 class MigrationJob:
-    """`holder`: name of this node. `report(event, **fields)`: writes to the log."""
+    """The background job that runs bucket migrations.
+
+    `holder`: name of this node. `report(event, **fields)`: writes to the log.
+    """
 
     def __init__(
         self,

@@ -88,8 +88,11 @@ class ClusterStatus:
         history: RedundancyHistory | None = None,
         copies: Callable[[], MetadataCopies] | None = None,
     ) -> None:
-        """`managers`: the releases of the managers, which send no heartbeats. `history`: fed by `observe`.
-        `copies`: of the database of a single machine; None in a cluster."""
+        """Set the sources of the status.
+
+        `managers`: the releases of the managers, which send no heartbeats. `history`: fed by `observe`.
+        `copies`: of the database of a single machine; None in a cluster.
+        """
         self._cluster = cluster
         self._heartbeats = heartbeats
         self._now_ms = now_ms
@@ -264,7 +267,7 @@ class ClusterStatus:
         return self._warned[1]
 
     def gauges(self) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
-        """`summary` as metrics: name -> (help, value, or values by labels)."""
+        """Return `summary` as metrics: name -> (help, value, or values by labels)."""
         placement, health, summary = self._cluster.state().placement, self._heartbeats.health(), self.summary()
         nodes, capacity = Counter(summary["nodes"].values()), summary["devices"]
         return {
@@ -685,7 +688,7 @@ class ClusterChanges:
     """Changes of devices, profiles and healing. They are durable on return, and raise CommandRefused or Unavailable."""
 
     def __init__(self, commands: CommandSubmitter, heartbeats: HeartbeatClient, *, wide: bool = True) -> None:
-        """`wide`: whether a profile may have more parts than there are devices, because more may follow."""
+        """Set up the changes. `wide` allows a profile with more fragments than devices, because more may be added."""
         self._commands = commands
         self._heartbeats = heartbeats
         self._wide = wide

@@ -288,7 +288,7 @@ class ScheduledBackups:
         now_ms: Callable[[], int],
         leads: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`make` returns the version of the control state and its backup."""
+        """Set up the schedule. `make` returns the version of the control state and its backup."""
         self._target = target
         self._make = make
         self._schedule = schedule

@@ -281,7 +281,7 @@ class SilentNodeMonitor:
         new_id: Callable[[], bytes],
         out_after_s: int,
     ) -> None:
-        """`out_after_s`: silence in seconds after which devices go out; 0 = never."""
+        """Take devices out after `out_after_s` seconds without a heartbeat; 0 means never."""
         self._heartbeats = heartbeats
         self._placement = placement
         self._submit = submit

@@ -19,7 +19,10 @@ from app.services.context import ClockAndIds
 
 
 class BindingHooks(NamedTuple):
-    """`remember(mark)`: stores it durably on this gateway. `log(level, event, reason)`. `monotonic()`: seconds."""
+    """The callbacks of the database identity check.
+
+    `remember(mark)`: stores it durably on this gateway. `log(level, event, reason)`. `monotonic()`: seconds.
+    """
 
     remember: Callable[[DatabaseMark], object]
     log: Callable[[str, str, str], object]
@@ -27,7 +30,10 @@ class BindingHooks(NamedTuple):
 
 
 class Acceptance(NamedTuple):
-    """`accepted`: False when the database was the right one already, and nothing changed."""
+    """The result of accepting a database.
+
+    `accepted`: False when the database was the right one already, and nothing changed.
+    """
 
     accepted: bool
     mark: DatabaseMark

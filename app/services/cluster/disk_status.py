@@ -30,9 +30,12 @@ class DiskStatus:
         self._disks = disks
 
     def summary(self) -> JsonObject:
-        """`redundancy`: full, reduced, critical (the next failure may lose objects), lost, or unknown while
+        """Return the status of the disks as JSON values.
+
+        `redundancy`: full, reduced, critical (the next failure may lose objects), lost, or unknown while
         objects are compared or moved. `restored_percent`, `done_ms`: of the work that makes it full again, None while
-        that cannot be told. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy."""
+        that cannot be told. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy.
+        """
         told = self._status.redundancy()
         names = ("since_ms", "restored_percent", "done_ms", "disks_may_fail", "data_disks_may_fail", "may_fail_known")
         standard = next((one for one in self._status.profiles() if one["in_force"]), None)

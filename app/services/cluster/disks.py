@@ -235,7 +235,7 @@ class DiskWatch:
     def __init__(
         self, commands: CommandSubmitter, disks: DiskDirectories, monotonic: Callable[[], float], out_after_s: int
     ) -> None:
-        """`out_after_s`: 0 = never."""
+        """Take disks out after `out_after_s` seconds; 0 means never."""
         self._commands = commands
         self._disks = disks
         self._monotonic = monotonic

@@ -13,7 +13,10 @@ that has ended is called up until its heartbeats are missed."""
 
 
 class Gateways:
-    """`health()`: of all nodes. `accepts(url)`: whether something accepts connections there, asked within a second."""
+    """Finds reachable gateways for a manager.
+
+    `health()`: of all nodes. `accepts(url)`: whether something accepts connections there, asked within a second.
+    """
 
     def __init__(
         self,

@@ -21,7 +21,9 @@ _OVERDUE_MS_MIN: Final = 60_000  # beyond two intervals, for the delays of the s
 
 @dataclass(frozen=True, slots=True)
 class MetadataStatus:
-    """- `database`: its directory or address; "" while no gateway has reported it.
+    """The status and redundancy of the metadata database.
+
+    - `database`: its directory or address; "" while no gateway has reported it.
     - `standbys`: `path` and `state` of each, on a single machine.
     - `losses_survived`: disks of a single machine, or hosts of a cluster, that may fail without the loss of metadata.
     - `problems`: what does not work now. `serving`: False when these keep every gateway from serving.

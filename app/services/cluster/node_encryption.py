@@ -12,8 +12,11 @@ _UNKNOWN: Final = "unknown"
 
 
 def node_tls_status(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[str, Any]:
-    """`nodes`: the node_tls of each running node, and "unknown" for a file host in service that is not up.
-    `enforced`: every one of them is known to refuse plaintext."""
+    """Return the status of TLS between nodes.
+
+    `nodes`: the node_tls of each running node, and "unknown" for a file host in service that is not up.
+    `enforced`: every one of them is known to refuse plaintext.
+    """
     hosts = {device.node_id for device in placement.devices.values() if device.state != OUT}
     modes = dict.fromkeys(hosts, _UNKNOWN)
     for node_id, one in health.items():

@@ -22,8 +22,11 @@ since the epoch."""
 
 
 def level_of(counts: Mapping[str, int], down: int, spare: int, *, settled: bool) -> str:
-    """`counts`: chunks by level, and `unswept` groups. `down`: hosts or disks that are down. `spare`: how many more may
-    fail. `settled`: nothing is compared or moved."""
+    """Return the overall redundancy level.
+
+    `counts`: chunks by level, and `unswept` groups. `down`: hosts or disks that are down. `spare`: how many more may
+    fail. `settled`: nothing is compared or moved.
+    """
     if counts[LOST]:
         return LOST
     if counts[CRITICAL] or (down and not spare):
@@ -43,7 +46,7 @@ class RedundancyHistory:
     def __init__(
         self, now_ms: Callable[[], int], spells: Spells | None = None, keep: Callable[[Spells], object] = lambda _: None
     ) -> None:
-        """`spells`: what `keep` got from the process before this one."""
+        """Resume from `spells`, which the previous process passed to `keep`."""
         self._now_ms = now_ms
         self._spells: Spells = dict(spells or {})
         self._keep = keep
@@ -51,7 +54,10 @@ class RedundancyHistory:
         self._last_change: dict[str, tuple[int, int]] = {}  # subject -> what waits, and since when
 
     def observe(self, levels: Mapping[str, tuple[str, int]]) -> None:
-        """`levels`: the level of every subject, and what waits for work. To be called every few seconds."""
+        """Record the current redundancy levels.
+
+        `levels`: the level of every subject, and what waits for work. To be called every few seconds.
+        """
         before = {subject: spell[0] for subject, spell in self._spells.items()}
         spells = {}
         for subject, (level, waiting) in levels.items():
@@ -69,8 +75,11 @@ class RedundancyHistory:
             self._keep(spells)
 
     def progress(self, subject: str, level: str, waiting: int) -> JsonObject:
-        """`since_ms`: 0 while it is full. `restored_percent`, `done_ms`: of the work that makes it full again, None
-        while that cannot be told, or when the work has stalled."""
+        """Return the progress toward full redundancy.
+
+        `since_ms`: 0 while it is full. `restored_percent`, `done_ms`: of the work that makes it full again, None
+        while that cannot be told, or when the work has stalled.
+        """
         since_ms, most, most_ms = self._spells.get(subject, [0, 0, 0])
         told: JsonObject = {
             "since_ms": since_ms if level != FULL else 0,

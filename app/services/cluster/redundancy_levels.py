@@ -10,8 +10,11 @@ from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNK
 
 
 class Redundancy(NamedTuple):
-    """`level`: see redundancy_history.py. `waiting`: the work whose progress can be shown, 0 for none. `margin`: None
-    while it is unknown."""
+    """The current redundancy of a set of chunks.
+
+    `level`: see redundancy_history.py. `waiting`: the work whose progress can be shown, 0 for none. `margin`: None
+    while it is unknown.
+    """
 
     level: str
     waiting: int
@@ -19,8 +22,11 @@ class Redundancy(NamedTuple):
 
 
 class DeviceFacts(NamedTuple):
-    """`down`: devices that are in and do not work. `reported`: all others have reported on the current epoch.
-    `by_hosts`: more than one host is in. `repairing`: repair is not paused."""
+    """The cluster state that affects the redundancy level.
+
+    `down`: devices that are in and do not work. `reported`: all others have reported on the current epoch.
+    `by_hosts`: more than one host is in. `repairing`: repair is not paused.
+    """
 
     down: Sequence[Device]
     reported: bool
@@ -46,7 +52,10 @@ def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyC
 
 
 def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, *, settled: bool) -> Redundancy:
-    """`layout`: the margin of full chunks while all devices work. `settled`: nothing is compared or moved."""
+    """Derive the redundancy from the chunk counts.
+
+    `layout`: the margin of full chunks while all devices work. `settled`: nothing is compared or moved.
+    """
     down = facts.down
     margin = Margin(max(0, layout.hosts - len({one.node_id for one in down})), max(0, layout.disks - len(down)))
     level = level_of(asdict(counts), len(down), margin.hosts if facts.by_hosts else margin.disks, settled=settled)

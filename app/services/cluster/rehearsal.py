@@ -38,7 +38,7 @@ class Rehearsal:
     """
 
     def __init__(self, commands: CommandSubmitter, heartbeats: HeartbeatClient, *, wide: bool = True) -> None:
-        """`wide`: see ClusterChanges."""
+        """Set up dry runs. For `wide`, see ClusterChanges."""
         self._commands = commands
         self._heartbeats = heartbeats
         self._wide = wide

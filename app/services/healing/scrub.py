@@ -54,8 +54,11 @@ class ScrubProgress:
 
 @dataclass(frozen=True, slots=True)
 class ScrubSettings:
-    """`days`: the period within which every byte is verified, at least 1. `bytes_per_s`: the highest rate, 0 = no
-    limit. `asked_ms`: when an operator requested a scrub; passes that began earlier start again."""
+    """The schedule and rate of the scrub.
+
+    `days`: the period within which every byte is verified, at least 1. `bytes_per_s`: the highest rate, 0 = no
+    limit. `asked_ms`: when an operator requested a scrub; passes that began earlier start again.
+    """
 
     days: int
     bytes_per_s: int = 0

@@ -263,7 +263,7 @@ class GroupSweeper:
     """Compares and repairs the blobs of a group, and single blobs."""
 
     def __init__(self, data: DataDeps, repairer: FragmentRepairer, incomplete: IncompleteBlobs) -> None:
-        """`incomplete` gets the blobs that `check_blob` could not complete."""
+        """Set up the sweeper. `incomplete` gets the blobs that `check_blob` could not complete."""
         self._data = data
         self._repairer = repairer
         self._incomplete = incomplete

@@ -88,7 +88,10 @@ class Iam:
     """
 
     def __init__(self, commands: CommandSubmitter, principals: PrincipalTranslator | None = None) -> None:
-        """`principals`: translates the principals of trust policies; by default with the cluster's own state."""
+        """Set up the service.
+
+        `principals`: translates the principals of trust policies; by default with the cluster's own state.
+        """
         self._commands = commands
         self._principals = principals or PrincipalTranslator(commands.cluster)
 
@@ -450,7 +453,10 @@ class Accounts:
 
 
 class SeedResult(NamedTuple):
-    """`made`: one line for each thing created. `keys`: access keys with generated secrets, by "HOLDER/KEY"."""
+    """The result of applying a seed file.
+
+    `made`: one line for each thing created. `keys`: access keys with generated secrets, by "HOLDER/KEY".
+    """
 
     made: list[str]
     keys: dict[str, CreatedKey]

@@ -35,14 +35,17 @@ class ImportReport(NamedTuple):
 
 
 class Sealing(NamedTuple):
-    """`seal(access_key, secret)` encrypts a secret for storage; `unseal(access_key, sealed)` decrypts it."""
+    """The functions that encrypt and decrypt secret keys.
+
+    `seal(access_key, secret)` encrypts a secret for storage; `unseal(access_key, sealed)` decrypts it.
+    """
 
     seal: Callable[[str, str], bytes]
     unseal: Callable[[str, bytes], str]
 
 
 class IdentityImport:
-    """`commands`: to the cluster."""
+    """Imports identities from another server by submitting `commands` to the cluster."""
 
     def __init__(self, commands: CommandSubmitter, sources: ClockAndIds, sealing: Sealing) -> None:
         self._commands = commands

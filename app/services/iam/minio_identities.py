@@ -71,7 +71,7 @@ BUILT_IN: Final[Mapping[str, minio.Json]] = {
 
 
 class TranslatedPolicy(NamedTuple):
-    """`text`: is evaluated. `source`: MinIO's document."""
+    """A MinIO policy (`source`) and its translation (`text`), which is the one evaluated."""
 
     text: str
     source: str

@@ -434,7 +434,10 @@ _LOGIN_FAILED: Final = "The username or password is wrong, or no role is mapped 
 
 
 class WebIdentityCredentials(NamedTuple):
-    """`subject` and `audience`: claims of the token. `provider`: its issuer."""
+    """The credentials issued for an OIDC token.
+
+    `subject` and `audience`: claims of the token. `provider`: its issuer.
+    """
 
     issued: IssuedCredentials
     subject: str
@@ -456,7 +459,7 @@ class WebIdentityLogin:
     def __init__(
         self, cluster: Cluster, session_issuer: SessionIssuer, identities: Callable[[], OidcTokenVerifier]
     ) -> None:
-        """`identities` is called for each token."""
+        """Set up the login. `identities` is called for each token."""
         self._cluster = cluster
         self._session_issuer = session_issuer
         self._identities = identities

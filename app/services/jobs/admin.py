@@ -46,7 +46,10 @@ _JOB_ID: Final = re.compile("[0-9a-f]{32}")
 
 
 class JobsDeps(NamedTuple):
-    """`wake()`: makes this process look for due jobs at once. `pause(seconds)`: sleeps."""
+    """The dependencies of job administration.
+
+    `wake()`: makes this process look for due jobs at once. `pause(seconds)`: sleeps.
+    """
 
     services: ObjectServices
     buckets: Buckets

@@ -32,7 +32,7 @@ _INVERTED: Final = bytes(range(255, -1, -1))
 
 
 class QueuedJob(NamedTuple):
-    """`due_ms`: when a worker may take an unfinished job."""
+    """A job in the durable queue. `due_ms`: when a worker may take an unfinished job."""
 
     status: JobStatus
     due_ms: int

@@ -49,7 +49,10 @@ from app.services.jobs.transfers import ObjectServices, grants_of, write_headers
 
 
 class RestoreSnapshots(NamedTuple):
-    """`source`: None for a point in time. `undo`: the bucket before the restore; None for a dry run or a clone."""
+    """The snapshots that a restore uses.
+
+    `source`: None for a point in time. `undo`: the bucket before the restore; None for a dry run or a clone.
+    """
 
     source: Snapshot | None
     undo: Snapshot | None

@@ -69,8 +69,11 @@ _REASON_CHARS_MAX: Final = 500
 
 
 class RunnerSettings(NamedTuple):
-    """`holder`: this node's name in leases. `pause(seconds)`: sleeps. `failed`: reports an unexpected exception.
-    `minio`: the setting minio_compatibility."""
+    """The options of the job runner.
+
+    `holder`: this node's name in leases. `pause(seconds)`: sleeps. `failed`: reports an unexpected exception.
+    `minio`: the setting minio_compatibility.
+    """
 
     holder: str
     pause: Callable[[float], object]

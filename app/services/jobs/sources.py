@@ -26,7 +26,10 @@ class Item(NamedTuple):
 
 
 class Page(NamedTuple):
-    """`following`: where the next page begins, None after the last. A page may be empty without being the last."""
+    """One page of the items that a job processes.
+
+    `following`: where the next page begins, None after the last. A page may be empty without being the last.
+    """
 
     items: list[Item]
     following: Position | None

@@ -180,7 +180,7 @@ class FragmentHolder:
 
 
 def collect_fragments(profile: Profile, blob_id: BlobId, sources: Sequence[FragmentHolder]) -> dict[int, memoryview]:
-    """`profile.needed` whole fragments (or one copy) by index, every byte verified by its device.
+    """Read `profile.needed` whole fragments (or one copy) by index, every byte verified by its device.
 
     Sources are read in their order, as many at a time as fragments are still needed; the next one replaces one that
     fails. Each read holds a fragment in memory. Raises Missing when no source has a fragment, Corrupt when too few are

@@ -16,8 +16,11 @@ def _weight(size: int) -> float:
 
 
 class _DeviceTimes:
-    """`window`: seconds per weight of recent reads. `high`: their 90th percentile. `last`: (seconds, size) of the
-    newest reads. `suspect_until_s`: in the future only while all of `last` exceed the shortest hedge delay."""
+    """The recent read latencies of one device.
+
+    `window`: seconds per weight of recent reads. `high`: their 90th percentile. `last`: (seconds, size) of the
+    newest reads. `suspect_until_s`: in the future only while all of `last` exceed the shortest hedge delay.
+    """
 
     __slots__ = ("count", "high", "last", "suspect_until_s", "window")
 

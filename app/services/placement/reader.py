@@ -429,7 +429,7 @@ class ErasureCodedReader(ClusterChunkReader):
     that is lost or late."""
 
     def __init__(self, sources: FragmentSources, length: int, budget: MemoryBudget, memory: ReusedMemory) -> None:
-        """`memory`: for ranges of several fragments."""
+        """Set up the reader. `memory` provides buffers for ranges that span several fragments."""
         super().__init__(sources, length, budget, limits.CHUNK_BYTES_MAX, _CODED_CALLS_MAX)
         self._asked: dict[FragmentRange, int] = {}  # the device that each range is being read from
         self._spans: dict[tuple[int, int], FileSpan] = {}  # verified, by the (offset, length) that asks for each

@@ -313,7 +313,10 @@ class WriteProgress:
         return self._survives_any_host([*durable, *((step.fragment, node_of(step.device)) for step in expected)])
 
     def _survives_any_host(self, fragments: Sequence[tuple[int, str]]) -> bool:
-        """`fragments`: the index and the host of each."""
+        """Return whether the blob stays readable after the loss of any one host.
+
+        `fragments`: the index and the host of each.
+        """
         return all(
             len({index for index, host in fragments if host != lost}) >= self._profile.needed
             for lost in {host for _, host in fragments}

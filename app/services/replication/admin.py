@@ -45,7 +45,7 @@ class RouteStatus(NamedTuple):
 
 
 class ReplicationStatus:
-    """`own_store()`: this store as a remote."""
+    """Reports the status of replication, and starts resyncs. `own_store()`: this store as a remote."""
 
     def __init__(self, store: MetadataStore, sources: ClockAndIds, own_store: Callable[[], RemoteStore]) -> None:
         self._store = store

@@ -32,7 +32,10 @@ def routes(store: MetadataStore) -> Iterator[Route]:
 
 @dataclass(slots=True)
 class Standing:
-    """`completed`, `failed`: versions since the route was created. `error`: the last one, at `error_ms`."""
+    """The counters and last error of a replication route.
+
+    `completed`, `failed`: versions since the route was created. `error`: the last one, at `error_ms`.
+    """
 
     completed: int = 0
     failed: int = 0

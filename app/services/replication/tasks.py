@@ -39,7 +39,10 @@ _FAILED_EVENT = "Replication:OperationFailedReplication"
 
 
 class ReplicationTasks:
-    """`refused(route, key, reason)`: called before a version is marked FAILED. `remote(name)`: raises Missing."""
+    """Performs queued replication tasks.
+
+    `refused(route, key, reason)`: called before a version is marked FAILED. `remote(name)`: raises Missing.
+    """
 
     def __init__(
         self,

@@ -51,7 +51,10 @@ def _no_account(_canonical_id: str) -> str:
 
 
 class ReplicationDeps(NamedTuple):
-    """`remote(name)`: "" is this store; raises Missing. `log`: called with the reason for each failure."""
+    """The dependencies of the replication worker.
+
+    `remote(name)`: "" is this store; raises Missing. `log`: called with the reason for each failure.
+    """
 
     store: MetadataStore
     sender: ReplicaSender

@@ -593,7 +593,10 @@ class Listing:
         return [self._details(call, bucket, version, "Version") for version in found]
 
     def _details(self, call: RequestContext, bucket: Bucket, version: Version | None, by: str) -> ListedDetails:
-        """`by`: "Version" if the caller would have to name the version to read it."""
+        """Return the metadata and tags of a version that the caller may read.
+
+        `by`: "Version" if the caller would have to name the version to read it.
+        """
         if version is None or version.delete_marker:
             return ListedDetails({}, {})
         call = call._replace(facts=call.facts._replace(parameters={}))  # as for a request of the object itself

@@ -109,8 +109,11 @@ class CopyRequest:
 
 
 class CopyResult(NamedTuple):
-    """`response_version_id`: the copy's version id in the response, `source_version_id`: the source's; "" where S3
-    sends none."""
+    """The result of CopyObject.
+
+    `response_version_id`: the copy's version id in the response, `source_version_id`: the source's; "" where S3
+    sends none.
+    """
 
     version: Version
     response_version_id: str
@@ -346,8 +349,11 @@ RENAME_ATTEMPTS_MAX: Final = 16  # a rename starts again when its source is repl
 
 
 class RenameRequest(NamedTuple):
-    """`target`: the new key. `source_key`: the present key. `check` and `source_check`: preconditions on the current
-    versions of the two keys. `token`: the client's idempotency token, "" for none."""
+    """The parameters of RenameObject.
+
+    `target`: the new key. `source_key`: the present key. `check` and `source_check`: preconditions on the current
+    versions of the two keys. `token`: the client's idempotency token, "" for none.
+    """
 
     target: ObjectRef
     source_key: bytes

@@ -55,8 +55,11 @@ from app.services.storage.writer import ObjectWriter, PendingContent
 
 
 class NewObject(NamedTuple):
-    """`owner`: canonical id of its owner. `attributes`: complete, as stored. `sealed`: its encryption, which is in
-    the attributes too; None for plaintext. `storage_options`: its redundancy profile and inline threshold."""
+    """The resolved properties of an object that is about to be written.
+
+    `owner`: canonical id of its owner. `attributes`: complete, as stored. `sealed`: its encryption, which is in
+    the attributes too; None for plaintext. `storage_options`: its redundancy profile and inline threshold.
+    """
 
     owner: str
     attributes: Attributes
@@ -557,8 +560,11 @@ DELETES_AT_ONCE = 64  # concurrent deletions of one DeleteObjects; they share gr
 
 
 class DeleteRequest(NamedTuple):
-    """`check`: the precondition. `bypass`: the request has x-amz-bypass-governance-retention; the permission is
-    checked here. `refuse_removal`: called, and must raise, if a deletion by key would remove a version permanently."""
+    """The parameters of one deletion.
+
+    `check`: the precondition. `bypass`: the request has x-amz-bypass-governance-retention; the permission is
+    checked here. `refuse_removal`: called, and must raise, if a deletion by key would remove a version permanently.
+    """
 
     target: ObjectRef
     check: VersionCheck | None = None

@@ -23,8 +23,11 @@ from app.services.snapshots.schedules import schedules_of
 
 
 class Snapshots:
-    """`jump_ms`: by how much the clock is ahead without confirmation; see ClockGuard. Every change is durable on
-    return. All methods raise CommandRefused and StoreError."""
+    """Creates, locks and deletes bucket snapshots.
+
+    `jump_ms`: by how much the clock is ahead without confirmation; see ClockGuard. Every change is durable on
+    return. All methods raise CommandRefused and StoreError.
+    """
 
     def __init__(
         self,

@@ -27,8 +27,11 @@ _CLOCK_JUMPED: Final = "the clock has jumped ahead; see zapfs admin gc status"
 
 
 class WorkerSettings(NamedTuple):
-    """`holder`: this node in leases. `jump_ms`: see ClockGuard. `is_paused`: garbage collection is, so nothing may
-    expire. `done`: gets the event and the snapshot of each change. `failed`: gets the text of each error."""
+    """The options of the snapshot worker.
+
+    `holder`: this node in leases. `jump_ms`: see ClockGuard. `is_paused`: garbage collection is, so nothing may
+    expire. `done`: gets the event and the snapshot of each change. `failed`: gets the text of each error.
+    """
 
     holder: str
     now_ms: Callable[[], int]
@@ -47,7 +50,10 @@ class _Next(NamedTuple):
 
 
 class SnapshotWorker:
-    """`taken`, `expired`: the snapshots that this process took and deleted."""
+    """Takes scheduled snapshots and deletes expired ones.
+
+    `taken`, `expired`: the snapshots that this process took and deleted.
+    """
 
     def __init__(self, store: MetadataStore, snapshots: Snapshots, settings: WorkerSettings) -> None:
         self._store = store

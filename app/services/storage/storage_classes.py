@@ -20,8 +20,11 @@ CONFIG_KIND: Final = "profile"  # the bucket configuration whose document is a s
 
 
 class StorageOptions(NamedTuple):
-    """`profile`: number of the redundancy profile, 0 on a single machine. `inline_bytes`: contents up to this size
-    are stored in the metadata database."""
+    """The options that determine how content is stored.
+
+    `profile`: number of the redundancy profile, 0 on a single machine. `inline_bytes`: contents up to this size
+    are stored in the metadata database.
+    """
 
     profile: int = 0
     inline_bytes: int = INLINE_BYTES_MAX

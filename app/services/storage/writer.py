@@ -293,7 +293,7 @@ def _chunk_lengths(size: int, chunk_bytes: int) -> Sequence[int]:
 
 
 def _round_up_to_pages(size: int) -> int:
-    """`size` rounded up to RECORD_ALIGN_BYTES."""
+    """Return `size` rounded up to RECORD_ALIGN_BYTES."""
     return -(-size // limits.RECORD_ALIGN_BYTES) * limits.RECORD_ALIGN_BYTES
 
 

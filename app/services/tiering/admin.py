@@ -46,9 +46,12 @@ class TierOptions:
 
 
 class TierUse(NamedTuple):
-    """`objects`: versions whose data is at the remote. `waiting`: versions to be moved there. `unused`: objects there
+    """The usage and backlog of a tier.
+
+    `objects`: versions whose data is at the remote. `waiting`: versions to be moved there. `unused`: objects there
     that are being uploaded or wait for deletion. All are counted up to TIER_TASKS_COUNTED. `emptying`: the objects are
-    being brought back. `error`: the last failure, at `error_ms`."""
+    being brought back. `error`: the last failure, at `error_ms`.
+    """
 
     tier: Tier
     objects: int

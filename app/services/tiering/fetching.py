@@ -19,7 +19,7 @@ _WHOLE: Final = "FULL_OBJECT"
 
 
 class TierFetcher:
-    """`sealing`: opens the keys that verify encrypted data."""
+    """Reads object data from a tier. `sealing`: opens the keys that verify encrypted data."""
 
     def __init__(self, reader: ObjectReader, writer: ObjectWriter, sealing: ObjectEncryption) -> None:
         self._reader = reader

@@ -33,7 +33,7 @@ _PROOF_BYTES: Final = 4096  # read back from the end of every object
 
 
 class SentPart(NamedTuple):
-    """`etag`: the remote's. `digest`: MD5 of the bytes that were sent."""
+    """A part that was uploaded to a remote. `etag`: the remote's. `digest`: MD5 of the bytes that were sent."""
 
     length: int
     etag: str

@@ -19,7 +19,7 @@ from app.services.storage.reader import ObjectReader
 
 
 class RestoreResult(NamedTuple):
-    """`was_here`: a restored copy was here already, and now stays for the days of this request."""
+    """The result of RestoreObject. `was_here`: a restored copy already existed, and now has the requested lifetime."""
 
     was_here: bool
     response_version_id: str

@@ -83,8 +83,11 @@ class TierStores(NamedTuple):
 
 
 class TierSettings(NamedTuple):
-    """`holder`: the name of this process in the lease. `announce`: makes events. `failed`: called with the reason for
-    every attempt that failed."""
+    """The options of the tiering worker.
+
+    `holder`: the name of this process in the lease. `announce`: makes events. `failed`: called with the reason for
+    every attempt that failed.
+    """
 
     holder: str
     clock: LifecycleClock

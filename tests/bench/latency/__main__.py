@@ -45,7 +45,10 @@ is a standby or a Galera member that is not the writer; MinIO has metadata on ev
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """`seconds` are added to one disk or host. `has_metadata`: to one with a standby or a member of the database."""
+    """A simulated delay.
+
+    `seconds` are added to one disk or host. `has_metadata`: to one with a standby or a member of the database.
+    """
 
     seconds: float
     has_metadata: bool = False

@@ -44,7 +44,10 @@ class Disk:
         return self._numbers[SEEKS]
 
     def delay(self, sync_s: float, slow_s: float = 0.0) -> None:
-        """`sync_s`: of each sync. `slow_s`: is added to each sync, and to each read that seeks."""
+        """Set the simulated disk delays.
+
+        `sync_s`: of each sync. `slow_s`: is added to each sync, and to each read that seeks.
+        """
         self._numbers[SYNC_S], self._numbers[SLOW_S] = sync_s, slow_s
 
     def serve(self, fuse: int) -> None:

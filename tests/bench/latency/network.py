@@ -38,7 +38,7 @@ class Network:
         return self._numbers[ROUND_TRIPS]
 
     def delay(self, round_trip_s: float, slow_s: float = 0.0, slow_ports: Collection[int] = ()) -> None:
-        """`slow_s` is added to the round trips of `slow_ports`."""
+        """Set the simulated network delays. `slow_s` is added to the round trips of `slow_ports`."""
         self._numbers[ROUND_TRIP_S] = round_trip_s
         for port, at in self._ports.items():
             self._slow_s[at] = slow_s if port in slow_ports else 0.0

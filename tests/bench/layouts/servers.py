@@ -50,7 +50,7 @@ QUIET = "warning"  # MinIO does not log requests either
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """`data` and `parity` fragments, each on a disk of one machine or on a host of its own."""
+    """A layout with `data` and `parity` fragments, each on a disk of one machine or on a host of its own."""
 
     name: str
     title: str

@@ -185,8 +185,11 @@ class Workload:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`goals`: the ratio to reach, by layout. `down`: the size that is read after a disk or host was lost; 0 if none
-    is. `tls`: clients and nodes use TLS."""
+    """One row of the benchmark table.
+
+    `goals`: the ratio to reach, by layout. `down`: the size that is read after a disk or host was lost; 0 if none
+    is. `tls`: clients and nodes use TLS.
+    """
 
     name: str
     run: Callable[[Workload], Score]

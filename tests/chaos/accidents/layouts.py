@@ -120,7 +120,7 @@ class Layout:
 
 
 class SingleServer(Layout):
-    """`zapfs server`. `disks`: the first has the data directory, the others are devices; each is a file system."""
+    """One `zapfs server`. `disks`: the first has the data directory, the others are devices; each is a file system."""
 
     def __init__(self, directory: Path, release: Path, disks: Sequence[str]) -> None:
         super().__init__(directory)

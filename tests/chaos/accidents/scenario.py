@@ -44,7 +44,10 @@ _DUMP = "dump.json"
 
 
 class Plan(NamedTuple):
-    """`kind`, `accident`: "" for the seed's choice among those that are possible with the files found."""
+    """The parameters of one accident scenario.
+
+    `kind`, `accident`: "" for the seed's choice among those that are possible with the files found.
+    """
 
     seed: int
     layout: str
@@ -61,7 +64,10 @@ def plan_of(seed: int) -> Plan:
 
 @dataclass(slots=True)
 class Outcome:
-    """`violations`: invariant -> the first evidence. `windows`: the documented exceptions that were needed."""
+    """The result of one accident scenario.
+
+    `violations`: invariant -> the first evidence. `windows`: the documented exceptions that were needed.
+    """
 
     kind: str = ""
     story: list[str] = field(default_factory=list)

@@ -105,7 +105,7 @@ def scrubbed(cluster: ClusterUnderTest) -> dict[int, int]:
 
 
 def readable(cluster: ClusterUnderTest) -> None:
-    """`zapfs fsck` reads every object back whole."""
+    """Check that `zapfs fsck` can read every object."""
     done = cluster.zapfs("fsck", "--config", str(cluster.member(cluster.names(GATEWAY)[0]).config))
     if done.returncode != 0:
         raise Violation(f"fsck: {done.stdout}{done.stderr}")

@@ -28,7 +28,10 @@ STEPS_SECONDS = (-7200.0, -600.0, -3.0, 3.0, 600.0, 7200.0)
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """`members`: whose state it changes; no other fault touches them meanwhile."""
+    """A fault that can be injected and undone.
+
+    `members`: whose state it changes; no other fault touches them meanwhile.
+    """
 
     told: str
     members: frozenset[str]

@@ -41,8 +41,11 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """`value`: written, or seen by a read. `called`, `returned`: seconds of one clock; `returned` is inf for UNKNOWN.
-    `client`, `note`: for people."""
+    """One client operation in a history.
+
+    `value`: written, or seen by a read. `called`, `returned`: seconds of one clock; `returned` is inf for UNKNOWN.
+    `client`, `note`: for people.
+    """
 
     key: str
     kind: Kind

@@ -15,7 +15,10 @@ BREAK = "break"
 
 @dataclass(slots=True)
 class Links:
-    """`ports`: port -> member. Rules are by (source, target): bytes that source sends to target."""
+    """Proxies that inject network faults between members.
+
+    `ports`: port -> member. Rules are by (source, target): bytes that source sends to target.
+    """
 
     ports: Mapping[int, str]
     rules: dict[tuple[str, str], tuple[str, float]] = field(default_factory=dict)

@@ -18,8 +18,11 @@ CLIENTS = 6
 
 @dataclass(slots=True)
 class Run:
-    """`only`: kinds of faults, all by default. `patient`: also wait until redundancy is full and collection has come
-    round."""
+    """One seeded run of faults against a cluster.
+
+    `only`: kinds of faults, all by default. `patient`: also wait until redundancy is full and collection has come
+    round.
+    """
 
     seed: int
     seconds: float

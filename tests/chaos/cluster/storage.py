@@ -24,8 +24,11 @@ from tests.support.chunk_stores import opened
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """`fragments`: blob -> how many fragments of it lie on devices. `live`: blobs of chunks. `waiting`: freed blobs
-    that have not been removed yet, and when they may be, by the clock of who freed them."""
+    """The blobs on the devices and in the database.
+
+    `fragments`: blob -> how many fragments of it lie on devices. `live`: blobs of chunks. `waiting`: freed blobs
+    that have not been removed yet, and when they may be, by the clock of who freed them.
+    """
 
     fragments: Counter[bytes]
     live: frozenset[bytes]

@@ -259,7 +259,7 @@ class Workload:
 
     @classmethod
     def of(cls, scene: Scene, count: int, seed: int) -> "Workload":
-        """`count` clients with dice of their own."""
+        """Create `count` clients, each with its own random generator."""
         return cls(scene, [Client(scene, f"c{number}", seed) for number in range(count)])
 
     def start(self) -> None:

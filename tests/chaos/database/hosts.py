@@ -72,7 +72,10 @@ class Disk:
 
 
 class Host:
-    """`process`: the member's supervisor, not started yet. `name`: HOST:PORT."""
+    """The simulated host of a database member.
+
+    `process`: the member's supervisor, not started yet. `name`: HOST:PORT.
+    """
 
     def __init__(self, name: str, process: ClusterProcess, data_dir: Path) -> None:
         self.name, self.process = name, process
@@ -106,7 +109,10 @@ class Host:
         call("ip", "link", "set", self._cable, "master", "switch")
 
     def isolate(self, how: str) -> None:
-        """`how`: add or delete. The other members become unreachable, but gateways still reach this one."""
+        """Start or end a network partition.
+
+        `how`: add or delete. The other members become unreachable, but gateways still reach this one.
+        """
         for other in set(ADDRESSES) - {self.address}:
             call(*self._inside, "ip", "route", how, "blackhole", other)
 

@@ -43,7 +43,10 @@ SECONDS_MAX = 400.0
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """`pause`: seconds from the fault until every running gateway had acknowledged a new write."""
+    """The result of one fault.
+
+    `pause`: seconds from the fault until every running gateway had acknowledged a new write.
+    """
 
     fault: str
     pause: float
@@ -100,7 +103,7 @@ class DatabaseCluster:
 
 @dataclass(slots=True)
 class Run:
-    """`say` gets a line for each fault."""
+    """One seeded run of faults against the database. `say` gets a line for each fault."""
 
     database: DatabaseCluster
     seed: int
@@ -109,7 +112,10 @@ class Run:
     ledgers: list[LedgerClient] = field(default_factory=list)
 
     def run(self, count: int, only: Sequence[str]) -> str:
-        """`only`: these faults in turn, instead of random ones. Raises AssertionError."""
+        """Inject the faults and return a summary.
+
+        `only`: these faults in turn, instead of random ones. Raises AssertionError.
+        """
         cluster, dice = self.database.cluster, random.Random(self.seed)
         scene = Scene(cluster.gateways(), cluster.credentials, f"database-{self.seed}")
         for bucket in (scene.bucket, f"{scene.bucket}-ledger"):

@@ -9,8 +9,11 @@ EXPIRING = "tmp/"
 
 
 class Plan(NamedTuple):
-    """`migrated`: the bucket comes from MinIO. `replica`: "zapfs", "both" (two-way), "minio" or "". `late_rule`: the
-    replication rule is added halfway, for existing objects too. `tier`: "read", "archive", "unreadable" or ""."""
+    """The features that one scenario combines.
+
+    `migrated`: the bucket comes from MinIO. `replica`: "zapfs", "both" (two-way), "minio" or "". `late_rule`: the
+    replication rule is added halfway, for existing objects too. `tier`: "read", "archive", "unreadable" or "".
+    """
 
     migrated: bool
     versioned: bool

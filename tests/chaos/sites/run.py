@@ -40,7 +40,10 @@ _PART_BYTES = 5 << 20
 
 
 class Run:
-    """`done`: the acknowledged operations, by name. `log`: every step, for the report of a violation."""
+    """One seeded sequence of operations across sites.
+
+    `done`: the acknowledged operations, by name. `log`: every step, for the report of a violation.
+    """
 
     def __init__(self, sites: Sites, seed: int) -> None:
         self.chance = random.Random(seed)

@@ -21,7 +21,10 @@ def wait_for(what: str, is_done: Callable[[], Any]) -> None:
 
 
 class Scenario:
-    """`bucket`: its name at the main site and at the source of a migration. `proxies`: by the role of the remote."""
+    """The buckets, remotes and rules of one run.
+
+    `bucket`: its name at the main site and at the source of a migration. `proxies`: by the role of the remote.
+    """
 
     def __init__(self, sites: Sites, plan: Plan, seed: int) -> None:
         self.sites, self.plan = sites, plan

@@ -17,7 +17,7 @@ _SHORT_DAYS = {"ZAPFS_LIFECYCLE_DAY_S": "2", "ZAPFS_LIFECYCLE_TRANSITION_BYTES_M
 
 
 class Site(NamedTuple):
-    """`admin`: None for MinIO."""
+    """The clients of one server. `admin`: None for MinIO."""
 
     s3: Any
     port: int
@@ -26,7 +26,7 @@ class Site(NamedTuple):
 
 
 class Sites(NamedTuple):
-    """`main` is the site under test; `other` and `minio` are its remotes."""
+    """The servers of a scenario. `main` is the site under test; `other` and `minio` are its remotes."""
 
     main: Site
     other: Site
@@ -41,7 +41,7 @@ def site_of(server: Server) -> Site:
 
 @contextmanager
 def started(root: Path, source: Path = ROOT) -> Iterator[Sites]:
-    """`source`: the checkout whose servers are run."""
+    """Start all sites. `source`: the checkout whose servers are run."""
     environment = {**_SHORT_DAYS, "PYTHONPATH": str(source)}
     with (
         MinioServer(root / "minio") as minio,

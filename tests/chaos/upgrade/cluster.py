@@ -104,7 +104,7 @@ class RollingCluster:
             time.sleep(0.1)
 
     def migrate(self, zapfs: tuple[str, ...] = ZAPFS) -> None:
-        """`zapfs migrate`."""
+        """Run `zapfs migrate`."""
         assert run_migration(self.plan.of_kind(GATEWAY)[0], self.plan.logs, zapfs), "zapfs migrate failed"
 
     def status(self) -> dict[str, object]:

@@ -16,7 +16,10 @@ _READ = "s3:GetObject"
 
 
 class Operator:
-    """`wrong`: a line for each change that failed, or that the other node did not see."""
+    """Makes administrative changes during an upgrade.
+
+    `wrong`: a line for each change that failed, or that the other node did not see.
+    """
 
     def __init__(self, credentials: Credentials) -> None:
         self.wrong: list[str] = []

@@ -31,7 +31,10 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """`nodes`: those to replace, by default all, in order. `clients`: with the default retries."""
+    """The parameters of a rolling upgrade.
+
+    `nodes`: those to replace, by default all, in order. `clients`: with the default retries.
+    """
 
     size: ClusterSize
     database: bool

@@ -116,7 +116,7 @@ class Signer:
         now_s: float | None = None,
         payload: str = UNSIGNED,
     ) -> str:
-        """`target` with the query of a presigned request; every header given (Host at least) is signed."""
+        """Return `target` with the query of a presigned request; every header given (Host at least) is signed."""
         stamp = amz_date(now_s)
         signed = {name.lower(): value for name, value in headers.items()}
         names = ";".join(sorted(signed))

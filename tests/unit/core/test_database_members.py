@@ -116,7 +116,10 @@ def test_a_long_copy_continues_and_a_synced_member_stops_only_when_it_was_given_
 
 @dataclass
 class Member:
-    """`disk`: its durable writes. `rounds`: the reports that it collected before, and those that it is collecting."""
+    """A simulated database member.
+
+    `disk`: its durable writes. `rounds`: the reports that it collected before, and those that it is collecting.
+    """
 
     report: Report
     disk: list = field(default_factory=list)

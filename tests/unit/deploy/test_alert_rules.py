@@ -19,8 +19,11 @@ FIRING = 'group by (alertname) (ALERTS{alertstate="firing"})'
 
 
 class Case(NamedTuple):
-    """`minute`: when the alert fires at the earliest, with `wrong`; with `right` it never does. Both are series and
-    their values, a minute apart: `a+bxn` begins at a and grows by b."""
+    """The test data for one alert.
+
+    `minute`: when the alert fires at the earliest, with `wrong`; with `right` it never does. Both are series and
+    their values, a minute apart: `a+bxn` begins at a and grows by b.
+    """
 
     minute: int
     wrong: Mapping[str, str]

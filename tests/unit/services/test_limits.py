@@ -20,7 +20,7 @@ BUCKET = Bucket(b"B" * 16, "bucket", ALICE.canonical_id, 1)
 
 
 def state_of(**limits: Limits) -> ClusterState:
-    """`account`, `bucket`, `all`: of alice, of her bucket, of everybody."""
+    """Build a state with limits on alice (`account`), her bucket (`bucket`) and the system (`all`)."""
     keys = {"account": Scope("account", "alice"), "bucket": Scope("bucket", "bucket"), "all": Scope("all")}
     made = build_state(1, [ALICE], (), {})
     return replace(made, limits={keys[name].key: given for name, given in limits.items()})

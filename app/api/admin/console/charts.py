@@ -46,7 +46,7 @@ class Tick(NamedTuple):
 
 
 class Line(NamedTuple):
-    """`texts`: the values as people read them, one for each time. `path`: of SVG."""
+    """One series of a chart. `texts`: the formatted values, one for each time. `path`: the SVG path."""
 
     name: str
     texts: Sequence[str]
@@ -54,8 +54,11 @@ class Line(NamedTuple):
 
 
 class Chart(NamedTuple):
-    """`key`: an id on the page. `times`: when each step began, in seconds since 1970. `levels`: the labels of the
-    upper edge, the middle and the lower edge."""
+    """A time series chart.
+
+    `key`: an id on the page. `times`: when each step began, in seconds since 1970. `levels`: the labels of the
+    upper edge, the middle and the lower edge.
+    """
 
     key: str
     title: str
@@ -66,7 +69,10 @@ class Chart(NamedTuple):
 
 
 class Scale(NamedTuple):
-    """`write`: a value for people. `base`: 1024 for bytes, so that the axis ends at a round number of KiB."""
+    """The units of an axis.
+
+    `write`: formats a value. `base`: 1024 for bytes, so that the axis ends at a round number of KiB.
+    """
 
     write: Callable[[float | None], str] = formats.number
     base: int = 1000

@@ -32,7 +32,7 @@ class _Point:
 
 
 class _Activity(NamedTuple):
-    """`total`: counts of the whole range. `classes`: its latencies."""
+    """The request activity in a time range. `total`: counts of the whole range. `classes`: its latencies."""
 
     step_s: int
     points: Mapping[int, _Point]

@@ -20,7 +20,7 @@ _SECONDS_MAX: Final = 8
 
 
 class Panel(NamedTuple):
-    """`value`: None if `error` says why it is unknown."""
+    """The data of one overview panel. `value`: None if `error` says why it is unknown."""
 
     value: Any = None
     error: str = ""

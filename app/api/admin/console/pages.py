@@ -19,8 +19,11 @@ from app.api.admin.console.visit import Visit
 
 
 class Page(NamedTuple):
-    """`rule`: below /console, in Flask's notation. `show(visit, **parameters of the rule)` returns a response. A POST
-    has been checked to come from a page of this console."""
+    """A route of the console.
+
+    `rule`: below /console, in Flask's notation. `show(visit, **parameters of the rule)` returns a response. A POST
+    has been checked to come from a page of this console.
+    """
 
     method: str
     rule: str

@@ -35,8 +35,11 @@ class _Begun(NamedTuple):
 
 
 class ProviderSignIn(NamedTuple):
-    """`seal`, `unseal`: a cipher for this purpose alone. `random()`: an unpredictable text of 43 characters. `origin`:
-    of the console as browsers see it, "" for the address in the request."""
+    """Signs users in through an OIDC provider.
+
+    `seal`, `unseal`: a cipher for this purpose alone. `random()`: an unpredictable text of 43 characters. `origin`:
+    of the console as browsers see it, "" for the address in the request.
+    """
 
     provider: SignInProvider
     sign_in: SignIn

@@ -17,8 +17,11 @@ COOKIE_CHARS_MAX: Final = 4_000  # browsers drop larger ones without a word
 
 
 class CookieSeal(NamedTuple):
-    """`seal` and `unseal`: a cipher for this purpose alone; `unseal` raises Corrupt. `open_token(token)`: the session,
-    raises S3Error InvalidToken."""
+    """Encrypts and decrypts session cookies.
+
+    `seal` and `unseal`: a cipher for this purpose alone; `unseal` raises Corrupt. `open_token(token)`: the session,
+    raises S3Error InvalidToken.
+    """
 
     seal: Callable[[bytes], bytes]
     unseal: Callable[[bytes], bytes]

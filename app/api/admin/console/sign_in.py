@@ -26,8 +26,11 @@ class SignInOptions(NamedTuple):
 
 
 class SignIn:
-    """`begin_with_key(access_key, secret)`: the token of a new session; raises S3Error for wrong credentials, and
-    TooManyFailures after many of them."""
+    """Creates console sessions.
+
+    `begin_with_key(access_key, secret)`: the token of a new session; raises S3Error for wrong credentials, and
+    TooManyFailures after many of them.
+    """
 
     def __init__(
         self,

@@ -16,7 +16,7 @@ _LINK: Final = re.compile(r'(\s(?:href|src|action|formaction)=")(?=/console[/"])
 
 
 def serve_below(flask: Flask, base: str) -> None:
-    """`base`: such as "/storage". The proxy may forward it or remove it."""
+    """Serve the console below the path `base`, such as "/storage". The proxy may forward that path or remove it."""
     application = flask.wsgi_app
 
     def without_base(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:

@@ -18,8 +18,11 @@ _TURN_SECONDS_MAX: Final = 30  # half of what `zapfs admin` waits for a response
 
 
 class Applier:
-    """`real()`: the server itself, brought up to date; it raises Unavailable while the server must not be changed.
-    `rehearsal()`: a new copy of it."""
+    """Applies and exports declared state.
+
+    `real()`: the server itself, brought up to date; it raises Unavailable while the server must not be changed.
+    `rehearsal()`: a new copy of it.
+    """
 
     def __init__(
         self, real: Callable[[], Target], rehearsal: Callable[[], Target], unseal: Unseal, record: RecordCall

@@ -10,8 +10,11 @@ _PATH: Final = "/declared-state"
 
 
 class DeclarationShape(Shape):
-    """`state`: the tables of a file for `zapfs admin apply`, with documents and secrets in place of the keys that
-    name files and environment variables. `dry_run`: only report the changes."""
+    """A request to apply declared state.
+
+    `state`: the tables of a file for `zapfs admin apply`, with documents and secrets in place of the keys that
+    name files and environment variables. `dry_run`: only report the changes.
+    """
 
     state: dict[str, Any]
     dry_run: bool = False
@@ -36,7 +39,10 @@ class AppliedShape(Shape):
 
 
 class ExportedShape(Shape):
-    """`state`: the buckets, users, groups and policies of the caller's account, without secrets."""
+    """The exported declared state.
+
+    `state`: the buckets, users, groups and policies of the caller's account, without secrets.
+    """
 
     state: dict[str, Any]
 

@@ -26,7 +26,7 @@ def deny(action, **more):
 
 
 class AdminService(Identities):
-    """`Identities` with the admin API; callers authenticate with bearer tokens."""
+    """Extends `Identities` with the admin API; callers authenticate with bearer tokens."""
 
     def __init__(self):
         super().__init__()

@@ -29,7 +29,7 @@ Cluster = tuple[dict[str, Node], dict[int, Device]]
 
 
 def cluster(nodes: int, devices: int = 1, zones: int = 1, capacities: tuple[int, ...] = (1_000,)) -> Cluster:
-    """`devices` on each of the nodes, which take turns in zones, as devices do in capacities."""
+    """Build nodes with `devices` devices each. Zones and capacities are assigned round-robin."""
     hosts = {f"n{i}": Node(f"n{i}", "a:1", f"z{i % zones}", 0) for i in range(nodes)}
     places = [(i // devices, capacities[i % len(capacities)]) for i in range(nodes * devices)]
     return hosts, {i + 1: Device(i + 1, f"{i:032x}", f"n{node}", size, IN) for i, (node, size) in enumerate(places)}

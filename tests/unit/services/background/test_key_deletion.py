@@ -49,7 +49,7 @@ class KeyServer:
         self.destroyer = KeyDestroyer(self.zapfs.store, self.cluster, self.guard, self.zapfs.sources.new_id, str)
 
     def state_after(self, days: float = 0, jump_days: float = 0) -> str:
-        """`days` really pass; the date jumps by `jump_days`."""
+        """Return the key's state after `days` have passed and the date has jumped by `jump_days`."""
         self.destroyer.run()
         self.zapfs.later(int((days + jump_days) * DAY_S))
         self.zapfs.clock_error_ms += int(jump_days * DAY_S) * 1000

@@ -69,7 +69,7 @@ class Node:
         self.now_s = max(self.now_s, until_s)
 
     def write(self, lengths):
-        """`expected` gets what belongs on the new device."""
+        """Write fragments, and record in `expected` those that belong on the new device."""
         for number, length in enumerate(lengths):
             chunk = payload_of(number, length)
             made = codecs.codec_for(2, 2).encode(chunk) if self.profile.erasure else [memoryview(chunk)] * 4

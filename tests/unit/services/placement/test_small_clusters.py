@@ -34,7 +34,7 @@ LENGTH = 120_000
 
 @contextmanager
 def cluster_of(hosts: int, devices: int, redundancy: str) -> Iterator[MemoryCluster]:
-    """`devices`: of each host."""
+    """Build a cluster with the given `devices` on each host."""
     data, _, parity = redundancy.partition("+")
     profile = (
         erasure_coded_profile(1, STANDARD, int(data), int(parity))

@@ -15,7 +15,10 @@ ACCOUNT = "111122223333"
 
 
 def allows_any(policy: str, limit: str = "") -> bool:
-    """`limit`: the policy of a service account of the user who has `policy`."""
+    """Return whether any snapshot action is allowed.
+
+    `limit`: the policy of a service account of the user who has `policy`.
+    """
     session = (AttachedPolicy(SERVICE_ACCOUNT_POLICY, "limit", limit),) if limit else ()
     arn, own = f"arn:aws:iam::{ACCOUNT}:user/app", (AttachedPolicy("inline", "own", policy),)
     caller = Caller(

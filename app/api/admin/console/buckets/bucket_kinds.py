@@ -48,12 +48,15 @@ _ABSENT: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """`name`: its texts are buckets.<name>. `stored`: its configuration's name in GET /v1/buckets/NAME, "" if it is
+    """A bucket setting that the console can show and edit.
+
+    `name`: its texts are buckets.<name>. `stored`: its configuration's name in GET /v1/buckets/NAME, "" if it is
     always there. `read(visit, bucket)`: S3's document. `values(document)`: of the fields; of {} the defaults.
     `sentence(document)`: how the bucket is set. `save(visit, bucket, values)`. `entries(document)`: (id, sentence) of
     what the form adds to, and `remove(visit, bucket, id)`. `new`: a new bucket's form has it too. `subresource`: of S3,
     for the editor of the document. `fits(document)`: false if the fields cannot represent it; a form that would change
-    a document by showing it is replaced by that editor. `save` keeps the parts of a document that have no field."""
+    a document by showing it is replaced by that editor. `save` keeps the parts of a document that have no field.
+    """
 
     name: str
     group: str

@@ -25,14 +25,17 @@ _REFUSED = ("AccessDenied", "AccessForbidden")
 
 
 class Summary(NamedTuple):
-    """`state`: its text is ui.state.<state>; "" for a setting that is not a switch. Both are "" if it is unknown."""
+    """The summary of one setting in the bucket overview.
+
+    `state`: its text is ui.state.<state>; "" for a setting that is not a switch. Both are "" if it is unknown.
+    """
 
     state: str
     sentence: str
 
 
 def _of_switches(switches: list[bool], count: int = 0) -> str:
-    """`count`: how many must be on for "on"; one by default."""
+    """Return "on" if at least `count` switches are on, "off" if none is, and otherwise "partial"."""
     return "off" if not any(switches) else "on" if sum(switches) >= count else "partial"
 
 

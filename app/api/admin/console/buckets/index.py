@@ -151,7 +151,10 @@ def delete_bucket(visit: Visit, bucket: str) -> Any:
 
 
 def _left(visit: Visit, bucket: str) -> dict[str, Any]:
-    """`held`: versions and delete markers; `uploads`: whether some are unfinished."""
+    """Describe the remaining contents of a bucket.
+
+    `held`: versions and delete markers; `uploads`: whether some are unfinished.
+    """
     about = about_bucket(visit, bucket)
     versions = visit.s3.list_object_versions(Bucket=bucket, MaxKeys=1)
     uploads = visit.s3.list_multipart_uploads(Bucket=bucket, MaxUploads=1)

@@ -105,7 +105,7 @@ class Look(NamedTuple):
 
 
 def look_at(visit: Visit, target: str, key: str, headers: Mapping[str, str]) -> Look:
-    """`target` and `headers`: of the object at S3."""
+    """Inspect an object for its preview. `target` and `headers` are those of the object in S3."""
     size, kind = int(headers.get("content-length", 0)), preview_type(key, headers.get("content-type", ""))
     if not size or kind:
         return Look(size, "" if kind.startswith("image/") and size > _PICTURE_BYTES_MAX else kind)

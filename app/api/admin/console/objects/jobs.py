@@ -23,8 +23,11 @@ _NOT_DONE: Final = ("skipped", "failed")
 
 
 class Job(NamedTuple):
-    """`action`: its texts are objects.jobs.<action>. `done` counts the objects that failed too.
-    `error`: why it ended before all was done, or is waiting."""
+    """A job as the console displays it.
+
+    `action`: its texts are objects.jobs.<action>. `done` counts the objects that failed too.
+    `error`: why it ended before all was done, or is waiting.
+    """
 
     id: str
     bucket: str

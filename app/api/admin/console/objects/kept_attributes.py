@@ -27,8 +27,11 @@ _LABELS: Final = {
 
 
 def kept_headers(found: Mapping[str, str], read_acl: Callable[[], Any]) -> dict[str, str]:
-    """`found`: the source's response headers. `read_acl()`: the root of its ACL. Raises ApiError if the source has an
-    attribute that the person may not read."""
+    """Return the headers that preserve an object's attributes in a copy.
+
+    `found`: the source's response headers. `read_acl()`: the root of its ACL. Raises ApiError if the source has an
+    attribute that the person may not read.
+    """
     # A gateway of an earlier release sends no summary.
     present = found.get(attribute_summary.HEADER, "acl").split(",")
     kept = {name: value for name, value in found.items() if name.startswith((SSE_HEADER, "x-amz-storage-class"))}

@@ -12,8 +12,11 @@ from app.api.admin.console.visit import Visit
 
 
 class Selection(NamedTuple):
-    """`keys` and `folders` begin with `prefix`, the folder in which they were chosen. `search`: the query of the
-    search page, if they were chosen there. `matching`: instead of keys and folders, all that this search finds."""
+    """The objects that a user has selected.
+
+    `keys` and `folders` begin with `prefix`, the folder in which they were chosen. `search`: the query of the
+    search page, if they were chosen there. `matching`: instead of keys and folders, all that this search finds.
+    """
 
     bucket: str
     prefix: str

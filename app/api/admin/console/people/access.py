@@ -28,7 +28,7 @@ _MESSAGE: Final = re.compile(r'User: (\S+) is not authorized to perform: (\S+) o
 
 
 class Question(NamedTuple):
-    """`who`: an ARN, or EVERYBODY. `resource`: an ARN."""
+    """The request that an access check evaluates. `who`: an ARN, or EVERYBODY. `resource`: an ARN."""
 
     who: str
     action: str
@@ -149,7 +149,7 @@ def _foretell(people: People, question: Question) -> Explanation:
 
 
 def _explanation(people: People, question: Question, allowed: bool, told: Mapping[str, Any]) -> Explanation:
-    """`told`: what decided, as the admin API says it."""
+    """Explain an access decision that the admin API has returned."""
     kind, missing = told["kind"], told["missing"]
     if missing:
         reason = f"missing_{missing}"

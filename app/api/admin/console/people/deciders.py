@@ -14,8 +14,11 @@ from app.core.cluster.state import BUILT_IN_POLICIES, BUILT_IN_POLICY_PREFIX
 
 
 class Decider(NamedTuple):
-    """`name`: for people. `path`: of the page that shows the policy, "" without one. `pieces`: its lines, each with
-    whether it is the statement that decided; empty when the person may not read it."""
+    """The policy that decided a request.
+
+    `name`: for people. `path`: of the page that shows the policy, "" without one. `pieces`: its lines, each with
+    whether it is the statement that decided; empty when the person may not read it.
+    """
 
     name: str
     path: str
