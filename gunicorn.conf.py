@@ -27,7 +27,7 @@ _settings = _config.settings
 process.die_with_parent(_config.parent)
 
 # Address and workers.
-bind = f"fd://{_config.listener}"  # the front process bound it, so nobody can take the port in between
+bind = f"fd://{_config.listener}"  # the front process bound it, so no other process can take the port in between
 proc_name = f"zapfs-{_config.role}"
 workers = _settings.workers if _config.role in inherited_config.MULTI_WORKER_ROLES else 1
 worker_class = "app.runtime.http1.worker.LeanWorker" if _settings.worker_class == "lean" else "gevent"
@@ -43,7 +43,7 @@ _installation = Installation(Path(__file__).parent, ("app", "roles", "migrations
 
 # TLS. The certificates are read before the fork, so that all workers know each other's session tickets.
 if tls.is_encrypted_role(_settings, _config.role):
-    certfile = _settings.tls_certificates[0]  # tells gunicorn that there is TLS; ssl_context has the rest
+    certfile = _settings.tls_certificates[0]  # informs gunicorn that there is TLS; ssl_context has the rest
     tls.certificates(_settings)
 
 
@@ -61,8 +61,8 @@ keepalive = limits.IDLE_SECONDS_MAX
 limit_request_line = 8190  # the most gunicorn takes
 limit_request_fields = limits.HEAD_FIELDS_MAX
 limit_request_field_size = limits.HEAD_BYTES_MAX
-# WSGI cannot tell header a_b from a-b, so gunicorn's own worker must refuse a_b: it could neither treat `x_amz_acl` as
-# `x-amz-acl` nor drop `x-amz-meta-a_b`. The lean worker keeps names as they are.
+# WSGI cannot distinguish header a_b from a-b, so gunicorn's own worker must refuse a_b: it could neither treat
+# `x_amz_acl` as `x-amz-acl` nor drop `x-amz-meta-a_b`. The lean worker keeps names as they are.
 header_map = "refuse"
 forwarded_allow_ips = ""  # a client's address is its socket's
 

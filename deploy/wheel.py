@@ -1,4 +1,4 @@
-"""What hatchling asks when it builds ZapFS: the packages it needs, and where its files lie in a wheel."""
+"""What hatchling asks when it builds ZapFS: the packages it needs, and where its files are stored in a wheel."""
 
 from pathlib import Path
 from typing import Any, Final

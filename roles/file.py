@@ -27,7 +27,7 @@ from roles.storage.node_credentials import signing_key, tls_context
 
 
 def build(config: InheritedConfig) -> Application:
-    """The application of this process; it answers 503 until the control state is known."""
+    """The application of this process; it returns 503 until the control state is known."""
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     settings = config.settings
     opened: dict[str, IsolatedDevice] = {}
@@ -82,7 +82,7 @@ class _ClusterStateWaiter:
             self._begin(cluster_id)
 
     def is_out(self, device_id: str) -> bool:
-        """Whether a device is lost or removed, so that nobody would look for new data on it.
+        """Whether a device is lost or removed, so that no reader would look for new data on it.
 
         No device is out before there is a layout. A gateway may know of a new device before this process does, so the
         control state is read again before one is refused. Raises StoreError."""

@@ -124,14 +124,14 @@ class _RaftStatusPoller:
         self._status: QuorumStatus | None = None
 
     def poll(self) -> None:
-        """Fetch the status; None if the core does not answer."""
+        """Fetch the status; None if the core does not respond."""
         try:
             self._status = self.core.managers()
         except Unavailable:
             self._status = None
 
     def gauges(self) -> dict[str, tuple[str, float]]:
-        """Name -> (help, value). While the core does not answer, only that there is no leader."""
+        """Name -> (help, value). While the core does not respond, only that there is no leader."""
         status = self._status
         if status is None:
             return {"zapfs_raft_has_leader": (_HAS_LEADER, 0.0)}

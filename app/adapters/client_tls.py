@@ -1,7 +1,7 @@
 """The TLS context for connections to external servers, which trusts the system's certificates.
 
 Loading the certificates takes 20 to 60 ms of CPU. A process does it once, in a native thread so that other greenlets
-go on, and again when the certificates have changed.
+continue, and again when the certificates have changed.
 """
 
 import os

@@ -9,7 +9,7 @@ of issuers are fetched under these rules:
 - No part of a response is shown to users.
 
 One issuer is the operator's own choice: the one at which people sign in to the web console (oidc_sign_in.py). It also
-gets POST requests with a secret, and people are told the name of its error.
+gets POST requests with a secret, and users are shown the name of its error.
 
 Sources: https://openid.net/specs/openid-connect-discovery-1_0.html, RFC 7515, 7517, 7519, 8725. Manual:
 docs/internals/identity.md.
@@ -47,7 +47,7 @@ _RSA_BITS_MIN: Final = 2048
 _CLOCK_LEEWAY_SECONDS: Final = 60
 
 FetchUrl = Callable[[str], bytes]
-"""Returns the body that a GET of a URL answers with status 200. Raises Unavailable."""
+"""Returns the body that a GET of a URL responds with status 200. Raises Unavailable."""
 
 
 class _IssuerKeys(NamedTuple):
@@ -182,7 +182,7 @@ class OidcIssuers:
     def _reserve_fetch(self, issuer: str) -> Iterator[_PendingFetch]:
         """Wait for an issuer's keys, among a bounded number of logins.
 
-        Each issuer has a bound of its own, so that one that does not answer delays no logins at others.
+        Each issuer has a bound of its own, so that one that does not respond delays no logins at others.
         """
         with self._pending_lock:
             fetch = self._pending.get(issuer) or _PendingFetch()

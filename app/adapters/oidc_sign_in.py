@@ -133,7 +133,7 @@ class OidcSignIn:
         return self._configuration[1]
 
     def _ask(self, request: Callable[[], _Answer]) -> _Answer:
-        """The answer to a request, of which only a bounded number wait at a time."""
+        """The response to a request, of which only a bounded number wait at a time."""
         if not self._free.acquire(blocking=False):
             raise _unreachable("is busy with other sign-ins. Try again")
         try:
@@ -145,7 +145,7 @@ class OidcSignIn:
 
 
 def _token_of(status: int, document: bytes) -> str:
-    """The id token in an answer of the token endpoint. Raises IdentityRefused for an error."""
+    """The id token in a response of the token endpoint. Raises IdentityRefused for an error."""
     answer = _object(document)
     token = answer.get("id_token")
     if status == 200 and isinstance(token, str) and len(token) <= OIDC_TOKEN_CHARS_MAX:

@@ -184,7 +184,7 @@ class _PacedBody:
 
 
 class _AnswerBody:
-    """The body of an answer. Raises Unavailable when the connection ends before it does."""
+    """The body of a response. Raises Unavailable when the connection ends before it does."""
 
     def __init__(self, body: Any, throttle: Throttle, remote: Remote) -> None:
         self._body = body

@@ -70,7 +70,7 @@ class S3Clients:
 
     def client(self, address: NodeAddress, access_key: str, secret: str, token: str = "", region: str = "") -> Any:
         """A boto3 client that signs with these credentials. It raises botocore's ClientError, and Unavailable when the
-        server does not answer."""
+        server does not respond."""
         key = address, access_key, secret, token, region or self._region
         found = self._clients.get(key)
         if found is None:

@@ -35,7 +35,7 @@ def _files(data_dir: Path) -> list[Path]:
 
 
 def run(data_dir: Path, *, live: bool) -> int:
-    """Print the answer; returns 0 if the server is ready, else 1. `live`: ask only whether its processes answer."""
+    """Print the response; returns 0 if the server is ready, else 1. `live`: ask only whether its processes respond."""
     try:
         url = next(filter(os.path.exists, _files(data_dir)), data_dir / _FILE).read_text()
     except OSError as error:
@@ -47,7 +47,7 @@ def run(data_dir: Path, *, live: bool) -> int:
 
 
 def _get(url: str, path: str) -> tuple[int, str]:
-    """Status and text of the answer; status 0 and the reason without one."""
+    """Status and text of the response; status 0 and the reason without one."""
     parts = urlsplit(url)
     address = parts.hostname or "", parts.port or 0
     connection = connect_locally(address, PROBE_SECONDS_MAX, encrypted=parts.scheme == "https")

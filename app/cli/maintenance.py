@@ -1,7 +1,7 @@
 """`zapfs fsck` reads every object and reports damage; `zapfs migrate` applies schema migrations.
 
 fsck checks a data directory, while its server runs or not; with the settings of a gateway it checks the whole cluster.
-Started by root, both go on as the user whose server the data directory belongs to.
+Started by root, both run as the user whose server the data directory belongs to.
 """
 
 import os
@@ -127,8 +127,8 @@ def _open_chunks(settings: Settings, offload: ThreadPool) -> Iterator[ChunkStore
 
 @contextmanager
 def _open_cluster_chunks(settings: Settings, offload: ThreadPool) -> Iterator[ChunkStore]:
-    """The chunk store over the file hosts, with the layout that the gateway knew last. At the end, the hosts are told
-    which chunks need repair."""
+    """The chunk store over the file hosts, with the layout that the gateway knew last. At the end, the hosts are
+    informed which chunks need repair."""
     state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
     identity = node_identity(settings, lambda host: print_error(f"warning: {host} does not offer TLS; using plaintext"))
     hosts = DeviceDirectory(lambda: state.placement, identity, offload)

@@ -15,7 +15,7 @@ from app.core.limits import TIB
 from app.services.cluster.redundancy_history import has_stalled
 
 ProgressOf = Callable[[Any], tuple[float, str] | None]
-"""Answer of GET /v1/cluster -> share done (0..1) and a text on what is left; None when nothing is left."""
+"""Response of GET /v1/cluster -> share done (0..1) and a text on what is left; None when nothing is left."""
 
 
 EXIT_INTERRUPTED: Final = 130  # as shells report SIGINT
@@ -142,7 +142,7 @@ def format_time(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ") if at_ms else "-"
 
 
-# --- answers of `zapfs admin cluster`
+# --- responses of `zapfs admin cluster`
 
 
 Row = Mapping[str, Any]
@@ -318,7 +318,7 @@ def _eta(seconds: int | None) -> str:
 
 
 def format_rows(answer: Row) -> list[str]:
-    """The only list of an answer, as a table."""
+    """The only list of a response, as a table."""
     found = next(iter(answer.values()))
     return format_table([{name: _cell(name, value) for name, value in one.items()} for one in found])
 
@@ -488,8 +488,8 @@ def scrub_progress(answer: Any) -> ProgressReport:
 def wait_until_done(
     look: Callable[[], Any], settled: ProgressOf, what: str, pause: Callable[[float], None] = time.sleep
 ) -> None:
-    """Return when the work is done; `look` gives an answer of GET /v1/cluster. Shows the progress on stderr: a bar on a
-    terminal, else a line for each step. Raises what `look` raises, and KeyboardInterrupt."""
+    """Return when the work is done; `look` gives a response of GET /v1/cluster. Shows the progress on stderr: a bar on
+    a terminal, else a line for each step. Raises what `look` raises, and KeyboardInterrupt."""
     steps, calm = ProgressDisplay(what, sys.stderr), 0
     try:
         while calm < _CALM_POLLS:

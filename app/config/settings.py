@@ -3,7 +3,7 @@ settings.
 
 A flag wins over an environment variable (ZAPFS_NAME), that over the TOML file, that over a systemd credential, and that
 over the default. Only roles/ and app/cli read settings. `zapfs ROLE --help` and docs/settings.md are made from the data
-here (reference.py): write the page anew after a change.
+here (reference.py): regenerate the page after a change.
 """
 
 import base64

@@ -280,7 +280,7 @@ class LaterRelease(Corrupt):
 
 
 class Unavailable(StoreError):
-    """The store cannot answer now: busy, closing, or an I/O error. The only store error worth a retry."""
+    """The store cannot respond now: busy, closing, or an I/O error. The only store error worth a retry."""
 
 
 class Overloaded(Unavailable):
@@ -300,7 +300,7 @@ class OutcomeUnknown(Unavailable):
 
 
 class RemoteUnavailable(Unavailable):
-    """Bytes that lie at another S3 server cannot be read now. The text is for clients."""
+    """Bytes that are stored at another S3 server cannot be read now. The text is for clients."""
 
 
 class ArchivedAtRemote(RemoteUnavailable):

@@ -218,7 +218,7 @@ FOR_GOOD: Final = -1
 
 
 class TierState(NamedTuple):
-    """Where the bytes of a version lie whose storage class is a tier's.
+    """The location of the data of a version whose storage class is a tier.
 
     `archive`, `hides_size`: as in the Tier. `place`: None until the bytes have been moved. `restoring`: the days that a
     restore under way was asked for, 0 for none. `restored_ms`: a restored copy is here until then, 0 for none.
@@ -232,7 +232,7 @@ class TierState(NamedTuple):
 
     @property
     def is_readable(self) -> bool:
-        """Whether clients may read the bytes, wherever they lie."""
+        """Whether clients may read the bytes, wherever they are stored."""
         return not self.archive or self.restored_ms > 0
 
 
@@ -288,7 +288,7 @@ class Version(NamedTuple):
 
 
 class ListedObject(NamedTuple):
-    """What a listing tells of a current version. `checksum`: as `Checksum.text` writes it. Pages have a thousand of
+    """The listed fields of a current version. `checksum`: as `Checksum.text` writes it. Pages have a thousand of
     these, so they are made of the stored values as they are."""
 
     key: bytes
@@ -494,7 +494,7 @@ def _http_date(time_s: int) -> str:
 
 def iso_time(time_ms: int) -> str:
     """Format a time like `2009-10-12T17:50:30.000Z`, as in documents. The milliseconds are always zero, as in AWS's
-    answers."""
+    responses."""
     return _iso_time(time_ms // 1000)
 
 

@@ -31,7 +31,7 @@ _TOML_PLACE: Final = re.compile(r"\(at line (\d+), column (\d+)\)$")
 
 def decode_text(content: bytes | str) -> str:
     """The text of UTF-8, UTF-16 or UTF-32 input, without a byte order mark. Legacy code pages are rejected, because
-    they cannot be told apart."""
+    they cannot be distinguished."""
     text = content if isinstance(content, str) else _decode(content)
     return text.lstrip(_BYTE_ORDER_MARK).removesuffix(_END_OF_FILE)
 

@@ -33,10 +33,10 @@ class HeartbeatClient(Protocol):
     """Sends this node's heartbeats to the managers and keeps their view of all nodes. Nothing is durable."""
 
     def send_heartbeat(self, report: NodeReport) -> None:
-        """Send this node's report. Raises Unavailable when no manager answers; the next heartbeat tries again."""
+        """Send this node's report. Raises Unavailable when no manager responds; the next heartbeat tries again."""
 
     def health(self) -> Mapping[str, NodeHealth]:
-        """Health by node id, from the last answer of a manager; {} before the first. Nodes that never sent a
+        """Health by node id, from the last response of a manager; {} before the first. Nodes that never sent a
         heartbeat are absent."""
         ...
 
@@ -72,7 +72,7 @@ class ManagerRegistry(Protocol):
     """Manager membership. Each step of a change may be repeated, so an interrupted change is simply made again."""
 
     def managers(self) -> QuorumStatus:
-        """The view of one manager that answers. Raises Unavailable when none does."""
+        """The view of one manager that responds. Raises Unavailable when none does."""
         ...
 
     def add_manager(self, seat: ManagerNode) -> QuorumStatus:
@@ -86,7 +86,7 @@ class ManagerRegistry(Protocol):
         ...
 
     def manager_releases(self) -> Mapping[str, NodeRelease | None]:
-        """The release of each manager, None for one that does not answer. Blocks for a bounded time."""
+        """The release of each manager, None for one that does not respond. Blocks for a bounded time."""
         ...
 
 
@@ -171,7 +171,7 @@ class ReplicatedLog(Protocol):
 
     def remove_member(self, node_id: str, timeout_s: float) -> None:
         """Remove a member; does nothing when it is none. Raises as `add_member`, and Conflict when no majority of the
-        remaining members would answer."""
+        remaining members would respond."""
 
     def close(self) -> None: ...
 
@@ -222,5 +222,5 @@ class SharedCounters(Protocol):
         ...
 
     def gateway_count(self) -> int:
-        """Gateways that are up, this one included, by the last heartbeat answer; 1 before the first."""
+        """Gateways that are up, this one included, by the last heartbeat response; 1 before the first."""
         ...

@@ -42,7 +42,7 @@ class UserDirectory(Protocol):
 
     def authenticate(self, username: str, password: str) -> DirectoryUser | None:
         """The user of this name and password; None when the password is wrong, or when no entry or several match the
-        name. Raises Unavailable when the directory does not answer."""
+        name. Raises Unavailable when the directory does not respond."""
 
 
 class SignInAttempt(NamedTuple):

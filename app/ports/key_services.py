@@ -6,7 +6,7 @@ from app.core.key_services import HeldMaterial
 
 
 class KeyRefused(Exception):
-    """The service answers and refuses: it does not have the key, or does not let this server use it."""
+    """The service responds and refuses: it does not have the key, or does not let this server use it."""
 
 
 class CredentialsRefused(KeyRefused):
@@ -35,4 +35,4 @@ class KeyServices(Protocol):
 
     def open(self, held: HeldMaterial, *, writing: bool) -> bytes:
         """The secret behind stored material: 32 bytes. It is kept for KEY_KEPT_SECONDS; for `writing` the service must
-        have answered in the last KEY_FRESH_SECONDS. Raises KeyRefused, Unavailable."""
+        have responded in the last KEY_FRESH_SECONDS. Raises KeyRefused, Unavailable."""

@@ -23,7 +23,7 @@ class Readable(Protocol):
 
 
 class HttpAnswer(Protocol):
-    """An answer whose body is read as it arrives. `close` must be called."""
+    """A response whose body is read as it arrives. `close` must be called."""
 
     @property
     def status(self) -> int: ...
@@ -38,7 +38,7 @@ class HttpAnswer(Protocol):
 
 
 class NodeHttp(Protocol):
-    """Sends requests to nodes. Raises Unavailable when there is no answer."""
+    """Sends requests to nodes. Raises Unavailable when there is no response."""
 
     def send(
         self, address: NodeAddress, method: str, target: str, headers: Mapping[str, str], body: bytes | Readable = b""

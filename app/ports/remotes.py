@@ -9,8 +9,8 @@ NO_HEADERS: Final[Mapping[str, str]] = {}
 
 
 class RemoteRefusal(Exception):
-    """A remote answered with an error. `code`: S3's, such as NoSuchKey; "404" and the like for an answer without a
-    body. `status`: of the HTTP answer. `region`: of the bucket, if the remote names it."""
+    """A remote responded with an error. `code`: S3's, such as NoSuchKey; "404" and the like for a response without a
+    body. `status`: of the HTTP response. `region`: of the bucket, if the remote names it."""
 
     def __init__(self, code: str, status: int, message: str, region: str = "") -> None:
         super().__init__(f"{code}: {message}" if message else code)
@@ -41,21 +41,21 @@ class RemoteStore(Protocol):
     def remote(self) -> Remote: ...
 
     def call(self, operation: str, headers: Mapping[str, str] = NO_HEADERS, /, **parameters: Any) -> dict[str, Any]:
-        """Send a request and return the answer, as the method `operation` of boto3's S3 client does, such as
+        """Send a request and return the response, as the method `operation` of boto3's S3 client does, such as
         `call("head_object", Bucket=…, Key=…)`. `headers`: sent besides, and signed.
 
-        `Body`: bytes, or an object with `read(size)`, for which ContentLength is needed. The `Body` of an answer has
-        `read(size)` and must be closed. Both keep to the remote's rate. Any other answer has its XML or JSON as bytes
+        `Body`: bytes, or an object with `read(size)`, for which ContentLength is needed. The `Body` of a response has
+        `read(size)` and must be closed. Both keep to the remote's rate. Any other response has its XML or JSON as bytes
         in `Document`.
 
-        A request without a body to read is sent again after a short wait when the remote is busy or does not answer.
-        Raises RemoteRefusal, and Unavailable for a remote that does not answer.
+        A request without a body to read is sent again after a short wait when the remote is busy or does not respond.
+        Raises RemoteRefusal, and Unavailable for a remote that does not respond.
         """
         ...
 
     def open(self, **parameters: str) -> dict[str, Any]:
         """As `call("get_object", …)`, at a third of its cost. Takes Bucket, Key, VersionId, Range, IfMatch,
-        ChecksumMode, and Query (an encoded query string, instead of VersionId); the answer has ResponseMetadata,
+        ChecksumMode, and Query (an encoded query string, instead of VersionId); the response has ResponseMetadata,
         ContentLength, ETag and Body."""
         ...
 

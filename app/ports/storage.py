@@ -71,7 +71,7 @@ class ChunkReader(Protocol):
     def span(self, offset: int, length: int) -> FileSpan | None:
         """The same bytes as a verified span of a file, valid until `close`. None where the store has no such file.
 
-        The span is shorter if the range lies in several files. The caller then asks for the rest.
+        The span is shorter if the range spans several files. The caller then asks for the rest.
         """
 
     def close(self) -> None: ...
@@ -198,11 +198,11 @@ DEVICE_DOWN: Final = "down"
 
 
 class DiskError(Unavailable):
-    """The disk itself answered with an error. All other reasons for Unavailable say nothing about its condition."""
+    """The disk itself responded with an error. All other reasons for Unavailable say nothing about its condition."""
 
 
 class DeviceTimeout(Unavailable):
-    """A device call exceeded its time. It goes on in the background and uses the caller's buffers until it ends.
+    """A device call exceeded its time. It continues in the background and uses the caller's buffers until it ends.
 
     `over(then)` calls `then` when the call has ended, which may be never.
     """
@@ -229,7 +229,7 @@ class LocalReader(ChunkReader, Protocol):
     """A reader that also returns the stored checksums, so that they can be sent with the data."""
 
     def unverified_span(self, offset: int, length: int) -> FileSpan:
-        """As `span`, but nobody has verified the bytes: for a receiver who does, by `checksums`. They are in memory, so
+        """As `span`, but the bytes are not verified: for a receiver who does, by `checksums`. They are in memory, so
         that sending them does not wait for the disk. Raises Corrupt when the file ends before them, Unavailable."""
         ...
 
@@ -293,7 +293,7 @@ class ErasureCodec(Protocol):
         """The k + m fragments, data first. They are copies: `chunk` may change afterwards."""
 
     def encode_into(self, chunk: memoryview, room: memoryview) -> list[memoryview]:
-        """As `encode`; the fragments lie in `room`, which has at least k + m times `payload_bytes`."""
+        """As `encode`; the fragments are stored in `room`, which has at least k + m times `payload_bytes`."""
 
     def decode(self, fragments: Mapping[int, bytes | memoryview], length: int) -> bytes | memoryview:
         """The chunk of `length` bytes from any k fragments, by index. Raises Corrupt when they do not fit together."""

@@ -21,8 +21,8 @@ _of_thread: Any = monkey.get_original("threading", "local")()  # gevent's `local
 
 
 def run_beside(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "AsyncResult[T]":
-    """Begin `function(*args)` once the caller waits for something. The answer gets its result or exception. Nobody is
-    told of an exception that no one asks for."""
+    """Begin `function(*args)` once the caller waits for something. The response gets its result or exception. An
+    exception is discarded unless the result is requested."""
     if kwargs:
         raise TypeError("run_beside passes positional arguments only; use functools.partial")
     idle: deque[Any] | None = getattr(_of_thread, "idle", None)
@@ -45,7 +45,7 @@ def _serve(idle: deque[Any], call: list[Any]) -> None:
         call.clear()  # gevent keeps the first list as long as the greenlet
         try:
             answer.set(function(*args))
-        except BaseException as error:  # noqa: BLE001 - raised where the answer is asked for
+        except BaseException as error:  # noqa: BLE001 - raised where the response is asked for
             answer.set_exception(error)
         del answer, function, args, call
         if len(idle) >= _IDLE_MAX:

@@ -1,7 +1,7 @@
 """What is in the page cache, and where a hole can be punched without changing data that a socket has yet to deliver.
 
 sendfile(2) queues references to the page cache, not copies. They outlive the call, and over loopback even the
-acknowledgement. Punching a hole detaches the folios that lie wholly within it, which leaves their bytes intact, but it
+acknowledgement. Punching a hole detaches the folios that are wholly within it, which leaves their bytes intact, but it
 writes zeros into a folio that crosses an end of the hole. A client would receive those zeros.
 """
 

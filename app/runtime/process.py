@@ -42,7 +42,7 @@ def prepare_fork() -> None:
     """Keep more pages shared with the children. A page is copied when one object in it changes.
 
     The collector writes to every object that it examines, so all are frozen. A collection then only empties the free
-    lists. Their entries lie all over the heap, as do the names that the attribute cache would release one by one.
+    lists. Their entries are scattered over the heap, as do the names that the attribute cache would release one by one.
     """
     gc.freeze()
     gc.collect()
@@ -127,7 +127,7 @@ def descendants() -> list[int]:
 
 
 def act_as_owner(file: Path) -> None:
-    """Root goes on with the rights of the file's owner, for good: a server of that user must be able to open what this
+    """Root permanently switches to the file's owner: a server of that user must be able to open what this
     process makes beside it. Without the file, or without root's rights, nothing changes."""
     with contextlib.suppress(FileNotFoundError, PermissionError):
         found = file.stat()

@@ -27,7 +27,7 @@ _MOMENT_S: Final = 0.25
 """Between two moments at which the periodic tasks of a process run: to wake up costs more than most of them."""
 
 
-_GOLDEN_RATIO: Final = 0.618034  # its multiples, less their whole parts, lie far apart
+_GOLDEN_RATIO: Final = 0.618034  # its multiples, less their whole parts, are far apart
 
 
 class PeriodicTask:

@@ -385,8 +385,8 @@ class Keyring:
     """Decrypts key material, and caches it; `services` caches their own. One per worker process. `state`: returns the
     newest control state here. `wait`: waits for a newer one, for a key that was created a moment ago.
 
-    Every method raises ServiceUnavailable while a key service does not answer, and KMS.KMSInvalidStateException when it
-    refuses.
+    Every method raises ServiceUnavailable while a key service does not respond, and KMS.KMSInvalidStateException when
+    it refuses.
     """
 
     def __init__(

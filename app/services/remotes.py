@@ -48,7 +48,7 @@ class RemoteOptions:
 
 
 class RemoteCheck(NamedTuple):
-    """What a remote answered. `buckets`: their number, None when the access key may not list them. `clock_ahead_s`: of
+    """What a remote responded. `buckets`: their number, None when the access key may not list them. `clock_ahead_s`: of
     its clock before ours."""
 
     buckets: int | None
@@ -83,7 +83,7 @@ class RemoteSettings:
         return found
 
     def add(self, name: str, options: RemoteOptions, *, untried: bool = False) -> Remote:
-        """Add a remote that answers; `untried`: without asking it."""
+        """Add a remote that responds; `untried`: without asking it."""
         require_formats(self._commands)
         _RULES["name"].check("name", name)
         if not options.secret_key:

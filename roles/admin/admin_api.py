@@ -150,7 +150,7 @@ def backup_targets(settings: Settings) -> list[BackupTarget]:
 
 
 def leadership_check(seats: ManagerRegistry, node_id: str) -> Callable[[], bool]:
-    """Asks whether a manager is the leader; False while nobody answers."""
+    """Asks whether a manager is the leader; False while no manager responds."""
 
     def leads() -> bool:
         with suppress(Unavailable):
@@ -168,7 +168,7 @@ def diagnostic_endpoints(running: WorkerProcess, cluster: Cluster, store: Metada
     directory = DataDir(running.config.settings.data_dir).traces
 
     def find(request_id: str) -> Mapping[str, Any] | None:
-        """Workers write traces a moment after their answers."""
+        """Workers write traces a moment after their responses."""
         found = running.offload.call(traces.find_trace, directory, request_id)
         if found is None:
             gevent.sleep(4 * limits.LOG_FLUSH_SECONDS)
@@ -188,7 +188,7 @@ def diagnostic_endpoints(running: WorkerProcess, cluster: Cluster, store: Metada
 
 
 def key_use_endpoint(running: WorkerProcess, cluster: Cluster) -> Endpoint:
-    """For every process with an admin API. Each node knows only the requests that it answered."""
+    """For every process with an admin API. Each node knows only the requests that it responded."""
     path = DataDir(running.config.settings.data_dir).key_use
 
     def used(account: str) -> dict[str, str]:

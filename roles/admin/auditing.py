@@ -65,7 +65,7 @@ class AuditLog:
         running.at_end(queue.flush_or_drop)
 
     def _keep_changes(self, running: WorkerProcess, queue: AuditQueue) -> None:
-        """Nobody asked for this file, so it is no failure when a full disk takes no more."""
+        """The file is optional, so a full disk is not an error."""
 
         def flush() -> None:
             with suppress(Unavailable):

@@ -19,6 +19,6 @@ def start(running: WorkerProcess) -> Callable[[str, int], None]:
 
 
 def last_used(running: WorkerProcess) -> Callable[[str], int | None]:
-    """Tells when an access key was last used at this node, in ms since the epoch; None if unknown."""
+    """Reports when an access key was last used at this node, in ms since the epoch; None if unknown."""
     path = DataDir(running.config.settings.data_dir).key_use
     return lambda access_key: running.offload.call(read_key_use, path).get(access_key)

@@ -75,7 +75,7 @@ _COUNTS: Final[Mapping[str, Mapping[str, str]]] = {
         "dropped": "zapfs_notifications_dropped",
     },
 }
-"""Task -> name in the answer -> the metric that has it."""
+"""Task -> name in the response -> the metric that has it."""
 
 
 def s3_node_endpoints(

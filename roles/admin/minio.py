@@ -1,4 +1,4 @@
-"""Builds MinIO's APIs for an S3 worker, and the route of the node's agent that tells workers the node's health.
+"""Builds MinIO's APIs for an S3 worker, and the route of the node's agent that gives workers the node's health.
 
 Only the agent runs the readiness checks and knows the state of the devices. Imported only with minio_compatibility.
 """

@@ -22,7 +22,7 @@ def build_rate_limiter(running: WorkerProcess, cluster: Cluster) -> RateLimiter:
 
 
 def count_gateways(running: WorkerProcess, cluster: HeartbeatClient) -> None:
-    """Tell this gateway's workers how many gateways share the rate limits. Without managers the number stays as it
+    """Inform this gateway's workers how many gateways share the rate limits. Without managers the number stays as it
     was."""
     tally = MappedCounters(DataDir(running.config.settings.data_dir).rates, counts=False)
     running.at_end(tally.close)

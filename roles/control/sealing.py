@@ -22,7 +22,7 @@ from roles.node.process import WorkerProcess
 def build_sealer(running: WorkerProcess, catch_up: Callable[[], object] = bool) -> Sealer:
     """Encrypts and decrypts secrets in this process. Changes of the key file are applied while it runs.
 
-    `catch_up` reads the newest control state. Secrets are encrypted anew before an old key leaves the file, so a
+    `catch_up` reads the newest control state. Secrets are encrypted again before an old key leaves the file, so a
     process has to know them before it forgets the key."""
     config = running.config
     keys = Sealer(config.master_keys[0], os.urandom, config.master_keys[1:])

@@ -9,7 +9,7 @@ from app.ports.cluster import Cluster
 
 
 def minio_extensions(settings: Settings, cluster: Cluster) -> Callable[[], Extensions]:
-    """A function, because the answer changes when the last node of a cluster is upgraded."""
+    """A function, because the response changes when the last node of a cluster is upgraded."""
     return lambda: Extensions.of(
         is_enabled=settings.minio_compatibility, are_readable=cluster.state().written_formats >= MINIO_EXTENSIONS
     )

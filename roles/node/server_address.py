@@ -1,6 +1,6 @@
 """Records the admin API's address and certificate, and the master key file, for `zapfs admin` on the same machine.
 
-They are in a small file of the data directory, which every start writes anew.
+They are in a small file of the data directory, which every start writes again.
 """
 
 import json

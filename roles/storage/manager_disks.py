@@ -201,7 +201,7 @@ class _OwnNode:
         return {NODE_ID: replace(own, report=replace(own.report, devices=devices))}
 
     def send_heartbeat(self, report: NodeReport) -> None:
-        """See HeartbeatClient. Nobody waits for one."""
+        """See HeartbeatClient. No caller waits for one."""
 
 
 def _watch(

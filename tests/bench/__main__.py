@@ -1,4 +1,4 @@
-"""`make bench`: a server, its references and a page of tables in build/. `--quick` for a look in under a minute."""
+"""`make bench`: a server, its references and a page of tables in build/. `--quick` takes under a minute."""
 
 import argparse
 import hashlib
@@ -99,7 +99,7 @@ class Bench:
         if self.reference:
             reference = self._measure_reference(replace(shot, port=self.reference.port, signer=None))
         self._keep("GET", size, concurrency, self._measure(shot), reference)
-        if size == min(self.plan.sizes):  # the answer is the same for all
+        if size == min(self.plan.sizes):  # the response is the same for all
             head = replace(shot, method="HEAD", digests=())
             self._keep("HEAD", size, concurrency, self._measure(head), None)
 

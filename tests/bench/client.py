@@ -1,7 +1,7 @@
 """The load generator of one process: a few connections, each with one request in flight, on one epoll loop.
 
 Requests are written and signed before the clock starts, so that what is measured is the server and not this client.
-Knows HTTP just well enough to check every answer: status, length, and of a sample the MD5. Must not know S3.
+Knows HTTP just well enough to check every response: status, length, and of a sample the MD5. Must not know S3.
 """
 
 import base64
@@ -24,7 +24,7 @@ SAMPLE_EVERY = 64  # answers between two whose MD5 is checked, where bodies are 
 SAMPLE_BYTES_MAX = 128 * 1024
 PIECE_BYTES = 64 * 1024  # encrypted at once
 LAST_CHUNK = b"\r\n0\r\n\r\n"
-STEP_SECONDS_MAX = 30.0  # no answer at all for this long ends the run as broken
+STEP_SECONDS_MAX = 30.0  # no response at all for this long ends the run as broken
 
 
 class WrongAnswer(Exception):
@@ -35,12 +35,11 @@ class WrongAnswer(Exception):
 class Load:
     """What one process does: `heads` in turn (request heads, complete and signed) over `connections` connections.
 
-    `body_bytes` > 0 makes each a PUT with a fresh body of that size. Every answer must have one of `statuses` and be of
-    `answer_bytes` (-1 = any, also in chunks); `digests[i]` is the hex MD5 of what `heads[i]` reads. No request begins
-    after `seconds`,
-    nor, with `once`, when every head was used. With `etag_is_md5` each connection's last body is checked by its ETag.
-    With `tls` connections are encrypted. With `checks_all` every answer is compared with its digest, not a sample.
-    `ports`: that of each connection, if they do not all go to `port`.
+    `body_bytes` > 0 makes each a PUT with a fresh body of that size. Every response must have one of `statuses` and be
+    of `answer_bytes` (-1 = any, also in chunks); `digests[i]` is the hex MD5 of what `heads[i]` reads. No request
+    begins after `seconds`, nor, with `once`, when every head was used. With `etag_is_md5` each connection's last body
+    is checked by its ETag. With `tls` connections are encrypted. With `checks_all` every response is compared with its
+    digest, not a sample. `ports`: that of each connection, if they do not all go to `port`.
     """
 
     host: str
@@ -89,7 +88,7 @@ class Body:
 
 @dataclass(slots=True)
 class Tally:
-    """What came of it: seconds of every answer, and when the last one came."""
+    """What came of it: seconds of every response, and when the last one came."""
 
     latencies: "array[float]" = field(default_factory=lambda: array("d"))
     begun_s: float = 0.0
@@ -144,7 +143,7 @@ class Lane:
     def _await_head(self) -> None:
         self.filled = 0
         self.left = -1
-        self.end: bytes | None = None  # of an answer in chunks, as far as it has come
+        self.end: bytes | None = None  # of a response in chunks, as far as it has come
         self.digest: hashlib._Hash | None = None
 
     def begin(self, index: int, now: float) -> bool:
@@ -169,7 +168,7 @@ class Lane:
         return True
 
     def pull(self, sample: bool) -> bool:
-        """Receive what is there. True when the answer is complete and right. Raises WrongAnswer."""
+        """Receive what is there. True when the response is complete and right. Raises WrongAnswer."""
         while True:
             try:
                 got = self.sock.recv_into(self.input[self.filled :] if self.left < 0 else self.input)
@@ -215,7 +214,7 @@ class Lane:
 
     def _body_read(self, view: memoryview) -> None:
         if self.end is not None:
-            # Nothing follows an answer before the next request, so its last chunk is where what has come ends.
+            # Nothing follows a response before the next request, so its last chunk is where what has come ends.
             self.end = (self.end + bytes(view[-len(LAST_CHUNK) :]))[-len(LAST_CHUNK) :]
             self.left = 0 if self.end == LAST_CHUNK else self.left
             return
@@ -255,7 +254,7 @@ class Run:
         self.sampling = bool(load.digests) and 0 < load.answer_bytes <= SAMPLE_BYTES_MAX
 
     def go(self) -> Tally:
-        """Drive the load to its end; every answer was right when this returns. Raises WrongAnswer, OSError."""
+        """Drive the load to its end; every response was right when this returns. Raises WrongAnswer, OSError."""
         now = self.tally.begun_s = time.monotonic()
         self.stop_s = now + self.load.seconds
         for fd in self.lanes:

@@ -1,7 +1,7 @@
 """What redundancy and a shared database cost: the same shots at one machine and at a cluster of six file hosts.
 
 Knows how a cluster is started and its profiles set. Everything shares the cores and the disk of one machine, so a ratio
-tells what the work costs, never what several machines would do.
+shows what the work costs, never what several machines would do.
 """
 
 import os
@@ -76,7 +76,7 @@ class Target:
 
 
 def rows(root: Path, seconds: float, keys: Credentials, database: bool) -> list[Row]:
-    """Every row. Small objects lie in their rows, so they show the database and not the profile."""
+    """Every row. Small objects are stored in their rows, so they show the database and not the profile."""
     found: list[Row] = []
     quiet = {"ZAPFS_LOG_LEVEL": "warning"}
     with Server(root / "plain", workers=SHAPE.workers, credentials=keys, environment=quiet) as server:

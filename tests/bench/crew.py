@@ -85,7 +85,7 @@ class Score:
 
 
 def measure(shot: Shot, server_pids: Sequence[int]) -> Score:
-    """Make a shot with as many processes as serve its connections. Raises RuntimeError when any answer was wrong."""
+    """Make a shot with as many processes as serve its connections. Raises RuntimeError when any response was wrong."""
     return measure_together([shot], server_pids)[0]
 
 

@@ -1,6 +1,6 @@
 """What redundancy over the disks of one machine costs: the same shots at a server with one disk and with several.
 
-The disks are directories of one real disk, so a ratio tells what the work costs, never what several disks would do.
+The disks are directories of one real disk, so a ratio shows what the work costs, never what several disks would do.
 """
 
 from pathlib import Path

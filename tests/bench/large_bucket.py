@@ -13,7 +13,7 @@ BUCKET = "large"
 
 
 def name_of(number: int) -> str:
-    """Half of the keys lie below ten prefixes, half are flat."""
+    """Half of the keys are stored below ten prefixes, half are flat."""
     return f"dir{number % 10}/{number:07}" if number % 2 else f"flat-{number:07}"
 
 

@@ -25,7 +25,7 @@ REFUSALS_MAX = 2
 
 
 class Guest(Side):
-    """Another store. A round that it answers wrongly is told and left out, and after two of them the step."""
+    """Another store. A round that it answers wrongly is reported and left out, and after two of them the step."""
 
     def __init__(self, kind: Kind, peer: Peer, seconds: float) -> None:
         self.kind = kind
@@ -33,7 +33,7 @@ class Guest(Side):
         super().__init__(peer, seconds)
 
     def measured(self, shot: Shot) -> Score:
-        """As of any side; nothing for a wrong answer."""
+        """As of any side; nothing for a wrong response."""
         step = (shot.method, shot.connections, *shot.targets[:1])
         if self._refused[step] < REFUSALS_MAX:
             try:

@@ -201,7 +201,7 @@ class Rebuild:
     latencies_s: list[float] = field(default_factory=list)
 
     def steady_rate(self, fragments: int) -> float | None:
-        """Fragments a second without the start and the end; None when the rebuild was too short to tell."""
+        """Fragments a second without the start and the end; None when the rebuild was too short to measure."""
         middle = [one for one in self.progress if 0.1 * fragments <= one[1] <= 0.85 * fragments]
         return (middle[-1][1] - middle[0][1]) / (middle[-1][0] - middle[0][0]) if len(middle) > 2 else None
 

@@ -35,7 +35,7 @@ class NotStarted(Exception):
 
 
 def free_port() -> int:
-    """A loopback port nobody listens on, given once."""
+    """An unused loopback port, never returned twice."""
     for port in PORTS:
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
             return port
@@ -43,7 +43,7 @@ def free_port() -> int:
 
 
 def reason(log: str) -> str:
-    """The line that says why a program ended, as far as words tell."""
+    """The line that says why a program ended, as far as its wording shows."""
     lines = [line.strip() for line in log.splitlines() if line.strip()] or ["it says nothing"]
     return next(filter(SAYS_WHY.search, lines), lines[-1])[:300]
 
@@ -95,7 +95,7 @@ class Peer:
         return [process.pid for process in self.processes]
 
     def close(self) -> None:
-        """Kill the processes: nobody needs their data any more."""
+        """Kill the processes: their data is no longer needed."""
         for process in self.processes:
             process.kill()
             process.wait()
@@ -252,7 +252,7 @@ KINDS = (
 
 @contextlib.contextmanager
 def running(kind: Kind, root: Path) -> Iterator[Peer]:
-    """A store that answers. Raises NotStarted."""
+    """A store that responds. Raises NotStarted."""
     root.mkdir()
     peer = Peer(root)
     try:

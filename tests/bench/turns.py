@@ -109,7 +109,7 @@ class Side:
         return self.measured(replace(self._shot("GET", SMALL), targets=[self._listing]))
 
     def measured(self, shot: Shot) -> Score:
-        """Make a shot. Raises RuntimeError for a wrong answer."""
+        """Make a shot. Raises RuntimeError for a wrong response."""
         return measure(shot, self.server.pids())
 
 

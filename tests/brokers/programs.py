@@ -187,7 +187,7 @@ class Nats(Broker):
 
 
 class RabbitMq(Broker):
-    """A queue, also by TLS, and an exchange that nobody has declared."""
+    """A queue, also by TLS, and an undeclared exchange."""
 
     kept = ("queue", "safe")
 

@@ -1,6 +1,6 @@
 """Programs the chaos tests start as processes of their own: `python -m tests.chaos.chunk_worker PROGRAM DEVICE ...`.
 
-Each tells what it has done on standard output, one line per fact, after the fact.
+Each reports what it has done on standard output, one line per fact, after the fact.
 """
 
 import os
@@ -47,7 +47,7 @@ def length_of(number: int) -> int:
 
 
 def sweeping(store: SegmentStore, first: int, last: int) -> None:
-    """Delete blobs of [first, last) with upkeep, say how many readers hold, and go on until all are gone.
+    """Delete blobs of [first, last) with upkeep, say how many readers hold, and continue until all are gone.
 
     A merge moves what is held, and what has moved can be deleted while its reader reads on.
     """

@@ -3,7 +3,7 @@
 Three managers, of which one after the other is killed or paused; an admin face under gunicorn's gevent worker follows
 and proposes by HTTP all the while, and a plain client follows beside it. Afterwards: every account that was
 acknowledged is in the state of every manager, exactly the same state; no follower went back; what the face grew in
-memory, threads and descriptors is told.
+memory, threads and descriptors is reported.
 """
 
 import argparse

@@ -1,8 +1,8 @@
 """Disks taken away by force under load: `python -m tests.chaos.disks [--seeds N] [--first SEED]`.
 
 In each round one disk of a server that has four is lost in one of several ways, the server is perhaps killed, and the
-disk is put back or replaced by an empty one. Every key must be in a state its ledger allows while the disk is away.
-Redundancy must be full again after it, and at the end `zapfs fsck` must find nothing unreadable.
+disk is put back or replaced by an empty one. Every key must be in a state its ledger allows while the disk is
+unreachable. Redundancy must be full again after it, and at the end `zapfs fsck` must find nothing unreadable.
 """
 
 import random
@@ -101,12 +101,12 @@ class DiskLoss(Crash):
 
     @staticmethod
     def _truncate(disk: Path, away: Path) -> None:
-        """Its segment files are cut in the middle, and it goes on."""
+        """Its segment files are cut in the middle, and it continues."""
         for segment in (disk / "segments").glob("*.seg"):
             with segment.open("r+b") as file:
                 file.truncate(segment.stat().st_size // 2 // 4096 * 4096)
 
-    # --- and to mend it
+    # --- and to repair it
 
     def _replace(self, server: Server, disk: Path) -> None:
         """An operator's command, once the server has noticed that the disk is gone."""

@@ -1,6 +1,6 @@
 """What a writer did and what the store therefore may hold: the allowed states of every key.
 
-A writer notes its intention before it sends, and the outcome when the answer is there, in a file that is written
+A writer notes its intention before it sends, and the outcome when the response is there, in a file that is written
 through to the kernel, so that it outlives the writer. Knows no network.
 """
 
@@ -32,7 +32,7 @@ class Ledger:
         self._write({"key": key, "intend": state})
 
     def settle(self, key: str, *, happened: bool) -> None:
-        """The answer came: it happened, or it was refused and did not."""
+        """The response came: it happened, or it was refused and did not."""
         self._write({"key": key, "happened": happened})
 
     def close(self) -> None:

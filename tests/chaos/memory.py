@@ -73,7 +73,7 @@ def download(raw: RawClient, target: str, total: int) -> None:
 
 
 def grow(server: Server, total: int, *, multipart: bool = False) -> Growth:
-    """Send and fetch `total` bytes, several times over at once would not tell more than the bound."""
+    """Send and fetch `total` bytes, several times over at once would not show more than the bound."""
     raw = server.raw()
     raw.call("PUT", "/memory")
     pids = server.worker_pids()

@@ -2,7 +2,7 @@
 
 A user's key is switched off and on at the admin face, again and again. From each acknowledgement on, connections to
 every worker of two gateways (`--one`: of a server of one machine with four workers) ask for the user's buckets until
-the answer is the new one. The time of a change is that of the slowest connection; every worker has one at least.
+the response is the new one. The time of a change is that of the slowest connection; every worker has one at least.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from tests.support.server import Server
 from tests.support.wire.connection import Connection, RawClient
 from tests.support.wire.signer import Credentials
 
-CONNECTIONS = 24  # to each door: gunicorn's workers share them, so each worker gets some
+CONNECTIONS = 24  # to each endpoint: gunicorn's workers share them, so each worker gets some
 PROMISED_SECONDS = 1.0
 SHAPE = ("--managers", "3", "--gateways", "2", "--hosts", "1", "--devices", "1", "--any-ports")
 SHARES = {"p50": 50, "p90": 90, "p99": 99, "p100": 100}
@@ -64,7 +64,7 @@ def measured(doors: Doors, changes: int) -> list[float]:
 
 
 def until(connections: Sequence[tuple[RawClient, Connection]], status: int) -> float:
-    """Ask on each until the answer has that status; the seconds this took."""
+    """Ask on each until the response has that status; the seconds this took."""
     begun, waiting = time.monotonic(), list(connections)
     while waiting:
         assert time.monotonic() - begun < 30, f"{len(waiting)} connections never saw {status}"

@@ -86,7 +86,7 @@ class Door:
 
 
 class Site:
-    """A server, and the door by which the other one reaches it."""
+    """A server, and the proxy through which the other one reaches it."""
 
     def __init__(self, name: str, credentials: Credentials, port: Callable[[], int]) -> None:
         """Set up the site. `port()` returns its current S3 port."""

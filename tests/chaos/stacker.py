@@ -1,6 +1,6 @@
 """A writer that also appends, renames, encrypts, and stacks versions in a second bucket, locked ones among them.
 
-Knows requests and what their answers promise; see writer.py. A version is entered in the ledger under a name of its
+Knows requests and what their responses promise; see writer.py. A version is entered in the ledger under a name of its
 own, made of its key and of its bytes, which no other version has. A version is only ever removed by its id.
 """
 

@@ -72,7 +72,7 @@ def test_kill_9_while_putting_deleting_and_merging_loses_nothing_acknowledged(tm
         report, blobs = recovered_blobs(device)
         assert not report.rebuilt
         ledger.check(blobs)
-    shutil.rmtree(device.index)  # and the segments alone tell the same
+    shutil.rmtree(device.index)  # and the segments alone show the same
     report, rebuilt = recovered_blobs(device)
     assert report.rebuilt
     assert not report.damage

@@ -144,7 +144,7 @@ def test_a_segment_cut_anywhere_keeps_every_record_before_the_cut(tmp_path: Path
 
 
 def ends_before(cut: int) -> list[int]:
-    """The numbers of `filled` whose record lies wholly before `cut`."""
+    """The numbers of `filled` whose record is wholly before `cut`."""
     at, numbers = PAGE, []
     for number in range(8):
         at += segments.record_size(LENGTHS[number % len(LENGTHS)])

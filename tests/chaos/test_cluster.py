@@ -25,7 +25,7 @@ QUICK_FAULTS = (
     "flip",
     "clock",
 )
-"""Those that are mended within seconds: a changed layout takes a minute to be complete."""
+"""Those that are repaired within seconds: a changed layout takes a minute to be complete."""
 
 SEEDS = (1, 2, 3)
 """After the last one redundancy must be full again, and what was freed be gone: of all three."""

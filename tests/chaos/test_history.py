@@ -106,7 +106,7 @@ def test_a_history_without_one_is_refused_and_shown(name: str) -> None:
 
 
 def register(dice: random.Random, length: int, clients: int) -> list[Operation]:
-    """What clients of a perfect register see, some of whose answers get lost."""
+    """What clients of a perfect register see, some of whose responses get lost."""
     value, made = ABSENT, []
     free = [0.0] * clients
     for number in range(length):
@@ -149,7 +149,7 @@ def test_history_of_correct_register_is_accepted(seed: int) -> None:
 
 
 def lose(history: list[Operation], dice: random.Random) -> list[Operation]:
-    """An acknowledged write vanishes: the final read sees nothing, and no delete without an answer explains it."""
+    """An acknowledged write vanishes: the final read sees nothing, and no delete without a response explains it."""
     end = max(one.returned for one in history if one.returned != inf)
     kept = [one for one in history if one.kind is not Kind.DELETE or one.outcome is not Outcome.UNKNOWN]
     return [*kept, write("last", end + 1, end + 2), read(ABSENT, end + 3, end + 4)]

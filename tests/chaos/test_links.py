@@ -1,4 +1,4 @@
-"""Links between members pass bytes, and stop passing them when told, one way or both."""
+"""Links between members pass bytes, and stop passing them on command, one way or both."""
 
 import os
 import select

@@ -1,4 +1,4 @@
-"""What clients take an answer for, and how they know a value again."""
+"""What clients take a response for, and how they know a value again."""
 
 import pytest
 

@@ -1,7 +1,7 @@
 """One writer of the crash test: a process that changes its own keys in every way S3 has, and keeps a ledger.
 
-Knows requests and what their answers promise. A connection that breaks leaves an operation unsettled: both outcomes
-are right then, and the writer goes on with its other keys until it is told to stop.
+Knows requests and what their responses promise. A connection that breaks leaves an operation unsettled: both outcomes
+are right then, and the writer continues with its other keys until it is stopped.
 """
 
 import hashlib
@@ -26,7 +26,7 @@ REFUSED_CODES = {"SlowDown", "NoSuchKey", "NoSuchUpload", "InvalidRequest", "Inv
 
 
 class Unsettled(Exception):
-    """The answer never came, or says nothing about the outcome."""
+    """The response never came, or says nothing about the outcome."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -80,7 +80,7 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 
 @pytest.fixture
 def page(browser: Browser, server: Server) -> Iterator[Page]:
-    """A window that nobody signed in to. Errors of scripts, and what the Content-Security-Policy refuses, fail the
+    """A window without a session. Errors of scripts, and what the Content-Security-Policy refuses, fail the
     test."""
     context = browser.new_context(base_url=server.console, accept_downloads=True)
     page = context.new_page()

@@ -161,13 +161,13 @@ def snapshot_in_another_account(cluster: LocalCluster, browser: Browser) -> None
 
 
 def stop_gateway_in_use(cluster: LocalCluster) -> None:
-    """Kill the first gateway: the console uses it until it does not answer."""
+    """Kill the first gateway: the console uses it until it does not respond."""
     process = cluster.processes["gateway-1"]
     assert process.pid is not None
     for pid in pids_of_group(process.pid):
         os.kill(pid, 9)
     assert process.wait(10)
-    time.sleep(0.5)  # an address that answered is trusted for 0.2 s: for the requests of one page
+    time.sleep(0.5)  # an address that responded is trusted for 0.2 s: for the requests of one page
 
 
 def drain(root: Page, accessible: Callable[[Page], None]) -> None:

@@ -49,7 +49,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MetadataSt
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """A database with one bucket and nobody at it, for tests of several processes."""
+    """A database with one bucket and no connections, for tests of several processes."""
     path = tmp_path / "zapfs.db"
     ensure_database(path)
     store = SqliteStore(path)

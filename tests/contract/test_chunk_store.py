@@ -1,7 +1,7 @@
 """The rules of the ChunkStore port, held by every implementation.
 
 A store over the devices of a cluster differs from one of a single machine where the port says so: readers hold no
-lease, a chunk is opened with its length, and what stats count is what lies on devices.
+lease, a chunk is opened with its length, and what stats count is what is stored on devices.
 """
 
 import os
@@ -97,7 +97,7 @@ def reading(store: Any, number: int, length: int = 100) -> Any:
 
 
 def first_byte(store: Any, number: int) -> None:
-    """Open a blob and read of it: a store may tell only then what is wrong."""
+    """Open a blob and read of it: a store may report only then what is wrong."""
     with reading(store, number) as reader:
         reader.read(0, 1)
 

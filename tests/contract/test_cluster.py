@@ -211,7 +211,7 @@ def test_a_file_of_the_first_release_reads_and_is_written_in_the_new_form(tmp_pa
 
 
 def test_a_file_of_the_third_form_reads(tmp_path):
-    """It has no limits, nobody disabled, no issuers, and nothing of restores."""
+    """It has no limits, no disabled identities, no issuers, and nothing of restores."""
     state = build_state(7, [account(2)], full_state().kms_keys.values(), {})
     head, *lines = state_file.StateCodec().encode(state).partition(b"\n")[2].split(b"\n")
     for later in (b',"limits":{}', b',"restored":""'):

@@ -200,7 +200,7 @@ def test_a_proposal_goes_to_the_leader_that_the_others_name(manager):
     second = Manager("manager-2", book=manager.book)
     second.log.leader = "manager-1"
     manager.authority.add(_member(manager))
-    client = follower(second)  # it knows nobody but the one that does not lead
+    client = follower(second)  # it knows only the one that does not lead
     client.start()
     assert not client.submit(create(1)).error
     client.send_heartbeat(NodeReport("node-1", "file", 1, devices=(DeviceReport(1, "up", 2, 1, 0),)))

@@ -1,4 +1,4 @@
-"""A backup of lost managers in new ones: everybody who knew them is recognised, and nobody sees half of it."""
+"""A backup of lost managers in new ones: their nodes are recognised, and a partial restore is never visible."""
 
 import itertools
 import os
@@ -148,7 +148,7 @@ def test_restore_recovers_state_of_lost_managers_and_their_followers(
     mirror.close()
     kept = StateFileMirror(tmp_path).load()
     assert kept == admin.state()
-    # Now the cluster is somebody's: nobody of another one is believed, and it goes on by deltas.
+    # Now the cluster is somebody's: members of other clusters are rejected, and it continues by deltas.
     again = follower(manager, cluster_id=LOST)
     again.start(kept=kept)
     assert not admin.submit(CreateAccount("later", account(3))).error
@@ -196,7 +196,7 @@ def test_restore_uses_bounded_commands_and_is_visible_only_at_end(manager: Manag
     assert (
         state_file.StateCodec().decode(state_file.StateCodec().encode(half)) == half
     )  # managers may change in the middle of it
-    backups(admin).restore(backup_of(lost))  # what was cut short is made anew
+    backups(admin).restore(backup_of(lost))  # what was cut short is recreated
     assert contents(manager.book.state()) == contents(lost)
 
 

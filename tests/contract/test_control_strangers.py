@@ -1,4 +1,4 @@
-"""Strangers and impostors at a manager's gRPC port: cut off, or told in one line what they must not be."""
+"""Strangers and impostors at a manager's gRPC port: cut off, or rejected with a one-line error."""
 
 import socket
 import time

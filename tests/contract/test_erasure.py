@@ -16,7 +16,7 @@ from app.core.limits import CHUNK_BYTES_MAX
 
 KINDS = [(1, 1), (2, 1), (2, 2), (3, 2), (4, 2), (6, 3), (8, 3), (8, 4), (10, 4), (31, 1), (16, 16)]
 SUBSETS_MAX = 60
-# Of the fragments of 1,000 known bytes. A release of the library under which these differ cannot read what lies on
+# Of the fragments of 1,000 known bytes. A release of the library under which these differ cannot read what is stored on
 # devices: it must never be taken.
 KNOWN = {
     (2, 1): "90fcb932fa3719bf12833a766cd26117",

@@ -1,4 +1,4 @@
-"""Work that must not grow with the depth of a stack, told by the steps SQLite's machine takes."""
+"""Work that must not grow with the depth of a stack, measured by the steps SQLite's machine takes."""
 
 import sqlite3
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""The promises about versions whose bytes lie at a remote, held against every MetadataStore."""
+"""The promises about versions whose bytes are stored at a remote, held against every MetadataStore."""
 
 from dataclasses import replace
 

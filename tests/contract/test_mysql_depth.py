@@ -1,4 +1,4 @@
-"""Work that must not grow with the depth of a stack, told by the rows MariaDB's storage engine was asked for."""
+"""Work that must not grow with the depth of a stack, measured by the rows MariaDB's storage engine was asked for."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace

@@ -63,7 +63,7 @@ class Line:
                 back.kill()
                 if self.heard:
                     behind.sendall(data)
-                    behind.recv(1)  # it has begun to answer: the first statement of the trip is through
+                    behind.recv(1)  # it has begun to respond: the first statement of the trip is through
                     self._until_idle()
                 break
             behind.sendall(data)

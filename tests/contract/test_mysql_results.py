@@ -1,4 +1,4 @@
-"""Results as this program reads them from MariaDB's answers, and as the driver does."""
+"""Results as this program reads them from MariaDB's responses, and as the driver does."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -74,7 +74,7 @@ def second() -> Iterator[sql_server.SqlServer]:
 
 @pytest.fixture
 def first(second: sql_server.SqlServer) -> Iterator[sql_server.SqlServer]:
-    """Both hold the key `who`, with their own answer."""
+    """Both hold the key `who`, with their own response."""
     for one, name in ((sql_server.shared(), b"first"), (second, b"second")):
         one.wipe()
         run(one, "CREATE USER IF NOT EXISTS gateway@localhost IDENTIFIED BY 'sécret'")

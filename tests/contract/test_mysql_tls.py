@@ -33,7 +33,7 @@ def encrypting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[sql_server.
 
 @pytest.fixture
 def plain() -> Iterator[str]:
-    """The URL of a server without TLS. MySQL has it unless told otherwise."""
+    """The URL of a server without TLS. MySQL has it by default."""
     if not sql_server.ON_MYSQL:
         yield sql_server.shared().url()
         return

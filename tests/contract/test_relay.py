@@ -1,4 +1,4 @@
-"""What a node's workers submit by way of its one submitter: outcomes, their own writes read, and who is away."""
+"""What a node's workers submit by way of its one submitter: outcomes, their own writes read, and who is unreachable."""
 
 import os
 import socket

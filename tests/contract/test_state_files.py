@@ -26,7 +26,7 @@ def path(tmp_path):
 
 @pytest.fixture
 def small(monkeypatch):
-    """The document is written anew after a few commands."""
+    """The document is rewritten after a few commands."""
     monkeypatch.setattr(state_journal, "STATE_JOURNAL_BYTES_MIN", 2_000)
     monkeypatch.setattr(state_journal, "STATE_FILE_BYTES_PER_JOURNAL_BYTE", 1_000_000)
 
@@ -247,7 +247,7 @@ def test_followers_keep_up_with_a_writer_that_never_pauses(tmp_path, small):
 
 @pytest.mark.parametrize("seed", range(6))
 def test_readers_match_writer_after_any_sequence_of_events(tmp_path, small, seed):
-    """Commands, restarts, readers that look now and then, and whole states of another origin, in any order."""
+    """Commands, restarts, readers that poll now and then, and whole states of another origin, in any order."""
     chance, writer = random.Random(seed), StateFileWriter(tmp_path, create=True)
     writer.submit(CreateAccount("c1", account(1)))
     followers = [StateFileFollower(tmp_path)]

@@ -1,6 +1,6 @@
 """A tiny WSGI application for tests of the worker, and the worker with small bounds they run it under.
 
-Every path provokes one behaviour of the wire; the answers hold nothing that differs between workers by right.
+Every path provokes one behaviour of the wire; the responses hold nothing that differs between workers by right.
 """
 
 import hashlib

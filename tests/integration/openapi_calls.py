@@ -1,6 +1,6 @@
 """Calls of the admin face that schemathesis makes up from its OpenAPI document, against a real server.
 
-By itself: python -m tests.integration.openapi_calls --calls 10000. Ends with 1 when an answer is a bug's (500), or not
+By itself: python -m tests.integration.openapi_calls --calls 10000. Ends with 1 when a response is a bug's (500), or not
 what the document says.
 """
 
@@ -20,11 +20,12 @@ from tests.support.admin_api import ask
 from tests.support.server import Server, temporary_directory
 
 _CHECKS: Final = [response_schema_conformance, status_code_conformance]
-_EXPECTED: Final = (501, 503, 507)  # told in words; nothing broke
+_EXPECTED: Final = (501, 503, 507)  # reported in words; nothing broke
 
 
 class Calls:
-    """Made-up calls, and what came of them. `statuses`: how many answers had each. `bad`: one line for each finding."""
+    """Made-up calls, and what came of them. `statuses`: how many responses had each. `bad`: one line for each
+    finding."""
 
     def __init__(self, server: Server) -> None:
         _, made = ask(server, "POST", "/v1/tokens", b'{"seconds": 43200}')

@@ -196,7 +196,7 @@ def page(suite: Path, outcomes: Mapping[str, tuple[str, str]], left_out: int) ->
 
 
 def main() -> int:
-    """Run and write the page; 0 when everything selected passed, but for what `difference` tells."""
+    """Run and write the page; 0 when everything selected passed, but for what `difference` reports."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", type=Path)
     parser.add_argument("--select", default="", help="only tests whose name holds this")

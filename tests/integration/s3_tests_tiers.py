@@ -24,7 +24,7 @@ RUNS: Mapping[str, tuple[str, str, str]] = {
     "cloud_transition or cloud_restore": ("CLOUDTIER", "cloud-bucket", "target_path = cloud-bucket\n"),
     "target_by_bucket": ("BUCKETTIER", "rgwx-default-buckettier-{bucket}", "target_by_bucket = true\n"),
 }
-"""Markers of a run -> storage class, bucket at the cloud, and what the suite is told of it."""
+"""Markers of a run -> storage class, bucket at the cloud, and its settings in the suite."""
 
 
 def cloud_section(cloud: Server, storage_class: str, target: str) -> str:

@@ -1,7 +1,7 @@
 """What bad input gets: the exact S3 error, a connection safe for the next request, nothing stored, no worker stuck.
 
 Every case is sent over a raw socket. After each one the same connection either serves a good request or is closed
-cleanly, the key it aimed at does not exist, and every worker still answers.
+cleanly, the key it aimed at does not exist, and every worker still responds.
 """
 
 import hashlib

@@ -1,4 +1,5 @@
-"""The blob routes against strangers, damage and lies, on raw sockets: one clear line, nothing stored, no bug."""
+"""The blob routes against strangers, damage and false claims, on raw sockets: one clear line, nothing stored, no
+bug."""
 
 import re
 import socket
@@ -105,7 +106,7 @@ def test_a_request_that_proves_nothing_is_refused_in_one_line_and_stores_nothing
 
 def test_the_body_of_a_stranger_is_not_read(env: InProcessFileHost) -> None:
     head = request(put_target(env), BODY, key=b"x" * 32)[: -len(BODY)]
-    assert b" 401 " in heard(env, head)  # the answer comes although no byte of the body was sent
+    assert b" 401 " in heard(env, head)  # the response comes although no byte of the body was sent
     assert env.told[-1].bytes_in == 0
 
 
@@ -266,7 +267,7 @@ def test_a_request_that_a_kept_connection_died_under_is_sent_again(env: InProces
 
 
 class Damaging:
-    """A way to the host on which the last byte of every answer that is long enough changes."""
+    """A way to the host on which the last byte of every response that is long enough changes."""
 
     def __init__(self, port: int) -> None:
         self._port = port

@@ -21,7 +21,7 @@ def value(algorithm: str, data: bytes) -> str:
 
 
 def given(algorithm: str, data: bytes) -> dict[str, str]:
-    """How boto3 is told the checksum of these bytes."""
+    """The boto3 arguments for the checksum of these bytes."""
     return {f"Checksum{algorithm}": value(algorithm, data)}
 
 
@@ -118,7 +118,7 @@ def test_upload_without_checksum_gets_crc64nvme(server: Server, s3: Any, bucket:
     assert (put["ChecksumCRC64NVME"], put["ChecksumType"]) == told("put") == expected
     plain.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/put")
     assert told("copy") == expected
-    for client in (plain, s3):  # the SDK sends a CRC32 with each part unless it is told not to
+    for client in (plain, s3):  # the SDK sends a CRC32 with each part by default
         upload = {"Bucket": bucket, "Key": "m"}
         upload["UploadId"] = client.create_multipart_upload(**upload)["UploadId"]
         part = client.upload_part(**upload, PartNumber=1, Body=data)

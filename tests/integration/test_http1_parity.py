@@ -1,4 +1,4 @@
-"""The same application gives the same answers under the lean worker and under gunicorn's stock gevent worker."""
+"""The same application gives the same responses under the lean worker and under gunicorn's stock gevent worker."""
 
 import hashlib
 

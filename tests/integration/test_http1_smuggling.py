@@ -52,7 +52,7 @@ def test_the_verdict_does_not_depend_on_how_the_bytes_are_split(gunicorn, size):
                 for start in range(0, len(raw), size):
                     client.sendall(raw[start : start + size])
             except ConnectionError:
-                pass  # Refused already; the answer is in our buffer or was overtaken by the reset we caused.
+                pass  # Refused already; the response is in our buffer or was overtaken by the reset we caused.
             assert hear(client).statuses == [status]
 
 

@@ -1,4 +1,4 @@
-"""Listings against a model in Python: every prefix, delimiter, page size and starting point gives the same answer."""
+"""Listings against a model in Python: every prefix, delimiter, page size and starting point gives the same response."""
 
 import random
 from typing import Any

@@ -20,7 +20,7 @@ from tests.support.wire.signer import EMPTY_SHA256
 
 
 def curl(*arguments: str) -> "subprocess.CompletedProcess[bytes]":
-    """curl with its answer's body as output."""
+    """curl with its response's body as output."""
     return subprocess.run(
         ["curl", "-sS", "--max-time", "30", *arguments], capture_output=True, check=True, env=clean_environment()
     )

@@ -19,7 +19,7 @@ STOCK = "gevent"
 
 @dataclass
 class Answer:
-    """One parsed answer. `whole`: its framing was complete."""
+    """One parsed response. `whole`: its framing was complete."""
 
     status: int
     headers: dict[str, str]
@@ -29,7 +29,7 @@ class Answer:
 
 @dataclass
 class Heard:
-    """Everything that came back on a connection: the answers in order, and how it ended."""
+    """Everything that came back on a connection: the responses in order, and how it ended."""
 
     answers: list[Answer] = field(default_factory=list)
     closed: bool = False
@@ -100,7 +100,7 @@ class Gunicorn:
 
 
 def hear(client: socket.socket, *, methods: tuple[str, ...] = (), answers: int | None = None) -> Heard:
-    """Read until `answers` whole answers are there, or to the end of the stream. TimeoutError when neither comes."""
+    """Read until `answers` whole responses are there, or to the end of the stream. TimeoutError when neither comes."""
     data, heard = b"", Heard()
     while True:
         heard.answers = parse(data, methods, closed=heard.closed)
@@ -118,7 +118,7 @@ def hear(client: socket.socket, *, methods: tuple[str, ...] = (), answers: int |
 
 
 def parse(data: bytes, methods: tuple[str, ...] = (), *, closed: bool = False) -> list[Answer]:
-    """The answers in `data`, the last perhaps not whole. `methods` of the requests tell which have no body."""
+    """The responses in `data`, the last perhaps not whole. `methods` of the requests determine which have no body."""
     answers: list[Answer] = []
     while data:
         head, blank, rest = data.partition(b"\r\n\r\n")

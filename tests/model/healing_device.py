@@ -1,4 +1,4 @@
-"""A device in memory whose every call may be interrupted, and which tells the world what is about to change.
+"""A device in memory whose every call may be interrupted, and which notifies the model before each change.
 
 Knows the rules of app.ports.storage. Rot is flipped into what is stored; every read notices it.
 """

@@ -62,7 +62,7 @@ class World:
         self.kill_in = 0
         self.healing_deletes = 0
         self.races = 0
-        self.dead = set()  # devices that will not answer before they come in again, empty
+        self.dead = set()  # devices that will not respond before they come in again, empty
         self.state = ClusterState()
         self.command(FoundCluster("", "0" * 32, GROUPS))
         if devices is None:
@@ -161,7 +161,7 @@ class World:
             return
         owner = self.node_of(device.number)
         if device.number in self.dead or self.truth.devices[device.number].state == OUT:
-            # Who is out nobody asks, and who does not know it yet would find it silent: that is why it is out.
+            # A member that is out gets no requests, and an outdated caller would find it silent: that is why it is out.
             raise Unavailable("silent")
         if owner is not member and not (owner.up and member.up):
             raise Unavailable("down")
@@ -255,7 +255,7 @@ class World:
                     device.held_by_id.pop(fragment_id(blob.name.blob_id, index), None)
 
     def collect_orphans(self):
-        """What the orphan sweep does: blobs nobody refers to go, from wherever they are."""
+        """What the orphan sweep does: unreferenced blobs are deleted from every device."""
         for blob in self.gone.values():
             self.erase(blob)
 

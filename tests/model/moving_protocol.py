@@ -134,7 +134,7 @@ class Moving:
         return None
 
     def leaks(self, state: State) -> bool:
-        """In a state where nothing is left to do: references or files nobody needs."""
+        """In a state where nothing is left to do: unneeded references or files."""
         named = {content for ref, content in enumerate(state.contents) if ref in state.visible and content is not None}
         wanted = {(content[0], ref) for ref, content in enumerate(state.contents) if content and ref in state.visible}
         return state.references != wanted or state.files != {blob for _, blob in named}

@@ -293,7 +293,7 @@ class Protocol:
         return None
 
     def leaks(self, state: State) -> bool:
-        """In a state where nothing is left to do: files, references or rows nobody needs."""
+        """In a state where nothing is left to do: unneeded files, references or rows."""
         visible = {ref for ref in state.visible if ref is not None}
         return bool(state.references - visible) or (not visible and bool(state.files or state.row))
 

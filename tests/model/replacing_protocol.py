@@ -107,7 +107,7 @@ class Replacing:
         return replace(held, waiting=state.waiting | {attempt.own})
 
     def _committed(self, state: State, ref: int) -> State:
-        """Unpinned: the chunk must be live still. Pinned: the reference has been there since the look."""
+        """Unpinned: the chunk must be live still. Pinned: the reference has been there since the check."""
         if state.row is None:
             return self._ended(state, ref, "failed")
         done = replace(state, references=state.references | {ref}, visible=state.visible | {ref})
@@ -140,7 +140,7 @@ class Replacing:
         return None
 
     def leaks(self, state: State) -> bool:
-        """In a state where nothing is left to do: references or files nobody needs."""
+        """In a state where nothing is left to do: unneeded references or files."""
         return state.references != state.visible or state.files != ({state.row} if state.visible else set())
 
 

@@ -1,6 +1,6 @@
 """Stacks of versions as a dictionary: what a bucket holds after each change, with nothing but lists.
 
-It says what a store must answer and what it must refuse; it knows no rows, pointers or heads.
+It says what a store must respond and what it must refuse; it knows no rows, pointers or heads.
 """
 
 from dataclasses import dataclass, field

@@ -20,6 +20,6 @@ def opened(directory: Path) -> SqlStore:
 
 
 def count(store: SqlStore, table: str) -> int:
-    """Rows of a table no port tells of."""
+    """Rows of a table that no port exposes."""
     ((rows,),) = store._database.read(lambda db: db.execute(f"SELECT count(*) FROM {table}").fetchall())
     return rows

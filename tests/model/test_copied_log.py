@@ -181,7 +181,7 @@ def test_a_standby_has_every_acknowledged_change_and_at_most_one_more_of_each_cl
         for client in range(2 * CLIENTS):
             assert found[client] - acknowledged[client] in (0, 1), (client, found, acknowledged)
             assert first[client] >= found[client]
-        # From now on what was written without an answer counts as acknowledged.
+        # From now on what was written without a response counts as acknowledged.
         world.journal.write_text("".join(f"{client}\n" * count for client, count in first.items()))
         if world.chance.random() < 0.6:
             world.restart(machine=world.chance.random() < 0.5)

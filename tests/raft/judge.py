@@ -6,7 +6,7 @@ class Violation(BaseException):
 
 
 class Judge:
-    """Remembers what every machine applied and what every client was told."""
+    """Remembers what every machine applied and what every client received."""
 
     def __init__(self):
         self.history = []

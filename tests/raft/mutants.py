@@ -28,7 +28,7 @@ def _cut_always(self, entries):
 
 
 def _commit_unverified(self, peer, message):
-    """S5: the leader's commit index is believed for entries nobody compared."""
+    """S5: the leader's commit index is trusted for entries that were not compared."""
     _appended(self, peer, message)
     core = self._core
     if message["term"] == core.term:

@@ -153,7 +153,7 @@ def test_a_name_server_that_is_slow_or_knows_nothing_costs_one_thread_and_one_li
         monkeypatch.setattr(socket, "getaddrinfo", slow)
         connection.sendall(frame(hello("m1", "nowhere.invalid:1")))
         assert asked.acquire(timeout=5)
-        assert not asked.acquire(timeout=0.5)  # it is not asked again before it answered
+        assert not asked.acquire(timeout=0.5)  # it is not asked again before it responded
         answer.set()
         assert all(asked.acquire(timeout=5) for _ in range(5))
     assert [record.getMessage() for record in caplog.records if "nowhere" in record.getMessage()] == [

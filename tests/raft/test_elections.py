@@ -1,4 +1,4 @@
-"""Elections: votes count once, absence disturbs nobody, a node that holds nothing decides nothing."""
+"""Elections: votes count once, absence disturbs no member, a node that holds nothing decides nothing."""
 
 from concurrent.futures import Future
 

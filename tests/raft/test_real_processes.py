@@ -1,4 +1,4 @@
-"""Real processes, sockets, TLS and fsync: kills keep what was acknowledged, and members change while it goes on."""
+"""Real processes, sockets, TLS and fsync: kills keep what was acknowledged, and members change while it continues."""
 
 import json
 import shutil
@@ -29,7 +29,7 @@ def proposed(leader, texts):
 
 
 def wait_until_met(leader, *others):
-    """Until the leader knows the others' directories; it counts nobody before that."""
+    """Until the leader knows the others' directories; it counts no member before that."""
     seen = leader.directory / "incarnations"
     end = time.monotonic() + 60
     while not seen.exists() or not {one.name for one in others} <= json.loads(seen.read_text()).keys():

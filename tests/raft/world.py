@@ -17,7 +17,7 @@ ELECTION_S = 0.3
 
 
 class Machine:
-    """A list of operations; the answer to each is its position."""
+    """A list of operations; the response to each is its position."""
 
     def __init__(self, name, judge):
         self.name, self.judge, self.operations = name, judge, []
@@ -108,7 +108,7 @@ class Node:
         self.inside(begin)
         if self.up:
             if world.seed % 2:
-                # A leader that takes longer to notice that nobody answers: reads must not rest on its noticing.
+                # A leader that takes longer to notice that no follower responds: reads must not rest on its noticing.
                 self.core.settings.leaderFallbackTimeout = 3.0
             self._schedule(self.life)
 

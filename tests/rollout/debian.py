@@ -34,7 +34,7 @@ def root() -> Path:
 
 
 def _make(made: Path) -> None:
-    """An interrupted try is begun anew; the root has its name only when it is complete."""
+    """An interrupted try is restarted; the root has its name only when it is complete."""
     sys.stderr.write(f"making {made} with debootstrap, this once: about eight minutes\n")
     part = made.with_suffix(f".{os.getpid()}")
     made.parent.mkdir(parents=True, exist_ok=True)

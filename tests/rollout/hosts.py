@@ -107,7 +107,7 @@ class Host:
         return path
 
     def start(self) -> None:
-        """Boots; `Run.wait` returns when ssh answers."""
+        """Boots; `Run.wait` returns when ssh responds."""
         moves = []
         for place in CGROUPS:
             group = place / self.run.name / self.name
@@ -243,7 +243,7 @@ class Run:
             self.call(*command.split())
 
     def boot(self, count: int, *, disks: int = 0, disk_bytes: int = 4 << 30) -> list[Host]:
-        """Fresh hosts, in addition to those there are. Returns when ssh answers on each."""
+        """Fresh hosts, in addition to those there are. Returns when ssh responds on each."""
         first = max((host.number for host in self.hosts), default=0) + 1
         booted = [Host(self, number) for number in range(first, first + count)]
         for host in booted:

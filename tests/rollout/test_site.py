@@ -47,7 +47,7 @@ def console(host: Host, address: str, page: str, secrets: Mapping[str, str]) -> 
 
 
 def check_metrics(host: Host, address: str, secrets: Mapping[str, str]) -> None:
-    """Prometheus reads them with the token of the playbooks, and nobody without."""
+    """Prometheus reads them with the token of the playbooks, which is required."""
     ask = f"curl --silent --output /run/metrics --write-out '%{{http_code}}' http://{address}/metrics"
     assert host.ssh(ask) == "403"
     assert host.ssh(f"{ask} --header 'Authorization: Bearer {secrets['zapfs_metrics_token']}'") == "200"

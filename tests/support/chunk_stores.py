@@ -15,7 +15,7 @@ from app.runtime.tasks import ThreadPool
 
 
 def name_of(number: int) -> BlobName:
-    """A name that tells its number."""
+    """A name that contains its number."""
     blob = number.to_bytes(16, "big")
     return BlobName(blob, blob + blob, blob)
 

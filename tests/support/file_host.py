@@ -49,7 +49,7 @@ class Desk:
 
 
 class InProcessFileHost:
-    """One host. `told`: what its door observed. `bugs`: what it could not explain."""
+    """One host. `told`: what its application observed. `bugs`: what it could not explain."""
 
     def __init__(self, devices: Mapping[str, Any], offload: ThreadPool, settings: Settings = PLAIN) -> None:
         self.devices = dict(devices)

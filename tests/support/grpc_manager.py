@@ -24,7 +24,7 @@ def no_halt(reason: str) -> None:
 
 
 class OwnLog:
-    """A replicated log of one member, in memory. `lost`: the next so many answers are lost after they took effect."""
+    """A replicated log of one member, in memory. `lost`: the next so many responses are lost after they took effect."""
 
     def __init__(self, node_id: str, book: ControlStateMachine) -> None:
         self.node_id = node_id

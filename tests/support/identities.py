@@ -84,7 +84,7 @@ class Identities:
     # --- asking
 
     def call(self, access_key, token="") -> RequestContext:
-        """A request by the holder of a key, as the door makes it."""
+        """A request by the holder of a key, as the API layer makes it."""
         known = self.callers.lookup(access_key, token)
         assert known is not None
         assert known.secret is not None

@@ -77,7 +77,7 @@ class Board:
 
 
 class Accounts:
-    """The control state of two accounts, which nobody changes."""
+    """The control state of two accounts, which never changes."""
 
     def __init__(self) -> None:
         made = [Account(who.account_id, who.canonical_id, who.display_name, "", 0) for who in (OWNER, OTHER)]

@@ -1,7 +1,7 @@
 """A small LDAP directory on loopback: people, groups, simple binds and searches. Enough of RFC 4511 to log somebody in.
 
-Knows BER by the schema ldap3 brings. Must not know ZapFS. Like real directories it takes a bind without a password for
-one as nobody, and says yes to it.
+Knows BER by the schema ldap3 brings. Must not know ZapFS. Like real directories it accepts a bind without a password as
+anonymous.
 """
 
 import socketserver
@@ -60,7 +60,7 @@ class Directory:
         return Handler
 
     def answers(self, message):
-        """The answers to one message."""
+        """The responses to one message."""
         operation = message["protocolOp"]
         kind = operation.getName()
         if kind == "bindRequest":

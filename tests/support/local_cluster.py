@@ -59,7 +59,7 @@ def client(root: Path, keys: Credentials | None = None) -> RawClient:
 
 
 def members(root: Path) -> list[int]:
-    """The front doors of a cluster's members."""
+    """The front processes of a cluster's members."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():

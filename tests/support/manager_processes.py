@@ -88,7 +88,7 @@ class Manager:
             self.face.wait(20)
 
     def ask(self, path: str) -> tuple[int, str]:
-        """GET on the admin face; (0, "") while it does not answer."""
+        """GET on the admin face; (0, "") while it does not respond."""
         connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=15)
         try:
             connection.request("GET", path)

@@ -159,7 +159,7 @@ class FaultyReader:
 
 
 def placed_name(profile: int, number: int) -> BlobName:
-    """A blob name under a profile; neighbours in number lie in other groups."""
+    """A blob name under a profile; neighbours in number are in other groups."""
     spread = (number * 40_503 % 65_536).to_bytes(2, "big")
     fresh = make_id(1_700_000_000_000 + number, number.to_bytes(8, "big") + spread)
     return BlobName(blob_id_for(profile, fresh), number.to_bytes(32, "big"), fresh)

@@ -43,7 +43,7 @@ def inline(key: bytes, data: bytes = b"data", bucket_id: bytes = BUCKET) -> Comm
 
 
 def chunked(key: bytes, *entries: ChunkEntry, uploaded: bool = True) -> Commit:
-    """An unpinned PUT of these chunks, all written by itself unless told otherwise."""
+    """An unpinned PUT of these chunks, all written by itself by default."""
     ref_id = new_id()
     size = sum(one.length for one in entries)
     mine = frozenset(one.chunk_id for one in entries) if uploaded else frozenset()

@@ -43,7 +43,7 @@ class Stored:
 
 
 class OtherStore:
-    """One bucket, `versioned` or not. `faults`: by operation or key, called before the answer. `order`: of keys in
+    """One bucket, `versioned` or not. `faults`: by operation or key, called before the response. `order`: of keys in
     listings. `settings`: documents by operation. `denied`: operations that the access key may not use. `unlisted`: keys
     that the version listing omits. `markers_last`: a page has all versions, then all delete markers.
     `server`: the Server header."""

@@ -115,7 +115,7 @@ class Issuer:
         return (404, {}, b"") if found is None else (200, {}, json.dumps(found).encode())
 
     def _sign_in(self, query):
-        """The person signs in without a question, and is sent back; without `person` nobody does."""
+        """The person signs in without a question, and is sent back; without `person` no user does."""
         code = f"code-{len(self.codes)}"
         self.codes[code] = query
         back = {"state": query["state"], **({"code": code} if self.person else {"error": "access_denied"})}

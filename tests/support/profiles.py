@@ -61,7 +61,7 @@ class Cluster:
         return list(self.zapfs.reading.contents(self.zapfs.store.current(bucket.bucket_id, key)))
 
     def kept(self, key: bytes) -> set[int]:
-        """The profiles of an object's chunks, as ids and names tell them; 0 for what lies inline."""
+        """The profiles of an object's chunks, as ids and names show them; 0 for what is stored inline."""
         told = set()
         for each in self.entries(key):
             if isinstance(each, ChunkEntry):

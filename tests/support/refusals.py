@@ -1,4 +1,4 @@
-"""What a boto3 client is told when a request is refused."""
+"""The error that a boto3 client receives when a request is refused."""
 
 from collections.abc import Callable
 from typing import Any

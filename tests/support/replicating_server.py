@@ -22,7 +22,7 @@ MARKER = b"(delete marker)"
 
 
 class Destinations(MemoryRemote):
-    """Buckets that take copies. `refuses`: keys that are denied. `ignores`: keys that get no answer. `off`: buckets
+    """Buckets that take copies. `refuses`: keys that are denied. `ignores`: keys that get no response. `off`: buckets
     without versioning. `during`: called once while an object arrives."""
 
     def __init__(self, *buckets: str) -> None:

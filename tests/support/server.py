@@ -96,7 +96,7 @@ class Server:
     # --- life
 
     def start(self) -> "Server":
-        """Start and wait until /ready answers 200. A port lost to somebody else is chosen anew."""
+        """Start and wait until /ready returns 200. A port lost to somebody else is chosen again."""
         for _ in range(PORT_ATTEMPTS):
             self.s3_port, self.admin_port = free_port(), free_port()
             self._launch()
@@ -175,7 +175,7 @@ class Server:
         return [pid for pid in parents if pid not in parents.values()]
 
     def alive(self) -> bool:
-        """Whether the front door still runs."""
+        """Whether the front process still runs."""
         return self.process is not None and self.process.poll() is None
 
     def admin_get(self, path: str) -> tuple[int, str]:

@@ -28,7 +28,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture
 def own_server(tmp_path: Path) -> Iterator[Callable[..., Server]]:
-    """Makes servers nobody else uses, on `tmp_path`; all are ended after the test."""
+    """Makes private servers, on `tmp_path`; all are ended after the test."""
     made: list[Server] = []
 
     def start(name: str = "data", **settings: Any) -> Server:

@@ -59,7 +59,7 @@ class SqlServer:
         return [*own, *(["--user=root"] if os.geteuid() == 0 else [])]
 
     def start(self, *options: str) -> None:
-        """Returns when it answers."""
+        """Returns when it responds."""
         command = [self._program(), *self._of_all(), f"--socket={self.root / 's'}"]
         command += ["--skip-networking", "--skip-name-resolve", "--max-connections=500"]
         command += ["--innodb-buffer-pool-size=64M", f"--pid-file={self.root / 'pid'}", *self.options, *options]

@@ -1,4 +1,4 @@
-"""Real blob workers of a file host on loopback, started as the front door starts them.
+"""Real blob workers of a file host on loopback, started as the front process starts them.
 
 Knows the handover and the state file. The keeper is not started: the state it would follow is written here.
 """

@@ -18,7 +18,7 @@ PLAYBOOKS = ROOT / "ansible"
 
 
 def plugin(name):
-    """Plugins lie where ansible looks for them, which is no package."""
+    """Plugins are stored where ansible looks for them, which is no package."""
     spec = importlib.util.spec_from_file_location(name, PLAYBOOKS / "action_plugins" / f"{name}.py")
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)

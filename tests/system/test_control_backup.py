@@ -57,7 +57,7 @@ def write_keys(path: Path, *keys: bytes) -> None:
 
 
 class Load:
-    """Signed requests, one after the other, from a thread; every answer that is not 200 is kept."""
+    """Signed requests, one after the other, from a thread; every response that is not 200 is kept."""
 
     def __init__(self, server: Server, keys: Credentials) -> None:
         self.count = 0

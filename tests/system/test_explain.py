@@ -1,4 +1,4 @@
-"""Explained and audited on a real server: traces, what is foretold, and what the audit log holds."""
+"""Explained and audited on a real server: traces, simulations, and what the audit log holds."""
 
 import json
 import threading

@@ -47,7 +47,7 @@ class Cluster:
         return f"http://127.0.0.1:{self.kept['ports'][name]}"
 
     def curl(self, manager: str, path: str, *words: str) -> Any:
-        """As an operator types it; the answer's JSON."""
+        """As an operator types it; the response's JSON."""
         user = f"{self.operator.access_key}:{self.operator.secret_key}"
         command = ["curl", "-sS", "--aws-sigv4", "aws:amz:us-east-1:zapfs", "--user", user, *words]
         done = subprocess.run(
@@ -81,7 +81,7 @@ class Cluster:
         return str(self.curl("manager-1", "/v1/cluster/managers")["leader"])
 
     def kill_manager(self, name: str) -> None:
-        """SIGKILL of a manager's front door and all below it; nothing when it is dead already."""
+        """SIGKILL of a manager's front process and all below it; nothing when it is dead already."""
         for pid in members(self.root):
             if f"{name}.toml".encode() in Path(f"/proc/{pid}/cmdline").read_bytes():
                 os.killpg(os.getpgid(pid), signal.SIGKILL)

@@ -45,7 +45,7 @@ def bucket(client: Any, request: pytest.FixtureRequest) -> str:
 def admin(
     server: Server, method: str, path: str, body: Json | None = None, keys: Credentials | None = None
 ) -> tuple[int, Any]:
-    """One call of the admin face: status and what its JSON says, None for no answer."""
+    """One call of the admin face: status and what its JSON says, None for no response."""
     content = b"" if body is None else json.dumps(body).encode()
     head = {"host": f"127.0.0.1:{server.admin_port}"}
     signer = Signer(keys or server.credentials, service="zapfs")
@@ -182,7 +182,7 @@ def test_bytes_that_went_out_are_paid_for_by_the_next_request(served: Server, cl
 
 
 def put_without_length(server: Server, tenant: Credentials, target: str, data: bytes) -> int:
-    """Upload as SDKs do over TLS, aws-chunked in HTTP's chunked coding; the answer's status."""
+    """Upload as SDKs do over TLS, aws-chunked in HTTP's chunked coding; the response's status."""
     headers = {
         "content-encoding": "aws-chunked",
         "x-amz-decoded-content-length": str(len(data)),

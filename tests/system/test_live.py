@@ -1,4 +1,4 @@
-"""What goes on, on a real server: history, recent requests, audit log, background work; also after a restart."""
+"""Live activity, on a real server: history, recent requests, audit log, background work; also after a restart."""
 
 import json
 from urllib.parse import quote

@@ -1,4 +1,4 @@
-"""Three managers as processes: the leader killed, paused, replaced; proposals and streams go on without a gap."""
+"""Three managers as processes: the leader killed, paused, replaced; proposals and streams continue without a gap."""
 
 import json
 import shutil
@@ -124,7 +124,7 @@ def test_command_line_replaces_manager_and_reports_repetition(three: Managers):
     assert (refused.returncode, "no response from manager-3" in refused.stderr) == (1, True), refused.stderr
     fresh = three.add("manager-4").start(join=three.all["manager-1"].address)
     assert eventually((three.root / "manager-4/raft.joining").exists)
-    fresh.kill()  # in the middle of joining, which its next start goes on with
+    fresh.kill()  # in the middle of joining, which its next start resumes
     fresh.start(join=three.all["manager-1"].address)
     words = ("cluster", "manager", "replace", "manager-3", "manager-4", fresh.address, fresh.raft_address)
     for _ in range(2):  # whoever does not know whether it was done does it again

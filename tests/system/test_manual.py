@@ -77,7 +77,7 @@ class Side:
             self.variables["KEY"] = answer["access_key"]
 
     def command(self, line: str) -> Any:
-        """The answer to a `zapfs admin` line, in this process: a new one for each would take a minute."""
+        """The response to a `zapfs admin` line, in this process: a new one for each would take a minute."""
         words = shlex.split(Template(line).substitute(self.variables), comments=True)[1:]
         out, errors = io.StringIO(), io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(errors), contextlib.chdir(self.directory):
@@ -86,7 +86,7 @@ class Side:
         return None if "backup" in words else json.loads(out.getvalue())
 
     def curl(self, line: str) -> Any:
-        """The answer to a curl line."""
+        """The response to a curl line."""
         answer = self.shell(line.replace("curl ", "curl -sS --fail-with-body ", 1))
         return json.loads(answer) if answer else None
 
@@ -118,7 +118,7 @@ def run(script: str, directory: Path, programs: Path, variables: Mapping[str, st
 
 
 def alike(answer: Any) -> Any:
-    """An answer without what is another one each time."""
+    """A response without what is another one each time."""
     if isinstance(answer, dict):
         return {name: type(value).__name__ if VARIES.search(name) else alike(value) for name, value in answer.items()}
     # By what is left of them: what was sorted by random names stands in another order each time.

@@ -103,7 +103,7 @@ def background_mc(side, *words):
 
 
 def until_watching(s3, bucket, is_seen):
-    """A client does not tell when its stream has begun, so a key is written until it reports that."""
+    """A client does not report when its stream has begun, so a key is written until it reports that."""
     wait_until(lambda: is_seen() or not s3.put_object(Bucket=bucket, Key="ready", Body=b""))
 
 

@@ -1,4 +1,4 @@
-"""What presigned URLs carry in their query: the headers nobody need send, and what is ignored."""
+"""What presigned URLs carry in their query: the optional headers, and what is ignored."""
 
 from typing import Any
 from urllib.error import HTTPError

@@ -95,8 +95,8 @@ def test_a_multipart_upload_and_a_range_of_it(s3, bucket):
 
 
 def test_the_largest_body_is_not_stored_by_the_proxy(raw):
-    """The server refuses it when little of it was sent, so the proxy has passed that on at once. Caddy gives no answer
-    while it waits for more of a body."""
+    """The server refuses it when little of it was sent, so the proxy has passed that on at once. Caddy gives no
+    response while it waits for more of a body."""
     target = "/no-such-bucket/large"
     with raw.connect() as connection:
         connection.send_head("PUT", target, raw.head("PUT", target) | {"content-length": str(5 * 1024 * MIB)})

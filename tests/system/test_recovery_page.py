@@ -30,7 +30,7 @@ BUCKET = "documents"
 
 
 class Site:
-    """A server with the paths of the page below `root`, and what its clients were told is stored."""
+    """A server with the paths of the page below `root`, and its acknowledged writes."""
 
     def __init__(self, root: Path, programs: Path, devices: list[Path]) -> None:
         self.root, self.programs, self.devices = root, programs, devices

@@ -1,4 +1,4 @@
-"""Other S3 servers: what the client sends and what it makes of answers, against a real server; and the commands."""
+"""Other S3 servers: what the client sends and what it makes of responses, against a real server; and the commands."""
 
 import http.server
 import io
@@ -93,7 +93,7 @@ class Stranger(http.server.BaseHTTPRequestHandler):
 
 @pytest.fixture
 def stranger() -> Iterator[Callable[..., str]]:
-    """Starts a server with these answers."""
+    """Starts a server with these responses."""
     servers = []
 
     def start(*answers: tuple[int, bytes]) -> str:

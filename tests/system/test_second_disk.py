@@ -22,7 +22,7 @@ def second() -> Iterator[Path]:
 
 
 def put(client, key: str) -> None:
-    """Store a small object, as a client that repeats what was not answered."""
+    """Store a small object, as a client that repeats what was not responded."""
     deadline = time.monotonic() + GO_ON_SECONDS_MAX
     while True:
         try:

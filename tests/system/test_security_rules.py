@@ -275,7 +275,7 @@ def test_logs_and_responses_contain_no_secret_or_signature(server: Server, bucke
 
 
 def test_bucket_existence_is_hidden_from_invalid_credentials(server: Server, bucket: str) -> None:
-    """authentication comes before any answer that reveals whether a bucket exists"""
+    """authentication comes before any response that reveals whether a bucket exists"""
     raw = server.raw()
 
     def without_instance(answer: Answer, name: str) -> tuple[int, bytes]:
@@ -319,7 +319,7 @@ def test_space_of_vanished_clients_and_replaced_parts_comes_back(own_server: Cal
 
 
 def live_bytes(server: Server) -> int:
-    """Bytes of all stored chunks, as `gc status` tells."""
+    """Bytes of all stored chunks, as `gc status` reports."""
     found = re.search(r'"bytes_live": ?(\d+)', json.dumps(json.loads(server.admin("gc", "status", "--json"))))
     assert found is not None
     return int(found[1])

@@ -1,6 +1,6 @@
 """The rules about who may do what, and about documents that decide it; each test bears its rule as docstring.
 
-On one server: the bucket's owner, a stranger with an account, and nobody.
+On one server: the bucket's owner, a stranger with an account, and an anonymous caller.
 """
 
 import contextlib
@@ -276,7 +276,7 @@ def test_anonymous_caller_cannot_create_or_list_buckets(server: Server, nobody: 
 
 
 def test_anonymous_access_is_granted_only_by_acls_and_policies(s3: Any, nobody: Any, lists: str) -> None:
-    """authentication comes before any answer that reveals whether a bucket exists"""
+    """authentication comes before any response that reveals whether a bucket exists"""
     assert refusal(lambda: nobody.get_object(Bucket=lists, Key="k")) == "AccessDenied"
     assert refusal(lambda: nobody.get_object(Bucket=lists, Key="no")) == "AccessDenied"
     s3.put_object_acl(Bucket=lists, Key="k", ACL="public-read")

@@ -38,7 +38,7 @@ WORTHLESS = frozenset({"zapfs.json"})
 
 
 class Faces:
-    """Where a running cluster is reached, and what its directory tells."""
+    """Where a running cluster is reached, and what its directory contains."""
 
     def __init__(self, root: Path) -> None:
         self.root = root

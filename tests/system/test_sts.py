@@ -268,7 +268,7 @@ def test_aws_cli_takes_a_role_and_uses_it(served, tmp_path):
 
 
 def administer(server, method, path, **body):
-    """Status of the operator's request to the admin API, and its answer."""
+    """Status of the operator's request to the admin API, and its response."""
     content = json.dumps(body).encode()
     host = f"127.0.0.1:{server.admin_port}"
     signed = Signer(DEVELOPMENT, service="zapfs").sign(method, path, {"host": host}, sha256(content).hexdigest())

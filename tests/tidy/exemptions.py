@@ -39,7 +39,7 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
     ),
     "app/adapters/cluster/state_journal.py": (frozenset({"os.urandom"}), "tells one journal's file from the next"),
 }
-"""path -> what it may reach for although it lies below roles/, and why"""
+"""path -> what it may reach for although it is below roles/, and why"""
 
 SKIPS: dict[str, str] = {
     "tests/system/test_applications.py": "s3fs needs FUSE, which containers lack; CI has it, and fails on skips",

@@ -64,7 +64,7 @@ NOTES = {
 
 
 def state(name: str) -> str:
-    """What becomes of an operation. KeyError for one nobody classified."""
+    """What becomes of an operation. KeyError for an unclassified one."""
     if name in table.OLDER_NAMES:
         return f"{state(table.OLDER_NAMES[name])}, as {table.OLDER_NAMES[name]}"
     if name in table.STORED_ONLY:

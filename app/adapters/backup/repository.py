@@ -87,7 +87,7 @@ class Repository:
         self.files.remove(f"backups/{manifest.name}.json")
 
     def report_damage(self, backups: int, now_ms: int) -> None:
-        """Tell the server that a verification found this many damaged backups."""
+        """Notify the server that a verification found this many damaged backups."""
         self.files.write(_DAMAGE, encode_document({"backups": backups, "found_ms": now_ms}))
 
     def damage_report(self) -> bytes:

@@ -1,7 +1,7 @@
 """The gRPC client of the managers: follows the control state, submits commands, sends heartbeats.
 
 - It works in processes with and without gevent. Connections are opened after `start`, which must follow the last fork.
-- A call is sent to one manager after another until one answers or the time is over. The leader is tried first.
+- A call is sent to one manager after another until one responds or the time is over. The leader is tried first.
 - The state is followed by a stream: first the whole state, or what follows a known version, then each command.
 
 Manual: docs/internals/cluster.md.
@@ -154,7 +154,7 @@ class ClientIdentity:
 
 
 class ManagerClient:
-    """Sends unary calls to the managers, until one of them answers."""
+    """Sends unary calls to the managers, until one of them responds."""
 
     def __init__(
         self, addresses: Iterable[str], identity: ClientIdentity, channels: Channels, monotonic: Callable[[], float]
@@ -184,7 +184,7 @@ class ManagerClient:
         return control.header_message(cluster_id, self._identity.node_id)
 
     def bind(self, bound: bool) -> None:
-        """Set whether answers of another cluster are refused.
+        """Set whether responses of another cluster are refused.
 
         An empty cluster is not bound yet: the restore of a backup may give it another id.
         """
@@ -513,7 +513,7 @@ class RemoteCluster:
     # --- heartbeats
 
     def send_heartbeat(self, report: NodeReport) -> None:
-        """Report this node's devices to the leader. The answer updates `health`. Raises Unavailable."""
+        """Report this node's devices to the leader. The response updates `health`. Raises Unavailable."""
         self._exchange_heartbeat(pb.HeartbeatRequest(report=report_message(report)))
 
     def fetch_health(self) -> Mapping[str, NodeHealth]:
@@ -532,7 +532,7 @@ class RemoteCluster:
     # --- the managers
 
     def managers(self) -> QuorumStatus:
-        """The managers as seen by the first that answers, which may be cut off from the leader. Raises Unavailable."""
+        """The managers as seen by the first that responds, which may be cut off from the leader. Raises Unavailable."""
         return _quorum_status(self._managers.call(control.STATUS, pb.StatusRequest()))
 
     def manager_releases(self) -> Mapping[str, NodeRelease | None]:

@@ -433,7 +433,7 @@ class CommandSocketServer:
             if isinstance(error, Corrupt):
                 self._on_error(error)
             return {"away": str(error)}
-        except Exception as error:  # noqa: BLE001 -- the worker gets an answer, the log gets the traceback
+        except Exception as error:  # noqa: BLE001 -- the worker gets a response, the log gets the traceback
             self._on_error(error)
             return {"away": "internal error; the log of this node has the traceback"}
         return {"error": outcome.error, "message": outcome.message, "version": self._cluster.state().version}

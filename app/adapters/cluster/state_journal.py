@@ -7,7 +7,7 @@ after the command, and the command (state_file.py).
 A line with a checksum instead of a command marks a new document of the state. `=` and the checksum: the document has
 the state after the lines before it. `!` and the checksum: it has another state, for example after a restore.
 
-A change is one line and one fdatasync. The document is written anew when the journal has grown long.
+A change is one line and one fdatasync. The document is rewritten when the journal has grown long.
 
 Manual: docs/internals/cluster.md.
 """
@@ -137,7 +137,7 @@ def encode_journal(lines: bytes) -> bytes:
 class StateJournal:
     """A journal open for writing, by one process.
 
-    All methods raise OSError. The content of the file is unknown then, and the journal must be written anew.
+    All methods raise OSError. The content of the file is unknown then, and the journal must be rewritten.
     """
 
     def __init__(self, path: Path, end: int) -> None:
@@ -335,7 +335,7 @@ class JournaledStateWriter:
         self._checksum = ""  # of the present document
         self._journal: StateJournal | None = None
         self._has_new_entries = False  # whether the journal has changes that the document has not
-        self._compact_at = 0  # the length of the journal at which the document is written anew
+        self._compact_at = 0  # the length of the journal at which the document is rewritten
         self._erased_keys = 0  # destroyed KMS keys of which no file is known to have material
 
     def read(self) -> ClusterState:

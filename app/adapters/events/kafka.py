@@ -16,8 +16,8 @@ from app.core.errors import Unavailable
 from app.core.s3.event_targets import SASL_MECHANISMS, BrokerAddress
 
 _MESSAGE_MS_MAX: Final = limits.DELIVERY_SECONDS_MAX * 700
-"""librdkafka gives up before its caller does, and so tells the reason."""
-_WAIT_S_MIN: Final = 0.001  # between two looks for confirmations
+"""librdkafka gives up before its caller does, and so reports the reason."""
+_WAIT_S_MIN: Final = 0.001  # between two checks for confirmations
 _WAIT_S_MAX: Final = 0.02
 
 

@@ -25,7 +25,7 @@ logging.getLogger("nats").setLevel(logging.CRITICAL)  # errors say all that an o
 
 class NatsSubject:
     """See BrokerClient. A stream of JetStream confirms a message, and drops one that it has from an earlier attempt.
-    Without JetStream the server's answer shows only that it received the message."""
+    Without JetStream the server's response shows only that it received the message."""
 
     def __init__(self, address: BrokerAddress, password: str) -> None:
         self._address = address

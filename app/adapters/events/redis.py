@@ -12,11 +12,11 @@ from app.core.errors import Unavailable
 from app.core.s3.event_targets import BrokerAddress
 
 _FIELD: Final = "event"  # of a stream's entry
-_WAIT_S: Final = limits.DELIVERY_SECONDS_MAX / 2  # so that its error is the one that is told
+_WAIT_S: Final = limits.DELIVERY_SECONDS_MAX / 2  # so that its error is the one that is reported
 
 
 class RedisKey:
-    """See BrokerClient. The server's answer confirms a message. A channel keeps none: only who listens at that moment
+    """See BrokerClient. The server's response confirms a message. A channel keeps none: only who listens at that moment
     gets it."""
 
     def __init__(self, address: BrokerAddress, password: str) -> None:

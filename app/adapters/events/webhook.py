@@ -32,7 +32,7 @@ class WebhookClient:
         self._pools: dict[bool, tuple[ssl.SSLContext | None, Any]] = {}  # by whether they use TLS
 
     def post(self, target: WebhookAddress, message: bytes, content_type: str = "application/json") -> None:
-        """POST a message. Raises Unavailable unless the target answers 2xx within DELIVERY_SECONDS_MAX."""
+        """POST a message. Raises Unavailable unless the target returns 2xx within DELIVERY_SECONDS_MAX."""
         headers = {"Content-Type": content_type, "User-Agent": "ZapFS"}
         if len(target.token.splitlines()) > 1:  # the HTTP client's own error would quote the token
             raise Unavailable("the token file has more than one line; leave only the token in it")

@@ -102,7 +102,7 @@ class MemberDirectory:
         return -1
 
     def allow_bootstrap(self, history: str, position: int) -> None:
-        """Tell Galera that this member is the most advanced."""
+        """Inform Galera that this member is the most advanced."""
         state = f"# GALERA saved state\nversion: 2.1\nuuid:    {history}\nseqno:   {position}\nsafe_to_bootstrap: 1\n"
         write_shared(self._galera_state, state.encode())
 

@@ -1,8 +1,8 @@
 """The configured key services, and a cache of their recent responses.
 
-An answer is asked for again after KEY_FRESH_SECONDS. While a service does not answer, reads go on with its last answers
-for KEY_KEPT_SECONDS; writes end at once, so that nothing is encrypted under a key that may be lost. What a service
-refuses is forgotten.
+A response is asked for again after KEY_FRESH_SECONDS. While a service does not respond, reads continue with its last
+responses for KEY_KEPT_SECONDS; writes end at once, so that nothing is encrypted under a key that may be lost. What a
+service refuses is forgotten.
 """
 
 from collections import OrderedDict
@@ -41,7 +41,7 @@ class _Answer:
 
 class ConfiguredKeyServices:
     """See KeyServices. One per process. `monotonic()`: seconds. `report`: gets an event and its reason when a service
-    stops answering, when it answers again, and when it refuses a key."""
+    stops responding, when it responds again, and when it refuses a key."""
 
     def __init__(self, services: Mapping[str, KeyService], monotonic: Callable[[], float], report: Report) -> None:
         self._services = services
@@ -49,7 +49,7 @@ class ConfiguredKeyServices:
         self._report = report
         self._answers: OrderedDict[HeldMaterial, _Answer] = OrderedDict()
         self._refused: set[HeldMaterial] = set()
-        self._silent: dict[str, tuple[float, str]] = {}  # service -> when it did not answer, and why
+        self._silent: dict[str, tuple[float, str]] = {}  # service -> when it did not respond, and why
         self._expiry: dict[str, float] = {}  # service -> when its token expires
 
     def create(self, service: str, key: str) -> HeldMaterial:
@@ -70,7 +70,7 @@ class ConfiguredKeyServices:
         return answer.secret
 
     def renew(self, wanted: Iterable[HeldMaterial]) -> None:
-        """Have answers for all of these, none older than KEY_RENEWED_SECONDS while the service answers; forget those
+        """Have responses for all of these, none older than KEY_RENEWED_SECONDS while the service responds; forget those
         that are too old for use. Called every minute, as each worker has to know what any client may read next."""
         for held in islice(wanted, limits.KEYS_RENEWED_MAX):
             answer = self._answer(held)
@@ -82,7 +82,7 @@ class ConfiguredKeyServices:
                 del self._answers[held]
 
     def keep_access(self) -> None:
-        """Have every service go on accepting this server. Called every KEY_ACCESS_SECONDS."""
+        """Have every service keep accepting this server. Called every KEY_ACCESS_SECONDS."""
         for name, service in self._services.items():
             try:
                 seconds = service.keep_access()
@@ -112,7 +112,7 @@ class ConfiguredKeyServices:
         return answer
 
     def _ask(self, held: HeldMaterial, answer: _Answer) -> None:
-        """Have a fresh answer. Requests that need the same one wait for the first of them."""
+        """Have a fresh response. Requests that need the same one wait for the first of them."""
         with answer.asking:
             now = self._monotonic()
             if now - answer.at < limits.KEY_FRESH_SECONDS:
@@ -149,7 +149,7 @@ class ConfiguredKeyServices:
         try:
             self._ask(held, answer)
         except (KeyRefused, Unavailable):
-            return  # whoever needs the answer asks again, and gets the reason
+            return  # whoever needs the response asks again, and gets the reason
 
     def _service(self, name: str) -> KeyService:
         found = self._services.get(name)

@@ -238,7 +238,7 @@ def owner_usage(db: SqlSession, owner: str) -> Usage:
 
 
 def recount_usage(db: SqlSession, bucket_id: BucketId) -> Usage:
-    """The usage of a bucket, counted anew from every version and part. For checks, not for requests."""
+    """The usage of a bucket, counted again from every version and part. For checks, not for requests."""
     results = [db.execute(statement, (bucket_id,)) for statement in (_VERSIONS, _PARTS, _HELD)]
     return Usage(*(int(value) for result in results for value in result.fetchall()[0]))
 

@@ -96,7 +96,7 @@ def connect_server(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX
     With `address.ca` the connection uses TLS, and the server's certificate and name are verified. Without it, TCP
     connections use TLS if the server offers it, unverified: that protects against eavesdropping only.
 
-    Raises Unavailable when the server does not answer or refuses the user, UnsupportedServer when it is too old or
+    Raises Unavailable when the server does not respond or refuses the user, UnsupportedServer when it is too old or
     misconfigured, ReadOnlyServer when it accepts no writes.
     """
     try:
@@ -161,7 +161,7 @@ def limit_idle_transactions(connection: Connection) -> None:
 
 
 def server_identity(connection: Connection) -> ServerIdentity:
-    """What identifies the server of a connection. Raises ReadOnlyServer, and Unavailable when it does not answer."""
+    """What identifies the server of a connection. Raises ReadOnlyServer, and Unavailable when it does not respond."""
     try:
         cursor = connection.cursor()
         cursor.execute(_IDENTITY)

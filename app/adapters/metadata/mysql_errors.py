@@ -49,7 +49,7 @@ def is_connection_lost(error: Exception) -> bool:
 
 
 def is_read_only(error: Exception) -> bool:
-    """Whether the server accepts no writes. The transaction was rolled back then, even if COMMIT got this answer."""
+    """Whether the server accepts no writes. The transaction was rolled back then, even if COMMIT got this response."""
     number = error_code(error)
     return number in _READ_ONLY_ERRORS or (number == _NULL_REFUSED and f"'{FENCE_COLUMN}'" in error_text(error))
 

@@ -144,7 +144,7 @@ class ConnectionPool:
                 return  # the search timed out on a busy writer, and a former writer would refuse these connections
             self.forget_primary()
             raise
-        except Unavailable:  # too many connections, or no answer: the present connections may still work
+        except Unavailable:  # too many connections, or no response: the present connections may still work
             self._reachable = False
             return
         if self._free:

@@ -1,7 +1,7 @@
 """Sends statements to MySQL and MariaDB, and parses the results from the response bytes.
 
 The driver opens connections and authenticates. Its own reader takes more CPU than all else that a small request does:
-it describes each column of each result anew. Here a result whose columns are described by the same bytes as the last
+it describes each column of each result again. Here a result whose columns are described by the same bytes as the last
 time is read the same way.
 """
 
@@ -32,7 +32,7 @@ _OK, _NULL, _END, _ERROR = 0x00, 0xFB, 0xFE, 0xFF
 _END_BYTES_MAX: Final = 8
 _WIDTHS: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}  # bytes of a length, by the byte before it
 
-_described: dict[tuple[str, int], tuple[bytes, Reading]] = {}  # by statement and place in the answer
+_described: dict[tuple[str, int], tuple[bytes, Reading]] = {}  # by statement and place in the response
 
 
 def run_statements(connection: Any, text: str, statements: Sequence[str]) -> list[Outcome]:
@@ -65,7 +65,7 @@ def _send(connection: Any, text: bytes) -> None:
 
 
 class Answer:
-    """The answer to one query: packets, each numbered."""
+    """The response to one query: packets, each numbered."""
 
     __slots__ = ("_at", "_data", "_last", "_number", "_sock")
 
@@ -91,7 +91,7 @@ class Answer:
             rows.append(_row(packet, reading))
 
     def end(self) -> None:
-        """Raise if there is more than was read: the next answer would be taken for another's."""
+        """Raise if there is more than was read: the next response would be taken for another's."""
         packet, status_at = self._last, 3
         if packet[0] == _OK:
             status_at = _number_at(packet, _number_at(packet, 1)[1])[1]

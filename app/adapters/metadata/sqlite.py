@@ -408,7 +408,7 @@ class GroupCommit:
                 self._native.call(self._copy.ship)
             batch = self._next_batch()
             changed = self._run_transaction(batch)
-        except Exception as error:  # noqa: BLE001 - raised in the waiting greenlets; this one must go on
+        except Exception as error:  # noqa: BLE001 - raised in the waiting greenlets; this one must continue
             batch = batch or self._next_batch()  # without the lock: retrying at once would block every greenlet
             _report_fault(self._copy, error)
             self._fail(batch, error)

@@ -32,7 +32,7 @@ def tier_change(db: SqlSession, change: TierChange) -> Version:
     _write(db, stack, holder, changed)
     if attributes.is_here and not changed.attributes.is_here:
         tiers.release_bytes(db, changed)
-    if holder.is_live:  # clients were told that a held version is gone
+    if holder.is_live:  # clients were informed that a held version is gone
         objects.queue_tasks(db, change.announce, changed)
     return changed
 

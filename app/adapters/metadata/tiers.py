@@ -71,7 +71,7 @@ def is_content_held(db: SqlSession, ref_id: RefId) -> bool:
 
 
 def insert_returned(db: SqlSession, returned: ReturnedContent) -> None:
-    """Give a content that was written anew the id of the one that left. See MetadataStore.content_return."""
+    """Give a content that was rewritten the id of the one that left. See MetadataStore.content_return."""
     ref_id = returned.ref_id
     if db.execute(f"SELECT 1 FROM release_outbox WHERE ref_id = ?{FOR_UPDATE}", (ref_id,)).fetchone() is not None:
         raise Conflict("the previous local content is still being released")

@@ -333,7 +333,7 @@ _ADD, _CUT = 1, 2
 class Journal:
     """The entries from `first` to `last`, in memory and on disk. Replaces pysyncobj's journal. Not thread-safe.
 
-    Changes are durable after `sync`, which must come before any answer that depends on them. `die` is called when the
+    Changes are durable after `sync`, which must come before any response that depends on them. `die` is called when the
     disk fails: the file's content is unknown then, and a second sync could succeed without the data
     (https://www.usenix.org/conference/atc20/presentation/rebello).
     """

@@ -2,7 +2,7 @@
 
 - The tick, the counting of votes and the commit rule are pysyncobj's. What could lose data is replaced here.
 - One thread calls everything. There are no threads, sockets or clocks here, so that the simulator can run it.
-- An answer that promises durable entries is sent only after the log's sync.
+- A response that promises durable entries is sent only after the log's sync.
 - A member is first asked whether it would vote (pre-vote), so that a node that was cut off does not disturb the others.
 
 What is replaced, and why: docs/internals/cluster.md.
@@ -122,7 +122,7 @@ class Raft(PySyncObjAdapter):
         self.wake()
 
     def waiting(self) -> int:
-        """The number of unanswered requests."""
+        """The number of pending requests."""
         return len(self._queue) + len(self._waiting)
 
     # --- the tick
@@ -137,7 +137,7 @@ class Raft(PySyncObjAdapter):
         self.membership.tick()
 
     def send_durable_answers(self) -> None:
-        """Make the log durable, then send the answers that depend on it. One sync serves all of them."""
+        """Make the log durable, then send the responses that depend on it. One sync serves all of them."""
         if self._unsent_answers:
             self.log.sync()
             answers, self._unsent_answers = self._unsent_answers, []
@@ -145,7 +145,7 @@ class Raft(PySyncObjAdapter):
                 self.network.send(peer, message)
 
     def answer_when_durable(self, peer: Any, message: Message) -> None:
-        """Send this answer at the end of the tick, after the log is durable."""
+        """Send this response at the end of the tick, after the log is durable."""
         self._unsent_answers.append((peer, message))
 
     def received(self, peer: Any, message: Message) -> None:
@@ -211,7 +211,7 @@ class Raft(PySyncObjAdapter):
             return b""
         try:
             return self.machine.apply(command[1:])
-        except Exception as error:  # noqa: BLE001 - every node must go on with the same state
+        except Exception as error:  # noqa: BLE001 - every node must continue with the same state
             self.faults += 1
             self.log_error(f"the state machine raised an exception, the command has no effect: {error!r}")
             return MachineFault(repr(error))
@@ -369,7 +369,7 @@ class Election:
             core.network.send(peer, {"type": "pre_vote", **message})
 
     def on_pre_vote(self, peer: Any, message: Message) -> None:
-        """Answer whether this node would vote for a peer. The answer does not bind it."""
+        """Answer whether this node would vote for a peer. The response does not bind it."""
         core = self._core
         if message["term"] <= core.term:
             core.network.send(peer, {"type": "newer_term", "term": core.term})
@@ -569,7 +569,7 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class _ReadRound:
-    """Reads that wait for the same answers. `numbers`: the first message of each peer whose answer counts."""
+    """Reads that wait for the same responses. `numbers`: the first message of each peer whose response counts."""
 
     term: int
     index: int
@@ -634,7 +634,7 @@ class ReadIndex:
 class Replication:
     """Sends entries as a leader and takes them as a follower: the messages "append" and "ack".
 
-    Messages to a peer are numbered (`seq`), so that an answer can be matched to its message.
+    Messages to a peer are numbered (`seq`), so that a response can be matched to its message.
     """
 
     def __init__(self, core: "Raft") -> None:
@@ -644,7 +644,7 @@ class Replication:
         self._rewound: dict[Any, int] = {}  # refusals of messages before this number are outdated
 
     def reset(self) -> None:
-        """Begin as a new leader. The numbers continue, so that late answers remain recognizable."""
+        """Begin as a new leader. The numbers continue, so that late responses remain recognizable."""
         self._rewound.clear()
 
     def on_reconnect(self, peer: Any) -> None:
@@ -659,7 +659,7 @@ class Replication:
         return self._sent.get(peer, 0)
 
     def answered(self, peer: Any) -> int:
-        """The highest message number that a peer has answered."""
+        """The highest message number that a peer has responded."""
         return self._answered.get(peer, 0)
 
     def number(self, peer: Any) -> int:
@@ -715,7 +715,7 @@ class Replication:
         return entries
 
     def on_ack(self, peer: Any, message: Message) -> None:
-        """Handle a follower's answer. Only answers of this term count, and `match_index` never decreases."""
+        """Handle a follower's response. Only responses of this term count, and `match_index` never decreases."""
         core = self._core
         if message["term"] > core.term and peer in core.others:
             core.step_down(message["term"])
@@ -732,7 +732,7 @@ class Replication:
             self._rewound[peer] = self.sent(peer) + 1
 
     def note_answer(self, peer: Any, seq: int) -> None:
-        """Record that a peer has answered in this term."""
+        """Record that a peer has responded in this term."""
         core = self._core
         core.answered[peer] = now()
         self._answered[peer] = max(self.answered(peer), seq)
@@ -833,7 +833,7 @@ class SnapshotTransfer:
     # --- the leader
 
     def send(self, peer: Any) -> bool:
-        """Send the next piece, or repeat one that was not answered. False when a heartbeat should be sent instead."""
+        """Send the next piece, or repeat one that was not responded. False when a heartbeat should be sent instead."""
         core = self._core
         out = self._outgoing.get(peer)
         if out is None or out.index < core.log.first:

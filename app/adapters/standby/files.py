@@ -125,7 +125,7 @@ class ServerFiles:
         return True
 
     def _removed_secrets(self, names: list[str]) -> list[_Change]:
-        """Operators are told to delete generated credentials, which must then leave the standbys too."""
+        """Operators are advised to delete generated credentials, which must then leave the standbys too."""
         gone = [name for name in names if not os.path.lexists(self._root / SECRETS / name)]
         return [_Change(SECRETS, name, (0, 0, 0), None) for name in gone if self._is_valid(f"{SECRETS}/{name}", None)]
 

@@ -2,7 +2,7 @@
 
 pyeclib puts an 80-byte header before each fragment, which names the release of its library. The header is never stored:
 fragments would depend on that release. What is stored is plain arithmetic over GF(2^8) with Cauchy coefficients; before
-decoding, a header is made anew for the installed library. Its layout is checked whenever a codec is created.
+decoding, a header is recreated for the installed library. Its layout is checked whenever a codec is created.
 
 Header layout: https://github.com/openstack/liberasurecode (erasurecode.h, fragment_header_s). Manual:
 docs/internals/storage.md.

@@ -129,7 +129,7 @@ class BlobConnection:
     def send(self, head: bytes, body: bytes | memoryview) -> None:
         """Send head and body without copying them. Raises ConnectionLost.
 
-        Returns early, without an error, when the host has answered and closed the connection before the body's end.
+        Returns early, without an error, when the host has responded and closed the connection before the body's end.
         """
         self._socket.settimeout(limits.BLOB_STALL_SECONDS_MAX)
         pieces = [memoryview(head), memoryview(body)]
@@ -317,8 +317,8 @@ class FileHostClient:
     def call(self, method: str, target: str, body: bytes | memoryview = b"", body_checksum: str = "") -> BlobResponse:
         """Send a signed request; the whole response, its body not verified.
 
-        `body_checksum`: computed here when empty. Raises the StoreError the host answered with, and Unavailable when
-        the host cannot be reached, does not answer in time or refuses the request.
+        `body_checksum`: computed here when empty. Raises the StoreError the host responded with, and Unavailable when
+        the host cannot be reached, does not respond in time or refuses the request.
         """
         self._take_place()
         try:

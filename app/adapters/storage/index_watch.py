@@ -94,6 +94,6 @@ class IndexWatch:
 
     def _check(self, clock: Callable[[], float]) -> None:
         begun_s = clock()
-        with suppress(StoreError, OSError):  # the next look finds the mark; a check that could not run proves nothing
+        with suppress(StoreError, OSError):  # the next check finds the mark; a check that could not run proves nothing
             self._offload.call(check_index, self._device, self._index)
         self._rested_s = clock() + max(INDEX_CHECK_REST_SECONDS_MIN, _REST_FACTOR * (clock() - begun_s))

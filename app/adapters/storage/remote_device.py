@@ -215,7 +215,7 @@ class RemoteDevice:
         return f"{self._root}/{fragment_id.hex()}"
 
     def _flags_of(self, route: str, fragment_ids: Sequence[BlobId]) -> list[bool]:
-        """The answer of a route that returns one flag per fragment, in order."""
+        """The response of a route that returns one flag per fragment, in order."""
         flags: list[bool] = []
         for start in range(0, len(fragment_ids), FRAGMENT_NAMES_MAX):
             batch = fragment_ids[start : start + FRAGMENT_NAMES_MAX]
@@ -248,7 +248,7 @@ class RemoteReader:
         self._fragment_id = fragment_id
         self._announced = (0, 0)
         self._stream: BodyStream | None = None
-        self._next = 0  # where the stream goes on
+        self._next = 0  # where the stream continues
         self.length = length
 
     def read(self, offset: int, length: int) -> memoryview:

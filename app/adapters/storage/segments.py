@@ -2,7 +2,7 @@
 
 - A segment is a first page, then records. A record is a head page with the block table, then the payload, padded to
   whole pages. One process appends to a segment; sealing it cuts the file and writes an end mark.
-- What changes in place (a record marked dead, the end mark) lies within one 512-byte sector: writing it is atomic.
+- What changes in place (a record marked dead, the end mark) is within one 512-byte sector: writing it is atomic.
 - Functions block and are called from native threads, except opening a segment for reading (two system calls).
 
 Format: docs/internals/storage.md.
@@ -145,7 +145,7 @@ class DeviceFiles:
 
     def free_bytes(self) -> int:
         """Bytes that may still be written before the reserve is touched; never negative."""
-        # By descriptor: small uploads ask too, and a path would take ten times as long as the answer.
+        # By descriptor: small uploads ask too, and a path would take ten times as long as the response.
         space = os.fstatvfs(self.directory) if self.directory >= 0 else os.statvfs(self.root)
         return max(0, space.f_bavail * space.f_frsize - self.reserve_bytes)
 

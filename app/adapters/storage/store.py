@@ -3,7 +3,8 @@
 - `recovery.recover` must have run on the device since the machine started.
 - A store is created after the fork, and its methods are called by greenlets of one thread only.
 - A put returns when the blob is durable and in the index. The puts of many greenlets share one fdatasync.
-- A reader holds a lease (a lock on the record's first byte), so that nobody deletes or moves the record meanwhile.
+- A reader holds a lease (a lock on the record's first byte), so that no other process deletes or moves the record
+  meanwhile.
 - Every byte is verified against the record's block table before it is returned.
 
 Manual: docs/internals/storage.md.
@@ -430,7 +431,7 @@ class _KnownBlocks:
         return requested & ~self.good
 
     def still_cached(self, now_s: float) -> int:
-        """The blocks that a send now finds in the page cache, as far as can be told."""
+        """The blocks that a send now finds in the page cache, as far as can be determined."""
         if now_s - self.sent_s > _CACHED_S:
             self.cached = 0
         self.sent_s = now_s

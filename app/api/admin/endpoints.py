@@ -133,7 +133,7 @@ Row = tuple[str, str, str, str, EndpointFunction, type[BaseModel] | None, "type[
 
 
 def build_endpoints(common: Mapping[str, Any], *rows: Row) -> list[Endpoint]:
-    """One endpoint for each row. `common`: fields that all of them have. Actions that create answer 201."""
+    """One endpoint for each row. `common`: fields that all of them have. Actions that create return 201."""
     return [
         Endpoint(
             method,

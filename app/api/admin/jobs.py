@@ -183,7 +183,7 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
 
 
 def _job_resource(_: str, __: Mapping[str, str], body: Any) -> str:
-    """It tells the reader of the audit log which bucket was changed, and how."""
+    """It shows the reader of the audit log which bucket was changed, and how."""
     return "*" if body is None else f"arn:aws:zapfs:::buckets/{body.bucket}/jobs/{body.operation}"
 
 

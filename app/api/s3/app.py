@@ -257,7 +257,7 @@ class S3Application:
     def _admit_to_snapshot(self, state: _RequestState) -> None:
         """Raises for an operation that snapshots do not support. The rate limits are those of the snapshot's bucket."""
         alias, bucket_of = state.operation.bucket, self._middleware.bucket_of_alias
-        is_signed = bool(state.identity.caller.account_id)  # others are refused without a look at the database
+        is_signed = bool(state.identity.caller.account_id)  # others are refused without a database query
         self._check_rates(state, bucket_of(alias) if bucket_of is not None and is_signed else "")
         if state.operation.name not in SNAPSHOT_OPERATIONS:
             raise read_only_error(alias)

@@ -521,7 +521,7 @@ def _delete_request(request: S3Request, bucket: str, entry: DeleteEntry, bypass:
     try:
         version = parse_version_parameter(entry.version)
     except S3Error:
-        raise S3Error("NoSuchVersion") from None  # as on AWS; DeleteObject answers InvalidArgument
+        raise S3Error("NoSuchVersion") from None  # as on AWS; DeleteObject returns InvalidArgument
     check = delete_entry_check(entry.etag, entry.modified, entry.size, by_version=version is not None)
     key = request.stored_key(bucket, entry.key)
     return DeleteRequest(ObjectRef(bucket, key, version, request.expected_owner), check, bypass)

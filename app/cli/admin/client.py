@@ -1,6 +1,6 @@
 """`zapfs admin`: sends the request of one command to the admin API, and prints the response.
 
-Exit codes: 0 done, 1 refused, 2 wrong arguments, 3 no answer or the server is busy.
+Exit codes: 0 done, 1 refused, 2 wrong arguments, 3 no response or the server is busy.
 """
 
 import argparse
@@ -58,11 +58,11 @@ _BUSY_STATUSES: Final = frozenset({429, 502, 503, 504, 507})
 
 
 class RequestRefused(Exception):
-    """The server answered with an error; the text is its code and message."""
+    """The server responded with an error; the text is its code and message."""
 
 
 class ServerUnavailable(RequestRefused):
-    """There was no answer, or the server is busy: the same request may succeed later."""
+    """There was no response, or the server is busy: the same request may succeed later."""
 
 
 class Absent(ServerUnavailable):
@@ -111,7 +111,7 @@ class AdminClient:
         self._opener = urllib.request.build_opener(_NoRedirects, urllib.request.HTTPSHandler(context=trust))
 
     def request(self, method: str, path: str, content: Mapping[str, Any] | None = None) -> Any:
-        """The JSON of the answer, None if it has no body. Raises RequestRefused."""
+        """The JSON of the response, None if it has no body. Raises RequestRefused."""
         text = self.request_bytes(method, path, b"" if content is None else json.dumps(content).encode())
         try:
             answer = json.loads(text) if text else None
@@ -133,7 +133,7 @@ class AdminClient:
         return whole
 
     def request_bytes(self, method: str, path: str, body: bytes = b"") -> bytes:
-        """The body of the answer. Raises RequestRefused."""
+        """The body of the response. Raises RequestRefused."""
         request = urllib.request.Request(  # noqa: S310 -- the operator's own endpoint
             self._endpoint + path, body or None, self._headers(method, path, body), method=method
         )
@@ -244,7 +244,7 @@ def _error_text(error: OSError | ValueError) -> str:
 
 
 def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> None:
-    """Send the request and print the answer. Raises OSError and ValueError for wrong arguments, RequestRefused,
+    """Send the request and print the response. Raises OSError and ValueError for wrong arguments, RequestRefused,
     OutputFailed."""
     chosen = vars(given)
     command.check(chosen)
@@ -271,7 +271,7 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
 
 
 def _final_answer(client: AdminClient, command: AdminCommand, answer: Any) -> Any:
-    """Poll while the answer is pending. Raises RequestRefused."""
+    """Poll while the response is pending. Raises RequestRefused."""
     if command.progress is None:
         while path := command.pending(answer):
             time.sleep(_POLL_SECONDS)
@@ -306,7 +306,7 @@ def _warn_if_missing(client: AdminClient, bucket: str) -> None:
 
 
 def _save_answer(send: Any, command: AdminCommand, target: str, path: Path) -> None:
-    """Save the answer in a new file, readable by its owner only and durable. Raises OSError, RequestRefused."""
+    """Save the response in a new file, readable by its owner only and durable. Raises OSError, RequestRefused."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb", buffering=0) as file:
         try:
             content = send(command.method, target)
@@ -338,7 +338,7 @@ def _wait(client: AdminClient, command: AdminCommand, given: argparse.Namespace)
 
 
 def _format_answer(command: AdminCommand, given: argparse.Namespace, answer: Any) -> list[str]:
-    """The lines to print for an answer."""
+    """The lines to print for a response."""
     if command.shown is not None:
         return command.shown(answer)
     if answer is None:

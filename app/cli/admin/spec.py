@@ -36,13 +36,13 @@ class AdminCommand:
     - `account`: whether there is --account, for the operator to name another account.
     - `query`: options that go into the query string.
     - `columns`: of a list; () for all.
-    - `sends`, `saves`: the argument that names the file to send as the body, or in which to save the answer.
-    - `settled`: progress of the work that continues after the answer, for --wait.
+    - `sends`, `saves`: the argument that names the file to send as the body, or in which to save the response.
+    - `settled`: progress of the work that continues after the response, for --wait.
     - `check`: raises ValueError for arguments that do not go together.
     - `bucket`: the bucket that is configured, if it need not exist yet; a warning is printed if it does not.
-    - `failure`: why the answer, which is printed all the same, means exit code 1; "" for success.
-    - `pending`: for an answer that is not final, the path to poll for the final one; otherwise "".
-    - `progress`: a line about a pending answer of a job. With it, polling survives a restart of the server.
+    - `failure`: why the response, which is printed all the same, means exit code 1; "" for success.
+    - `pending`: for a response that is not final, the path to poll for the final one; otherwise "".
+    - `progress`: a line about a pending response of a job. With it, polling survives a restart of the server.
     - `runs`: sends the requests and prints the output itself, for a command whose results arrive piece by piece.
     - `helps`: the help of those arguments whose general help does not fit this command.
     """

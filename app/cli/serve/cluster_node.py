@@ -35,7 +35,7 @@ class NodeKind:
     """What differs between gateways and file hosts.
 
     `workers`, `agent`: the roles of the workers and of the agent process. `answers`: a path to which ready workers
-    answer 200, "" for any answer to /. `prepare` raises Refusal, StoreError, MigrationError
+    return 200, "" for any response to /. `prepare` raises Refusal, StoreError, MigrationError
     or OSError.
     """
 

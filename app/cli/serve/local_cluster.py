@@ -1,6 +1,6 @@
 """`zapfs cluster`: runs managers, file hosts, gateways and a database on this machine, for evaluation.
 
-A node that ends is reported and not started again, so that one can watch how the others go on.
+A node that ends is reported and not started again, so that one can watch how the others continue.
 """
 
 import argparse
@@ -414,7 +414,7 @@ def run_migration(member: Member, logs: Path, zapfs: Sequence[str] = ZAPFS) -> b
 
 
 def is_ready(address: tuple[str, int]) -> bool:
-    """Whether /ready of a node answers 200."""
+    """Whether /ready of a node returns 200."""
     connection = http.client.HTTPConnection(*address, timeout=2.0)
     try:
         connection.request("GET", "/ready")

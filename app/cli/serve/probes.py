@@ -15,7 +15,7 @@ from roles.node import tls
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """Checks whether a child serves: `path` must answer 200; with "" any answer to / is enough. `encrypted`: with
+    """Checks whether a child serves: `path` must return 200; with "" any response to / is enough. `encrypted`: with
     TLS."""
 
     address: Address

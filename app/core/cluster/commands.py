@@ -550,7 +550,7 @@ class RemoveRemote:
 
 @dataclass(frozen=True, slots=True)
 class PutTier:
-    """Lets the bytes of a storage class lie at a remote."""
+    """Stores the data of a storage class at a remote."""
 
     command_id: str
     tier: Tier
@@ -558,7 +558,7 @@ class PutTier:
 
 @dataclass(frozen=True, slots=True)
 class RemoveTier:
-    """Removes a tier. Whoever sends this has made sure that no object lies there."""
+    """Removes a tier. The sender has verified that no object is stored there."""
 
     command_id: str
     storage_class: str

@@ -47,11 +47,11 @@ class Remote:
 
 @dataclass(frozen=True, slots=True)
 class Tier:
-    """A storage class whose bytes lie in a bucket of a remote, below `prefix`.
+    """A storage class whose bytes are stored in a bucket of a remote, below `prefix`.
 
     `bucket`: "{bucket}" in it stands for the name of the bucket here. `archive`: an object must be restored before it
     can be read. `remote_class`: storage class of the objects there, "" for the remote's default. `keeps_names`: objects
-    have their keys there, not ids. `hides_size`: HEAD tells a size of 0 while the bytes are away.
+    have their keys there, not ids. `hides_size`: HEAD reports a size of 0 while the data is at the remote.
     """
 
     storage_class: str

@@ -237,10 +237,10 @@ def placement_hash(group: int, device: int) -> int:
 def assign_from_scratch(shares: Sequence[int], spread: SpreadBounds, groups: int) -> list[list[int]]:
     """A map without a predecessor.
 
-    For each group the devices lie on a line, each as long as its remaining share, nodes and zones together, in an
-    order that depends on the group. The group takes the devices at equidistant points of the line. Of r remaining
-    groups, a stretch of length s is hit s/r times, rounded up or down. No bound is therefore exceeded, and every
-    device gets exactly its share.
+    For each group the devices are arranged on a line, each as long as its remaining share, nodes and zones together, in
+    an order that depends on the group. The group takes the devices at equidistant points of the line. Of r remaining
+    groups, a stretch of length s is hit s/r times, rounded up or down. No bound is therefore exceeded, and every device
+    gets exactly its share.
     """
     remaining_shares = list(shares)
     places = {device: (spread.zone[device], spread.node[device]) for device in range(len(remaining_shares))}

@@ -224,7 +224,8 @@ _ARN: Final = re.compile(
     re.ASCII,
 )
 ACCOUNT_ARN: Final = re.compile(r"arn:aws[a-z-]*:iam::([0-9]{12}|[A-Za-z][A-Za-z0-9_-]{0,63}):root", re.ASCII)
-"""Accounts have numeric ids. Policies from other stores may contain an account name, which matches nobody here."""
+"""Accounts have numeric ids. Policies from other stores may contain an account name, which matches no principal
+here."""
 UNIQUE_ID: Final = re.compile(r"AIDA[A-Z0-9]{1,124}|AROA[A-Z0-9]{1,124}(?::[\x21-\x7e]{1,576})?", re.ASCII)
 """The unique id of a user, a role or a role session. Stored policies contain it in place of an ARN."""
 _CANONICAL: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
@@ -288,7 +289,7 @@ class PrincipalElement:
     def match_principal(self, principal: Principal, canonical_id: str) -> PrincipalMatch:
         """How closely the element matches the caller. `canonical_id`: of the caller's account, "" without one."""
         if principal.kind == "web-identity":
-            # Web identities match only by their issuer: "*" would include issuers that nobody trusts.
+            # Web identities match only by their issuer: "*" would include untrusted issuers.
             return PrincipalMatch.SELF if principal.name in self._federations else PrincipalMatch.NOT
         if self.everybody:
             return PrincipalMatch.SELF

@@ -1,7 +1,7 @@
 """Server-side encryption in requests and responses (SSE-S3, SSE-KMS, SSE-C), and a bucket's default.
 
 Headers are collected first and parsed after the caller is authorized (`EncryptionRequest.parse`): a policy that
-denies an algorithm must answer AccessDenied even when the headers are wrong. A customer's key appears in no repr,
+denies an algorithm must return AccessDenied even when the headers are wrong. A customer's key appears in no repr,
 error or log.
 
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/serv-side-encryption.html

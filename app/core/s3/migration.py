@@ -336,8 +336,8 @@ class BucketProgress:
     here (latin-1 text); None when all are. `copied`, `copied_bytes`: in all passes. `seen`, `seen_bytes`: what the
     source listed in this pass so far, `last_seen`, `last_seen_bytes`: in the last one. `removed`: versions that were
     deleted there, and here after them. `failures`: (key, version, reason) of this pass, the first of `failed`; `open`:
-    how many the last pass left. `problem`: why the bucket does not go on. `begun_ms`: `since_ms` of the migration when
-    the pass under way began. `next_ms`: when the next one begins. `closed`: it has moved in."""
+    how many the last pass left. `problem`: why the bucket makes no progress. `begun_ms`: `since_ms` of the migration
+    when the pass under way began. `next_ms`: when the next one begins. `closed`: it has moved in."""
 
     marker: SourceMarker = SourceMarker()  # noqa: RUF009 -- a value
     passes: int = 0
@@ -462,13 +462,13 @@ def _listed(element: Element, encoded: bool) -> SourceVersion:
 
 
 def _listed_ms(text: str) -> int | None:
-    """A time with its milliseconds, which MinIO tells."""
+    """A time with its milliseconds, which MinIO reports."""
     seconds = parse_iso_time(text)
     fraction = _FRACTION.search(text)
     return None if seconds is None else seconds * 1000 + (int(fraction[1][:3].ljust(3, "0")) if fraction else 0)
 
 
-# What the headers of an answer to GET or HEAD say about an object.
+# What the headers of a response to GET or HEAD say about an object.
 
 
 def attributes_of(headers: Mapping[str, str], tags: Mapping[str, str], is_class: Callable[[str], bool]) -> Attributes:

@@ -182,7 +182,7 @@ UNSUPPORTED: Final = frozenset(
         "UpdateObjectEncryption",
     }
 )
-"""Operations that answer NotImplemented."""
+"""Operations that return NotImplemented."""
 
 
 STORED_ONLY: Final = frozenset(

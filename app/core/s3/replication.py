@@ -88,7 +88,7 @@ class ReplicationRule(NamedTuple):
         return version.key.startswith(self.prefix) and self.tags.items() <= version.attributes.tags.items()
 
     def copies(self, version: Version) -> bool:
-        """Whether the rule copies versions like this one that it selects. Nobody here can read SSE-C."""
+        """Whether the rule copies versions like this one that it selects. The server cannot read SSE-C data."""
         if version.delete_marker:
             return self.markers
         encryption = version.attributes.encryption
@@ -347,11 +347,12 @@ def _changeable(attributes: Attributes) -> tuple[object, object, object, object]
     return dict(attributes.tags), attributes.acl, lock[:2], lock[2:]
 
 
-# What one ZapFS tells another of a version, in a header. It is signed like all that begin with x-amz.
+# The attributes of a version that one ZapFS server sends to another in a header. It is signed like all that begin with
+# x-amz.
 
 REPLICA_HEADER: Final = "x-amz-zapfs-replica"
 REPLICAS_HEADER: Final = "x-amz-zapfs-replicas"
-"""In answers to GetBucketVersioning: this server keeps versions as REPLICA_HEADER describes them."""
+"""In responses to GetBucketVersioning: this server keeps versions as REPLICA_HEADER describes them."""
 _SEQ_END: Final = 2**55
 
 

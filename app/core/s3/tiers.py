@@ -137,5 +137,5 @@ def restore_headers(tier: TierState) -> list[tuple[str, str]]:
 
 
 def is_size_hidden(attributes: Attributes) -> bool:
-    """Whether HEAD tells a size of 0."""
+    """Whether HEAD reports a size of 0."""
     return attributes.tier is not None and attributes.tier.hides_size and not attributes.is_here

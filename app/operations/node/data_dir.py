@@ -33,8 +33,8 @@ class CannotStart(Exception):
 
 
 class InvalidSetting(CannotStart):
-    """A setting is missing or wrong, or the data belongs to another node or release. Exit code 2 tells systemd not to
-    restart the server: only an operator can change that."""
+    """A setting is missing or wrong, or the data belongs to another node or release. Exit code 2 instructs systemd not
+    to restart the server: only an operator can change that."""
 
     code = 2
 

@@ -69,7 +69,7 @@ def recover_storage(settings: StorageOptions) -> None:
     if DataDir(settings.data_dir).device.exists() or not uses_disks(settings):
         recover(stores.server_device(settings))
     for path in ServerDisks(settings, Placement).known():
-        with suppress(OSError, StoreError):  # the check tells what is missing
+        with suppress(OSError, StoreError):  # the check reports what is missing
             recover(local_devices.disk_files(settings, path))
 
 

@@ -147,7 +147,7 @@ class ServerDisks:
     # --- devices
 
     def open_all(self, cluster_id: str) -> None:
-        """Open every disk now, as far as it answers in time."""
+        """Open every disk now, as far as it responds in time."""
         self._cluster_id = cluster_id
         self._follow()
         gevent.joinall([gevent.spawn(one.check_health) for one in self.opened.values()], limits.DEVICE_CALL_SECONDS_MAX)

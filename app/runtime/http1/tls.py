@@ -48,7 +48,7 @@ class _TlsSocket:
         self._tls = context.wrap_socket(twin, server_side=True, do_handshake_on_connect=False)
 
     def shake_hands(self) -> int:
-        """Go on with the handshake. Returns READ or WRITE when it has to wait for that, 0 at the end. Raises
+        """Continue with the handshake. Returns READ or WRITE when it has to wait for that, 0 at the end. Raises
         OSError."""
         assert self._tls is not None
         try:

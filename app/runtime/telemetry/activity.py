@@ -20,7 +20,7 @@ LATENCY_BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1,
 KINDS: Final = ("read", "write", "list", "delete", "other")
 """Kinds of operations. "other": configurations, identities, and requests that are no operation."""
 COUNTS: Final = ("requests", "refused", "failed", "received_bytes", "sent_bytes", "seconds")
-"""What is summed for each kind. "refused": answers 4xx; "failed": 5xx; "seconds": duration of all together."""
+"""What is summed for each kind. "refused": returns 4xx; "failed": 5xx; "seconds": duration of all together."""
 
 _WIDTH: Final = len(COUNTS) + len(LATENCY_BOUNDS_S) + 1
 COLUMNS: Final = tuple(
@@ -76,7 +76,7 @@ class ActivityCounts:
         self._changed = False
 
     def add(self, operation: str, status: int, counts: Sequence[float], latencies: Sequence[int]) -> None:
-        """Add answered requests of one operation. `status`: the first digit of their status. `counts`: requests,
+        """Add completed requests of one operation. `status`: the first digit of their status. `counts`: requests,
         received bytes, sent bytes and seconds. `latencies`: requests by latency class."""
         requests, received, sent, seconds = counts
         refused, failed = requests * (status == 4), requests * (status == 5)

@@ -166,7 +166,7 @@ _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOCTTY | o
 
 
 class AuditFile:
-    """The audit log's file, to which several processes append. It is opened anew after log rotation moved it away.
+    """The audit log's file, to which several processes append. It is reopened after log rotation moved it away.
 
     One per process; not thread-safe."""
 

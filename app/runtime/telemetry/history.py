@@ -7,7 +7,7 @@ restart of the server loses nothing, a power cut at most the last half minute.
 Format: a line of JSON with the length of a step, the number of records and the names of their numbers, filled with
 blanks to a multiple of 512 bytes; then the records. A record is a CRC-32 of what follows it, four zero bytes, the start
 of its step in seconds since 1970, and its numbers as 64-bit floats, all little-endian. A damaged record is left out of
-answers. A file that is no history is begun anew; one with other names keeps the numbers whose names are still there.
+responses. An invalid history file is recreated; one with other names keeps the numbers whose names are still there.
 """
 
 import json

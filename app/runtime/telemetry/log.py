@@ -69,7 +69,7 @@ _TRACEBACK_FRAMES_MAX: Final = 8
 
 
 class AnsweredRequest(Protocol):
-    """The log fields of an answered request. The server makes `request_id`, `operation`, `code` and `remote`, so they
+    """The log fields of a completed request. The server makes `request_id`, `operation`, `code` and `remote`, so they
     need no JSON escapes."""
 
     @property
@@ -142,7 +142,7 @@ class Log:
         self._lines.append(line)
 
     def request(self, level: str, record: AnsweredRequest) -> None:
-        """Queue the record of an answered request. Its fields are fixed, so it costs a third of `write`."""
+        """Queue the record of a completed request. Its fields are fixed, so it costs a third of `write`."""
         if LEVELS[level] < self._threshold:
             return
         if len(self._lines) >= LOG_BUFFER_LINES_MAX:
@@ -266,7 +266,7 @@ def library_logging(level: str) -> dict[str, object]:
 
 def lock_logging_natively() -> None:
     """Let native threads log through the logging module. With the locks that gevent's patch gives it, one that finds a
-    lock taken may never go on, and stops the hub too."""
+    lock taken may never continue, and stops the hub too."""
     native_lock = monkey.get_original("_thread", "RLock")
     module: Any = logging
     module._lock = native_lock()

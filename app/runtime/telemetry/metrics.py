@@ -108,7 +108,7 @@ _stage_sums: dict[str, float] = {}
 def count_request(
     operation: str, status: int, bytes_in: int, bytes_out: int, seconds: float, stages: Mapping[str, float]
 ) -> None:
-    """Count one answered request; scrapes see it after the next `flush`.
+    """Count one completed request; scrapes see it after the next `flush`.
 
     `operation` and the names of stages must never come from a client: each new one adds a series.
     """

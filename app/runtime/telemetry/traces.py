@@ -85,7 +85,7 @@ class RequestTrace(Protocol):
 
 
 class TracedRequest(AnsweredRequest, Protocol):
-    """An answered request, with the fields that its log line does not have."""
+    """A completed request, with the fields that its log line does not have."""
 
     @property
     def caller(self) -> Caller: ...
@@ -108,7 +108,7 @@ class TraceWriter:
         self._last_json = _decision_json(None)
 
     def add(self, record: TracedRequest, now_ms: int) -> None:
-        """Queue the trace of an answered request. Takes a few microseconds at most, and no system call."""
+        """Queue the trace of a completed request. Takes a few microseconds at most, and no system call."""
         self._answered.append((record, now_ms))
         if len(self._answered) >= TRACES_RENDERED_TOGETHER:
             self._render()
@@ -175,7 +175,7 @@ def _decision_json(decision: Decision | None) -> tuple[str, str]:
 
 
 def find_trace(directory: Path, request_id: str) -> Mapping[str, Any] | None:
-    """The trace of a request that a worker of this node answered; None when it is not written yet, or overwritten.
+    """The trace of a request that a worker of this node responded; None when it is not written yet, or overwritten.
 
     `request_id`: as in the response. Reads at most 2 * TRACE_FILES_MAX files.
     """

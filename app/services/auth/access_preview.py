@@ -70,7 +70,7 @@ class Access(NamedTuple):
 class AccessPreview:
     """The access that a bucket policy would grant.
 
-    `fault`: why the policy is not valid; then nothing else is told. `locks_out`: the caller could not change the
+    `fault`: why the policy is not valid; then nothing else is reported. `locks_out`: the caller could not change the
     policy again. `refused`: the policy is public, and the bucket's public access block refuses such policies.
     `others`: principals in the policies that were not asked about, such as sessions.
     """
@@ -180,8 +180,8 @@ def _asked_account(account: Account, by_name: bool) -> _Asked:
 
 
 def _asked_principal(state: ClusterState, arn: str, owner: Account | None, everyone: bool) -> _Asked | None:
-    """A user or role. What policies another account gives it is not told to the bucket's owner: it is asked about as
-    if they allowed everything."""
+    """A user or role. The policies that another account gives it are hidden from the bucket's owner: it is asked about
+    as if they allowed everything."""
     account = state.accounts.get(state.by_account_id.get(arn.split(":")[4], ""))
     found = None if account is None else caller_of_arn(account, arn)
     if found is None:

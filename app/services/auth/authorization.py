@@ -516,7 +516,7 @@ class Authorizer:
         raise self._access_denied(call, requested, decision)
 
     def _access_denied(self, call: RequestContext, requested: RequestedAction, decision: Decision) -> S3Error:
-        """The error. Only callers of the bucket owner's account are told which kind of policy denied.
+        """The error. Only callers of the bucket owner's account learn which kind of policy denied.
 
         https://docs.aws.amazon.com/IAM/latest/UserGuide/troubleshoot_access-denied.html
         """
@@ -664,7 +664,7 @@ def temporary_credentials_denial(call: RequestContext, action: str) -> Decision 
 
 
 def require_allowed(call: RequestContext, request: AuthorizationRequest) -> None:
-    """Raises AccessDenied. Callers who are not anonymous are told which kind of policy denied."""
+    """Raises AccessDenied. Callers who are not anonymous learn which kind of policy denied."""
     decision = call.stages.decision = evaluate(call, request)
     call.stages.resource = request.resource
     if decision.allowed:

@@ -1,7 +1,7 @@
 """The address of a client whose requests are forwarded by another ZapFS process, such as the web console.
 
 Policies, rate limits and logs are about the person's address, not about that of the process. The header is encrypted
-under a key of the cluster, so that nobody else can claim an address.
+under a key of the cluster, so that clients cannot claim an address.
 """
 
 import json

@@ -89,7 +89,7 @@ class AccessLogWriter:
         return bucket if CONFIG_KIND in bucket.configs else None
 
     def add(self, bucket: Bucket, entry: AccessLogEntry) -> None:
-        """Add the line of an answered request."""
+        """Add the line of a completed request."""
         line = access_log.format_line(entry)
         if self._bytes + len(line) > limits.ACCESS_LOG_BYTES_MAX:
             self._lost += 1

@@ -253,7 +253,7 @@ class GarbageCollector:
         return report
 
     def _remove_blobs(self, report: GcReport, steps_max: int, hurry: bool) -> tuple[GcReport, StoreError | None]:
-        """Delete the blobs that are due. Those that cannot be deleted stay queued, and the run goes on without them;
+        """Delete the blobs that are due. Those that cannot be deleted stay queued, and the run continues without them;
         returns the last error."""
         failure: StoreError | None = None
         due_ms = self._due_ms(hurry)

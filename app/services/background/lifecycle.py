@@ -107,7 +107,7 @@ class LifecyclePass:
         return True
 
     def next_phase(self, now_ms: int, next_ms: int) -> None:
-        """Go on from versions to uploads, or end the pass after uploads. After failures the next pass begins at
+        """Continue from versions to uploads, or end the pass after uploads. After failures the next pass begins at
         once."""
         if self.phase == PHASE_VERSIONS:
             self.phase = PHASE_UPLOADS
@@ -504,7 +504,7 @@ class LifecycleSweeper:
             key, after = (page[-1].key, page[-1].upload_id) if page else (key, after)
 
     def yield_to_others(self) -> None:
-        """Let other work of this process go on, without limiting the rate."""
+        """Let other work of this process continue, without limiting the rate."""
         self._settings.pause(0)
 
     def knows_class(self, storage_class: str) -> bool:
@@ -660,7 +660,7 @@ class LifecycleSweeper:
             return self._count_outcome(self._actions.apply(bucket, version, action))
         except StoreError as error:
             self._action_error = error
-            return self._count_outcome(_OUTCOME_FAILED)  # the pass goes on, and the next one begins at once
+            return self._count_outcome(_OUTCOME_FAILED)  # the pass continues, and the next one begins at once
 
     def _run_in_batches(self, act: Callable[[Sequence[T]], list[str]], due: Sequence[T]) -> Iterator[tuple[T, str]]:
         """Each entry of `due` with its outcome. Batches of EXPIRE_AT_ONCE share a transaction; commits of clients come

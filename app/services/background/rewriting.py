@@ -55,7 +55,7 @@ class ChunkRewriter:
             self.move(version, profile, lambda blob_id: profile_number_of(blob_id) != profile)
 
     def move(self, version: Version, profile: int, is_misplaced: Callable[[BlobId], bool]) -> int:
-        """Store the misplaced chunks of a version anew, with this profile. Returns their bytes.
+        """Store the misplaced chunks of a version again, with this profile. Returns their bytes.
 
         Raises Missing or Conflict when the version was deleted or changed meanwhile, Corrupt for a damaged chunk,
         Full, and Unavailable.

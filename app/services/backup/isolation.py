@@ -57,7 +57,7 @@ class _GuardedRemote:
 
     def call(self, operation: str, headers: Mapping[str, str] = NO_HEADERS, /, **parameters: Any) -> dict[str, Any]:
         if not operation.startswith(_READS) and self._is_isolated():
-            # Unavailable keeps the task queued. Its cause tells the tier worker that reads still work.
+            # Unavailable keeps the task queued. Its cause shows the tier worker that reads still work.
             raise Unavailable(ISOLATED) from RemoteRefusal("Isolated", 503, "")
         return self._store.call(operation, headers, **parameters)
 

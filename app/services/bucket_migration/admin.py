@@ -44,7 +44,7 @@ from app.services.lookups import has_note
 
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?")
 _REPORTS: Final = "migration-report/"
-_ANSWER_SECONDS: Final = 20  # a comparison that takes longer goes on without the request
+_ANSWER_SECONDS: Final = 20  # a comparison that takes longer continues without the request
 _LEASE_MS: Final = 60_000
 _SAVE_SECONDS: Final = 10.0  # between two notes of how far a comparison is, which also renew its lease
 _ENDED: Final = ("finished", "cancelled")
@@ -121,7 +121,7 @@ class Migrations:
     # --- beginning
 
     def start(self, wanted: MigrationRequest, *, dry_run: bool) -> MigrationView:
-        """Create the buckets here, which answer at once, and begin to copy. `dry_run`: only say what cannot come
+        """Create the buckets here, which respond at once, and begin to copy. `dry_run`: only say what cannot come
         along."""
         name, remote_name, account, buckets, paused, force = wanted
         if not _NAME.fullmatch(name):
@@ -231,7 +231,7 @@ class Migrations:
         return self._switch(name, ("running", "finishing"), "paused")
 
     def resume(self, name: str) -> MigrationView:
-        """Go on after `pause`, or after `finish`, and copy at once."""
+        """Continue after `pause`, or after `finish`, and copy at once."""
         view = self._switch(name, ("paused", "finishing", "running"), "running")
         for bucket, progress in view.progress.items():
             if progress.next_ms:
@@ -313,7 +313,7 @@ class Migrations:
     # --- comparing
 
     def verify(self, name: str) -> Mapping[str, Any]:
-        """Compare everything with the source, and return the report; one that is not complete yet goes on. If another
+        """Compare everything with the source, and return the report; one that is not complete yet continues. If another
         node compares already, its report is returned."""
         migration = self._read(name)
         if not self._is_comparing(name) and self._lease(name).take():

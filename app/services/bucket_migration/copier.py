@@ -300,7 +300,7 @@ class VersionCopier:
         return upload
 
     def describe(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int) -> Version:
-        """A version that is still at the source, with all that HEAD tells."""
+        """A version that is still at the source, with all that HEAD reports."""
         if version.marker:
             return listed_version(bucket, version, seq)
         found = source.describe(version, source.head(version), locks=bucket.object_lock)

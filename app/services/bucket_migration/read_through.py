@@ -1,8 +1,8 @@
 """Serves buckets that are being migrated as if all their objects had already been copied.
 
 ReadThroughStore is a MetadataStore around another one. What is not here yet is copied before it is read, listings have
-what either side has, and conditions of writes see the object that is still at the source. Other buckets cost one look
-into an empty dictionary.
+what either side has, and conditions of writes see the object that is still at the source. Other buckets cost one lookup
+in an empty dictionary.
 """
 
 from collections import OrderedDict
@@ -60,7 +60,7 @@ from app.services.bucket_migration.source import (
 )
 
 _DESCRIBED_MAX: Final = 1_000
-_WAIT_SECONDS_MAX: Final = 50.0  # for a copy; clients wait a minute for an answer
+_WAIT_SECONDS_MAX: Final = 50.0  # for a copy; clients wait a minute for a response
 _DESCRIPTIONS_MAX: Final = 3  # attempts for an object that is replaced at the source meanwhile
 _NOT_MIGRATED: Final = "This bucket is being migrated, and the request needs data from the source"
 _SEE_STATUS: Final = "The operator should run `zapfs admin migrate status`."
@@ -197,7 +197,7 @@ class ReadThrough:
             if last < start:
                 continue
             if len(groups) > 1:
-                del groups[last]  # it may go on behind this page
+                del groups[last]  # it may continue behind this page
             else:
                 groups[last] = source.versions_of(last)
             return _within(groups, start, stop), next(reversed(groups))

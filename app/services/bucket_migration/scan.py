@@ -188,7 +188,7 @@ class BucketPass:
             progress.complete_to = key  # listings take it from the source
 
     def _copy(self, listed: Sequence[SourceVersion]) -> Copied | Failure | None:
-        """None when the source or this store does not answer, which is no fault of the key."""
+        """None when the source or this store does not respond, which is no fault of the key."""
         if self._down is not None:
             return None
         key = listed[0].key

@@ -316,7 +316,7 @@ class SourceBucket:
         return SourceBody(self, version, start, version.size - start if length is None else length)
 
     def ask_for_bytes(self, version: SourceVersion, start: int, length: int) -> dict[str, Any]:
-        """The answer to GetObject."""
+        """The response to GetObject."""
         whole = start == 0 and length == version.size
         if not length and not whole:  # an empty last part, which no range can name
             return {"Body": BytesIO()}

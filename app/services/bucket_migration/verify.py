@@ -139,7 +139,7 @@ class _Comparison:
 
     @contextmanager
     def _asking(self, key: bytes, version: str = "") -> Iterator[None]:
-        """Counts what the source does not answer as unchecked."""
+        """Counts what the source does not respond as unchecked."""
         try:
             yield
             self._unreachable = 0

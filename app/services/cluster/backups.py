@@ -186,7 +186,7 @@ def split_into_pieces(
 
 
 def remote_pieces(contents: ClusterState) -> Iterator[RestoreRemotes]:
-    """A command for each remote, with the tiers that lie there. The caller sets their ids."""
+    """A command for each remote, with the tiers that are stored there. The caller sets their ids."""
     for remote in contents.remotes.values():
         tiers = tuple(tier for tier in contents.tiers.values() if tier.remote == remote.name)
         yield RestoreRemotes("", "", (remote,), tiers)

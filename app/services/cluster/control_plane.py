@@ -125,7 +125,7 @@ class ControlPlane:
 
     def remove(self, node_id: str) -> None:
         """Take a manager's vote, then remove its address. Raises as `add`; Conflict also when the remaining managers
-        would have no majority that answers."""
+        would have no majority that responds."""
         self._log.remove_member(node_id, CONTROL_TRY_SECONDS_MAX)
         if node_id in self._committed.state().managers:
             self._submit(RemoveManagerAddress(self._new_id().hex(), node_id))

@@ -34,7 +34,7 @@ class DiskStatus:
 
         `redundancy`: full, reduced, critical (the next failure may lose objects), lost, or unknown while
         objects are compared or moved. `restored_percent`, `done_ms`: of the work that makes it full again, None while
-        that cannot be told. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy.
+        that cannot be determined. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy.
         """
         told = self._status.redundancy()
         names = ("since_ms", "restored_percent", "done_ms", "disks_may_fail", "data_disks_may_fail", "may_fail_known")
@@ -87,8 +87,8 @@ class DiskStatus:
 
 
 def single_disk_summary(row: JsonObject, metadata: MetadataStatus, lost_chunks: int) -> dict[str, Any]:
-    """The summary of a server whose objects lie in its data directory, on one disk. `row`: its `path`, `bytes_total`,
-    `bytes_free`, and `why` its chunks cannot be used now."""
+    """The summary of a server whose objects are stored in its data directory, on one disk. `row`: its `path`,
+    `bytes_total`, `bytes_free`, and `why` its chunks cannot be used now."""
     filled = (row["bytes_total"] - row["bytes_free"]) * 100 // max(1, row["bytes_total"])
     status = DEVICE_DOWN if row["why"] else DEVICE_UP
     return {

@@ -39,7 +39,7 @@ from app.services.cluster.admin import devices_in_maps
 from app.services.cluster.last_copies import Health, require_other_copies
 from app.services.context import CommandSubmitter
 
-_ADDRESS: Final = "local"  # a node needs one; nobody connects to it
+_ADDRESS: Final = "local"  # a node needs one; it accepts no connections
 _ZONE: Final = "default"
 
 ReadCopies = Callable[[], MetadataCopies]
@@ -230,7 +230,7 @@ class DiskChanges:
 
 class DiskWatch:
     """Takes a disk out when it has been down for long, so that its data is made again on the others, and in again when
-    it is back. What it still holds then is not copied anew."""
+    it is back. What it still holds then is not copied again."""
 
     def __init__(
         self, commands: CommandSubmitter, disks: DiskDirectories, monotonic: Callable[[], float], out_after_s: int

@@ -30,11 +30,11 @@ class Gateways:
         self._last: dict[str, tuple[str, float]] = {}  # kind of address -> the URL in use, and when it was looked at
 
     def s3(self) -> NodeAddress:
-        """The S3 address of a gateway that is up: the same one as long as it answers. Raises Unavailable."""
+        """The S3 address of a gateway that is up: the same one as long as it responds. Raises Unavailable."""
         return self._in_order("s3", lambda report: report.s3_url)[0]
 
     def admin(self) -> list[NodeAddress]:
-        """The addresses of the admin APIs of all gateways that are up; the first one answers. Raises Unavailable."""
+        """The addresses of the admin APIs of all gateways that are up; the first one responds. Raises Unavailable."""
         return self._in_order("admin", lambda report: report.admin_url)
 
     def directory(self) -> bool:

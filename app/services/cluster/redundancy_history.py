@@ -37,7 +37,7 @@ def level_of(counts: Mapping[str, int], down: int, spare: int, *, settled: bool)
 
 
 _STALLED_MS: Final = 30_000  # counts of waiting work are refreshed several times within this
-_PERCENT_MIN: Final = 5  # with less done, nobody can tell how long the rest takes
+_PERCENT_MIN: Final = 5  # with less done, the remaining time cannot be estimated
 
 
 class RedundancyHistory:
@@ -78,7 +78,7 @@ class RedundancyHistory:
         """Return the progress toward full redundancy.
 
         `since_ms`: 0 while it is full. `restored_percent`, `done_ms`: of the work that makes it full again, None
-        while that cannot be told, or when the work has stalled.
+        while that cannot be determined, or when the work has stalled.
         """
         since_ms, most, most_ms = self._spells.get(subject, [0, 0, 0])
         told: JsonObject = {

@@ -27,7 +27,7 @@ JsonObject = dict[str, Any]
 
 
 class Rehearsal:
-    """Makes changes in a copy. Each answer has what the change itself would answer, and:
+    """Makes changes in a copy. Each response has what the change itself would respond, and:
 
     - `effects`: what gets worse, in lines for people.
     - `redundancy`: a row for new objects of each storage class, and for the stored objects of each profile: `kept_as`

@@ -15,12 +15,12 @@ from app.ports.cluster import Cluster, HeartbeatClient, ManagerRegistry
 from app.services.context import CommandSubmitter
 
 Releases = Mapping[str, NodeRelease | None]
-"""By node id. None: the node has not answered."""
+"""By node id. None: the node has not responded."""
 _FIRST_VERSION: Final = "0.1.0"
 
 
 def release_text(release: NodeRelease | None) -> str:
-    """A release for people; "unknown" for a node that has not answered."""
+    """A release for people; "unknown" for a node that has not responded."""
     return "unknown" if release is None else release.version or _FIRST_VERSION
 
 

@@ -13,7 +13,7 @@ from app.ports.metadata import MetadataStore
 from app.services.healing.redundancy import DeviceByNumber
 
 FindAbsent = Callable[[Sequence[BlobId]], Sequence[BlobId]]
-"""Those of the blobs that no disk has a fragment of. Raises StoreError unless every disk has answered."""
+"""Those of the blobs that no disk has a fragment of. Raises StoreError unless every disk has responded."""
 
 
 def absent_blobs(

@@ -45,7 +45,7 @@ FragmentPlace = tuple[int, int]
 @dataclass(frozen=True)
 class ClusterView:
     """The cluster as this node sees it at one moment. `own`: numbers of this node's devices. `health`: by node id, from
-    the managers' last answer."""
+    the managers' last response."""
 
     placement: Placement
     own: frozenset[int]
@@ -179,7 +179,7 @@ class FragmentLocations:
 
 @dataclass(slots=True)
 class BlobBatch:
-    """Blobs in the order of their ids. `silent`: devices that did not answer."""
+    """Blobs in the order of their ids. `silent`: devices that did not respond."""
 
     blobs: list[FragmentLocations]
     silent: frozenset[int]
@@ -217,7 +217,7 @@ def find_blob(devices: DeviceByNumber, numbers: Sequence[int], blob_id: BlobId) 
 
 
 def query_device(devices: DeviceByNumber, number: int, wanted: Sequence[tuple[FragmentLocations, int]]) -> bool:
-    """Ask a device for fragments (blob, index), and note those that it has. False when it does not answer."""
+    """Ask a device for fragments (blob, index), and note those that it has. False when it does not respond."""
     try:
         for start in range(0, len(wanted), limits.HEAL_PAGE_NAMES):
             part = wanted[start : start + limits.HEAL_PAGE_NAMES]
@@ -276,7 +276,7 @@ def redundancy_level(
 ) -> str:
     """FULL: every fragment is on its home device. REDUCED: at least one fragment can be lost. CRITICAL: none can.
 
-    LOST: too few fragments exist to read the blob. It requires an answer of every device (`everybody_answered`); until
+    LOST: too few fragments exist to read the blob. It requires a response of every device (`everybody_answered`); until
     then too few fragments mean CRITICAL.
     """
     if is_full(profile, homes, blob):
@@ -325,7 +325,7 @@ class ClusterDeps:
 
     `own`: numbers of this node's registered devices. `is_placement_confirmed`: a manager confirmed within
     HEARTBEAT_SECONDS_MAX that the placement known here is the newest. `submit` raises Unavailable when no manager
-    answers."""
+    responds."""
 
     placement: Callable[[], Placement]
     own: Callable[[], frozenset[int]]
@@ -385,8 +385,8 @@ class DeviceErrors:
     counts: dict[int, int] = field(default_factory=dict)
 
     def note(self, number: int, error: StoreError) -> None:
-        """Count an error of a device. Missing and Full are normal answers, and one that is away or busy has lost
-        nothing."""
+        """Count an error of a device. Missing and Full are normal responses, and one that is unreachable or busy has
+        lost nothing."""
         if isinstance(error, Corrupt | DiskError):
             self.counts[number] = self.counts.get(number, 0) + 1
 

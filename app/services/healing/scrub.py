@@ -86,7 +86,7 @@ class Scrubber:
         self._progress: dict[str, ScrubProgress] = _load_progress(data.cursor.load())
         self._bytes_per_s = limits.SCRUB_BYTES_PER_S_MIN
         self._retry_ms = 0
-        self._held_until_ms: dict[int, int] = {}  # when to try devices again that did not answer
+        self._held_until_ms: dict[int, int] = {}  # when to try devices again that did not respond
         self.throttle = Throttle(lambda: self._bytes_per_s, clocks.monotonic, clocks.pause)
         self.counters = HealingCounters()
 

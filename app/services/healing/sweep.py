@@ -410,7 +410,7 @@ class GroupSweeper:
 
     def _ask_other_devices(self, walk: GroupWalk, batch: BlobBatch, blobs: Sequence[FragmentLocations]) -> bool:
         """Ask other devices for the fragments of incomplete blobs; returns whether every device of the cluster
-        answered.
+        responded.
 
         A repairing walk asks the likely handoff devices, since copying a fragment is cheaper than rebuilding it. All
         devices are asked for blobs with no fragment to spare."""

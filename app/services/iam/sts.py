@@ -514,7 +514,7 @@ class DirectoryLogin:
     applies. `throttle`: guessed passwords are stopped here, because failures at the directory may lock its users
     out.
 
-    Raises as WebIdentityLogin; TooManyFailures; Unavailable when the directory does not answer.
+    Raises as WebIdentityLogin; TooManyFailures; Unavailable when the directory does not respond.
     """
 
     def __init__(

@@ -43,7 +43,7 @@ class JobFailed(Exception):
 
 class KeySkipped(S3Error):
     """A key is left as it is, because it is not what the job expected. The message is for the submitter. As an S3Error
-    from a check, it tells the writer that nothing was committed."""
+    from a check, it informs the writer that nothing was committed."""
 
     def __init__(self, message: str) -> None:
         super().__init__("PreconditionFailed", message)

@@ -15,7 +15,7 @@ from app.services.placement.fragments import PlacementDeps, is_in_service, membe
 
 def footprints_on_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
     """Every device is asked, since fragments may be away from their homes. A blob is incomplete only if all devices
-    are in service and have answered."""
+    are in service and have responded."""
     placement = deps.placement()
     wanted = [(blob_id, index) for blob_id in blob_ids for index in range(_width(placement, blob_id))]
     fragments, numbers = [fragment_id(*each) for each in wanted], member_devices(placement)
@@ -43,7 +43,7 @@ def _width(placement: Placement, blob_id: BlobId) -> int:
 
 
 def _held_on(deps: PlacementDeps, number: int, fragments: Sequence[BlobId]) -> list[int] | None:
-    """The positions of the fragments that a device has; None when it does not answer."""
+    """The positions of the fragments that a device has; None when it does not respond."""
     held: list[bool] = []
     try:
         for start in range(0, len(fragments), limits.SWEEP_ROWS):

@@ -23,7 +23,7 @@ class FormerChunks(ChunkStore, Protocol):
 class GrownChunkStore:
     """app.ports.storage.ChunkStore over both, which it closes.
 
-    The ids of older blobs do not say where they lie, so the former store is asked first."""
+    The ids of older blobs do not say where they are stored, so the former store is asked first."""
 
     def __init__(self, placed: ChunkStore, former: FormerChunks) -> None:
         self.placed = placed

@@ -61,7 +61,7 @@ class PlacementDeps:
         return self.codec(profile.data, profile.parity) if profile.erasure else None
 
 
-# Where the fragments of a blob lie, and in which order to ask.
+# Where the fragments of a blob are stored, and in which order to ask.
 
 
 def profile_and_homes(placement: Placement, blob_id: BlobId) -> tuple[Profile, tuple[int, ...]]:
@@ -115,7 +115,7 @@ def home_devices(placement: Placement, blob_id: BlobId, index: int) -> Iterator[
 def write_quorum(profile: Profile, devices_up: Callable[[], int] | None) -> int:
     """The number of distinct devices that must have a chunk before its write is acknowledged.
 
-    A single machine knows which of its devices work (`devices_up`), and goes on writing when these are fewer than the
+    A single machine knows which of its devices work (`devices_up`), and continues writing when these are fewer than the
     profile's quorum, as a RAID does. A node of a cluster only knows which ones it cannot reach, so there the quorum
     stays."""
     return profile.quorum if devices_up is None else min(profile.quorum, devices_up())
@@ -224,7 +224,7 @@ def reconstruct(
 
 
 def too_few_error(failures: Sequence[StoreError], what: str) -> StoreError:
-    """The error for too few readable fragments: Missing only when every source answered that it has none."""
+    """The error for too few readable fragments: Missing only when every source responded that it has none."""
     if all(isinstance(failure, Missing) for failure in failures):
         return Missing(f"too few fragments exist: {what}")
     if not any(isinstance(failure, Unavailable | Full | Conflict) for failure in failures):
@@ -244,12 +244,12 @@ def _next_batch(left: list[FragmentHolder], found: Mapping[int, memoryview], nee
     return list(batch.values())
 
 
-# Hedged requests: another device is asked when one answers late. The budget keeps hedging from doubling the load of
+# Hedged requests: another device is asked when one responds late. The budget keeps hedging from doubling the load of
 # devices that are slow because of their load.
 
 
 class SlowDevices:
-    """Devices that answered late, remembered by this process for SLOW_DEVICE_SECONDS, so that other requests avoid
+    """Devices that responded late, remembered by this process for SLOW_DEVICE_SECONDS, so that other requests avoid
     them."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
@@ -261,7 +261,7 @@ class SlowDevices:
         self._until_s[number] = self._now_s() + SLOW_DEVICE_SECONDS
 
     def is_slow(self, number: int) -> bool:
-        """Whether the device answered late within the last SLOW_DEVICE_SECONDS."""
+        """Whether the device responded late within the last SLOW_DEVICE_SECONDS."""
         until_s = self._until_s.get(number)
         if until_s is None:
             return False
@@ -273,7 +273,7 @@ class SlowDevices:
 
 class HedgeBudget:
     """Limits hedged requests to HEDGES_PER_READ of all reads. Up to HEDGES_AT_ONCE_MAX are saved for the moment a
-    device stops answering."""
+    device stops responding."""
 
     def __init__(self) -> None:
         self._saved: float = HEDGES_AT_ONCE_MAX
@@ -290,7 +290,8 @@ class HedgeBudget:
         return True
 
     def try_spend_early(self) -> bool:
-        """As `try_spend`, for a device that is only slower than others. Half is left for devices that do not answer."""
+        """As `try_spend`, for a device that is only slower than others. Half is left for devices that do not
+        respond."""
         return self._saved >= HEDGES_AT_ONCE_MAX / 2 + 1 and self.try_spend()
 
 

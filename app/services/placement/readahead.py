@@ -82,7 +82,7 @@ class Readahead:
 
     def _want(self, start: int, end: int, length: int) -> None:
         """Fetch [start, end) in windows. Their size is a multiple of `length`, so that each further read of that length
-        lies within one window."""
+        is within one window."""
         self._wanted = (start, end, max(length, self.step // SLICE_BYTES * length))
         self._open()
 

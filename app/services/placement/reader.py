@@ -76,7 +76,7 @@ class FragmentSources:
         self.stored_length = 0
         self.failures: dict[FragmentPlace, StoreError] = {}
         self._asked = 0  # devices searched for the blob
-        self._absent = 0  # those of them that answered that they have nothing of it
+        self._absent = 0  # those of them that responded that they have nothing of it
         self._idle: dict[FragmentPlace, ChunkReader] = {}
         self._leases: list[ChunkReader] = []  # of the spans that were returned
         self._closed = False
@@ -108,7 +108,7 @@ class FragmentSources:
         self._slow_devices.mark_slow(place[1])
 
     def is_prompt(self, number: int) -> bool:
-        """Whether a device is likely to answer in time: its node is up, and it was not late recently."""
+        """Whether a device is likely to respond in time: its node is up, and it was not late recently."""
         return self.deps.is_node_up(number) and not (
             self._slow_devices.is_slow(number) or self._times.is_outlier(number, self.homes)
         )
@@ -217,7 +217,7 @@ class FragmentSources:
     def search_all_devices(self) -> Iterator[FragmentPlace]:
         """Fragments on any device: every member is asked, LOCATE_DEVICES_AT_ONCE at a time, handoff devices first.
 
-        Home devices are asked again, for every fragment, because the answers decide whether the blob is missing. Ends
+        Home devices are asked again, for every fragment, because the responses decide whether the blob is missing. Ends
         after the last device and raises nothing. Places known to be damaged are left out.
         """
         everyone = dict.fromkeys([*handoffs(self.placement, self.blob_id), *member_devices(self.placement)])
@@ -237,7 +237,7 @@ class FragmentSources:
 
     def too_few_error(self, found: int) -> StoreError:
         """The error to raise when `search_all_devices` found too few fragments: Missing only if every device of the
-        cluster answered that it has nothing of the blob."""
+        cluster responded that it has nothing of the blob."""
         if self._asked and self._absent == self._asked:
             return Missing(f"no device has blob {self.blob_id.hex()}")
         causes = self.failures.values()
@@ -355,7 +355,7 @@ class ClusterChunkReader:
         return length
 
     def _home_places(self) -> list[FragmentPlace]:
-        """Every fragment on its home devices, those likely to answer first."""
+        """Every fragment on its home devices, those likely to respond first."""
         raise NotImplementedError
 
     def _other_places(self) -> Iterator[FragmentPlace]:
@@ -437,7 +437,7 @@ class ErasureCodedReader(ClusterChunkReader):
         memory.begin()
 
     def span(self, offset: int, length: int) -> FileSpan | None:
-        """The part of a large range that lies in its first fragment, if all of the range is on this node's devices.
+        """The part of a large range that is in its first fragment, if all of the range is on this node's devices.
 
         The first call verifies the whole range. The calls for the rest of the range do not access a device.
         """

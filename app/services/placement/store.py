@@ -66,7 +66,7 @@ class ClusterChunkStore:
 
     def open(self, blob_id: BlobId, length: int = 0) -> ClusterChunkReader:
         """See ChunkStore. `length` is required. No device is asked before the first read, which raises Missing when
-        every device of the cluster answered that it has nothing of the blob."""
+        every device of the cluster responded that it has nothing of the blob."""
         if not 0 < length <= limits.CHUNK_BYTES_MAX:
             raise ValueError(f"the length of a chunk is 1 to {limits.CHUNK_BYTES_MAX} bytes, not {length}")
         placement = self.deps.placement()
@@ -113,7 +113,7 @@ def delete_from_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> list
     """See ChunkStore.delete_many: True only for blobs deleted from every device that may hold a fragment.
 
     These are the home devices of both epochs and the first `width` handoff devices; the orphan sweep deletes fragments
-    elsewhere. The answer is False when a device does not answer: the blob stays queued, and deletion is tried again.
+    elsewhere. The response is False when a device does not respond: the blob stays queued, and deletion is tried again.
     """
     placement = deps.placement()
     by_device: dict[int, list[tuple[int, BlobId]]] = defaultdict(list)
@@ -149,14 +149,14 @@ def names_on_devices(deps: PlacementDeps) -> Iterator[BlobName]:
 
 
 def stats_of_devices(deps: PlacementDeps) -> dict[int, ChunkStoreStats]:
-    """By number, of the devices that answer."""
+    """By number, of the devices that respond."""
     pool, numbers = Pool(limits.LOCATE_DEVICES_AT_ONCE), member_devices(deps.placement())
     answers = pool.map(lambda number: _stats_of(deps, number), numbers)
     return {number: stats for number, stats in zip(numbers, answers, strict=True) if stats is not None}
 
 
 def sum_device_stats(deps: PlacementDeps) -> ChunkStoreStats:
-    """The sum over the devices that answer: fragments, and bytes as stored on the devices."""
+    """The sum over the devices that respond: fragments, and bytes as stored on the devices."""
     stats = stats_of_devices(deps).values()
     return ChunkStoreStats(
         sum(each.blobs for each in stats),
@@ -169,7 +169,7 @@ def sum_device_stats(deps: PlacementDeps) -> ChunkStoreStats:
 
 class FreeSpace:
     """Bytes free on all devices together, refreshed in the background every FREE_SPACE_POLL_SECONDS. A device that does
-    not answer is not full: it counts with what it had."""
+    not respond is not full: it counts with what it had."""
 
     def __init__(self, deps: PlacementDeps) -> None:
         self._deps = deps
@@ -281,7 +281,7 @@ class WriteProgress:
             self.durable[step.fragment] = step.device
 
     def on_failed(self, step: FragmentWrite, error: StoreError) -> FragmentWrite | None:
-        """The device refused or did not answer. Returns the next write, None when none is possible or needed."""
+        """The device refused or did not respond. Returns the next write, None when none is possible or needed."""
         self.pending.discard(step)
         if isinstance(error, Conflict):  # an id is never reused for other bytes, so the device has this fragment
             self.conflicts += 1
@@ -481,7 +481,7 @@ class _QuorumWrite:
         return "" if device is None else device.node_id
 
     def run_until(self, enough: Callable[[], bool], until_s: float) -> None:
-        """Process answers and start further writes until `enough()`, until no write is in flight, or until
+        """Process responses and start further writes until `enough()`, until no write is in flight, or until
         `until_s`."""
         while self._under_way and not enough():
             now_s = self._deps.now_s()
@@ -499,7 +499,8 @@ class _QuorumWrite:
                 self._start(self._progress.on_failed(step, error))
 
     def finish(self) -> None:
-        """Go on until every fragment is stored or no device is left to try; an incomplete blob is queued for repair."""
+        """Continue until every fragment is stored or no device is left to try; an incomplete blob is queued for
+        repair."""
         try:
             self.run_until(lambda: False, self._deps.now_s() + limits.PUT_SECONDS_MAX)
             if not self._progress.is_complete:

@@ -1,6 +1,6 @@
 """Sends the current state of one version to one destination.
 
-Another ZapFS says in its answer to GetBucketVersioning that it keeps versions in their place; it gets them with their
+Another ZapFS says in its response to GetBucketVersioning that it keeps versions in their place; it gets them with their
 id, time, lock and ACL. Any other S3 server gets plain requests: there a version has another id, which is kept here so
 that later changes of its tags and lock reach it.
 """
@@ -66,7 +66,7 @@ _BLOCKING: Final = frozenset(
         "XMinioStorageFull",
     }
 )
-"""Refusals that concern every version of a bucket. They end when somebody mends the cause."""
+"""Refusals that concern every version of a bucket. They end when the cause is fixed."""
 
 
 @dataclass(frozen=True, slots=True)

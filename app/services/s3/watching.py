@@ -201,7 +201,7 @@ def _account_watches(store: MetadataStore, account: str, now_ms: int) -> Iterato
 
 
 def announce_new_bucket(store: MetadataStore, call: RequestContext, bucket: Bucket) -> None:
-    """Register the watchers of all buckets at a new one, and tell them. The bucket exists whether or not this
+    """Register the watchers of all buckets at a new one, and notify them. The bucket exists whether or not this
     succeeds; a watcher that was not registered notices at its next renewal."""
     with suppress(StoreError, S3Error):
         watches = dict(_account_watches(store, bucket.owner, call.now_ms))
@@ -212,7 +212,7 @@ def announce_new_bucket(store: MetadataStore, call: RequestContext, bucket: Buck
 
 
 def announce_deleted_bucket(store: MetadataStore, call: RequestContext, bucket: Bucket) -> None:
-    """Tell the watchers of a bucket that it is gone, which it is whether or not this succeeds."""
+    """Notify the watchers of a bucket that it is gone, which it is whether or not this succeeds."""
     with suppress(StoreError):
         _announce(store, call, bucket, minio_events.BUCKET_REMOVED)
 

@@ -114,7 +114,7 @@ class OutgoingObjects:
     def send(self, call: RequestContext, version: Version, place: RemotePlace) -> dict[str, Any]:
         """Make an object of a version's bytes. A version of parts gets the same parts there, and so the same ETag.
 
-        Returns the answer that made it. Raises RemoteRefusal, Unavailable, Missing when the version was released
+        Returns the response that made it. Raises RemoteRefusal, Unavailable, Missing when the version was released
         meanwhile, and what decrypting raises.
         """
         if version.part_count or version.size > limits.PUT_BYTES_MAX:

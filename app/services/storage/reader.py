@@ -175,7 +175,7 @@ class HeldStream(ByteStream):
 
 
 class ObjectReader:
-    """Reads ranges of versions. One per worker process. `remotes`: where the bytes of tiers lie.
+    """Reads ranges of versions. One per worker process. `remotes`: where the bytes of tiers are stored.
 
     Reading a version of an archive tier raises InvalidObjectState until it has been restored.
 
@@ -291,7 +291,8 @@ class ObjectReader:
     # --- bytes as they are stored: what tiers move
 
     def read_stored(self, version: Version, start: int, length: int) -> ByteStream:
-        """Bytes [start, start + length) of a version as they are stored, encrypted or not, and wherever they lie."""
+        """Bytes [start, start + length) of a version as they are stored, encrypted or not, and wherever they are
+        stored."""
         return self._pieces(self._stored_ranges(version, start, start + length), spans=False)
 
     def stored_contents(self, version: Version) -> Iterator[StoredContent]:
@@ -415,7 +416,7 @@ class ObjectReader:
                 if following is not None and following.start != stop:
                     raise self._parts_error(version, f"part {following.number} does not start at byte {stop}")
                 if stop > version.size or (stop == version.size and following is not None):
-                    deque(self.all_parts(version), 0)  # tells a concurrent append from a damaged size
+                    deque(self.all_parts(version), 0)  # distinguishes a concurrent append from a damaged size
                 yield part
                 if following is None or stop >= end:
                     return

@@ -390,7 +390,7 @@ class PendingContent:
 
     def _age_s(self) -> float:
         """Seconds since the upload began, by the clock that shows more. The system's clock may jump; the monotonic
-        clock stops while the machine is suspended, but garbage collection of other gateways goes on."""
+        clock stops while the machine is suspended, but garbage collection of other gateways continues."""
         by_date_ms = self._writer.sources.now_ms() - id_time_ms(self.ref_id)
         return max(monotonic() - self._begun_s, by_date_ms / 1000)
 

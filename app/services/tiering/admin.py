@@ -112,7 +112,7 @@ class TierSettings:
         self._store.note_put(EMPTYING_NOTE + storage_class, b"")
 
     def remove(self, storage_class: str) -> None:
-        """Remove a tier at which no object lies."""
+        """Remove a tier at which no object is stored."""
         use = self.find(storage_class)
         objects = use.objects + use.waiting
         if objects:
@@ -140,7 +140,7 @@ class TierSettings:
 
 
 def _refuse_shared_place(tier: Tier, others: Iterable[Tier]) -> None:
-    """Each tier has the keys below its prefix for itself, so that `zapfs fsck` can tell whose an object is."""
+    """Each tier has the keys below its prefix for itself, so that `zapfs fsck` can attribute each object."""
     for other in others:
         begins = tier.prefix.startswith(other.prefix) or other.prefix.startswith(tier.prefix)
         if (tier.remote, tier.bucket) == (other.remote, other.bucket) and begins:

@@ -68,7 +68,7 @@ def _decryptable(stream: ByteStream, decryptor: FrameDecryptor) -> Iterator[Body
 
 
 def _md5(stream: ByteStream) -> bytes:
-    """Unlike outgoing.md5_of, it passes on the remote's errors, by which callers tell them from local ones."""
+    """Unlike outgoing.md5_of, it passes on the remote's errors, by which callers distinguish them from local ones."""
     digest = hashlib.md5(usedforsecurity=False)
     with closing(stream):
         for piece in stream:

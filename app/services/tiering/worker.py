@@ -63,7 +63,7 @@ from app.services.tiering.trial import TrialFailed
 LEASE: Final = "tiers"
 LEASE_MS: Final = 120_000
 _SOON_MS: Final = 5_000  # the next attempt after a change of the version
-_AWAY_MS: Final = 10_000  # without attempts, after a remote did not answer
+_AWAY_MS: Final = 10_000  # without attempts, after a remote did not respond
 _NOTED_MS: Final = 2_000  # between two writes of a tier's last error
 _HELD_MS: Final = 60_000  # between two checks of a version that waits for its replication
 _Work = Callable[[Task], Task | None]
@@ -127,7 +127,7 @@ class TierWorker:
         self._lanes: dict[str, gevent.Greenlet] = {}  # by storage class
         self._busy: set[bytes] = set()
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, _AWAY_MS)  # of tiers whose queues fail
-        self._away_until_ms: dict[str, int] = {}  # remotes that did not answer
+        self._away_until_ms: dict[str, int] = {}  # remotes that did not respond
         self._noted_ms: dict[str, int] = {}
         self._buckets: dict[BucketId, str] = {}
         self._classes: set[str] = set()
@@ -216,7 +216,7 @@ class TierWorker:
         ]
 
     def _leave_to_others(self) -> None:
-        """Give up the lease while a remote does not answer: another process may reach it."""
+        """Give up the lease while a remote does not respond: another process may reach it."""
         now_ms = self._now_ms()
         if self._lease.is_held and any(until_ms > now_ms for until_ms in self._away_until_ms.values()):
             self._lease.release()

@@ -26,7 +26,7 @@ NOT_COLLECTED = "collection did not run"
 INVARIANTS = (WRONG_BYTES, SILENT_LOSS, RESURRECTED, DESTROYED, NOT_RECOVERED, NOT_SURVIVED, NOT_COLLECTED)
 
 SCRUB_WINDOW = "stale reads for 3 s after a database file is overwritten in place under a running server"
-_SCRUB_WINDOW_SECONDS = 3.0  # a step of the scrub, a look of the front process, and a second for a busy machine
+_SCRUB_WINDOW_SECONDS = 3.0  # a step of the scrub, a check of the front process, and a second for a busy machine
 _READ_UNVERIFIED = ("database", "database log", "log index")
 FOREIGN_DISK = "a disk or data directory of another server stops the start until it is removed"
 _IDENTITIES = ("device marker", "standby folder", kinds.WHOLE_DIRECTORY)

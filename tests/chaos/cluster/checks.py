@@ -1,4 +1,4 @@
-"""What must hold when everything is mended and quiet: histories explained, listing and reads of one mind, full again.
+"""What must hold when everything is repaired and quiet: histories explained, listing and reads of one mind, full again.
 
 Knows the promises. Must not know faults. Each check raises Violation with what is wrong.
 """
@@ -33,7 +33,7 @@ class Violation(AssertionError):
 
 
 def read_everything(scene: Scene) -> dict[str, str]:
-    """Read every key until each has answered, recorded as reads; key -> value seen."""
+    """Read every key until each has responded, recorded as reads; key -> value seen."""
     client = Client(scene, "last", 0)
     deadline = time.monotonic() + READ_SECONDS_MAX
     seen = {}

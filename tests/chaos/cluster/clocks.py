@@ -1,4 +1,4 @@
-"""Setting the date of single members wrong: each reads a clock of its own, off by as much as it is told.
+"""Setting the date of single members wrong: each reads a clock of its own, off by a given amount.
 
 Knows files of offsets. Must not know members: a clock is found by its session (stepped/sitecustomize.py).
 """

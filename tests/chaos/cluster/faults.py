@@ -55,7 +55,7 @@ class Faults:
         self.dice = random.Random(f"faults/{self.seed}")
 
     def run(self, seconds: float) -> None:
-        """Do and undo faults for so long; the last ones may be left for `ClusterUnderTest.recover` to mend."""
+        """Do and undo faults for so long; the last ones may be left for `ClusterUnderTest.recover` to repair."""
         end = time.monotonic() + seconds
         going: list[tuple[float, Fault]] = []
         while (now := time.monotonic()) < end:
@@ -158,7 +158,7 @@ class Faults:
         return Fault(told, frozenset((one,)), do, lambda: links.clear([one], others))
 
     def slow(self) -> Fault:
-        """A file host answers late."""
+        """A file host responds late."""
         name, seconds = self._any(FILE_HOST), self.dice.uniform(0.05, 0.6)
         others = [other for other in self.cluster.cluster.members if other != name]
         links = self.cluster.links

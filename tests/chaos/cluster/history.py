@@ -30,8 +30,8 @@ class Kind(StrEnum):
 
 
 class Outcome(StrEnum):
-    """OK: it took effect. REFUSED: its condition was found false. FAILED: it took no effect and told nothing.
-    UNKNOWN: no answer, or one that promises nothing; it may take effect at any time from its call on, or never."""
+    """OK: it took effect. REFUSED: its condition was found false. FAILED: it took no effect and revealed nothing.
+    UNKNOWN: no response, or one that promises nothing; it may take effect at any time from its call on, or never."""
 
     OK = "ok"
     REFUSED = "refused"

@@ -1,4 +1,4 @@
-"""Is there an order of a key's operations that explains every answer? Wing and Gong's search with Lowe's memory.
+"""Is there an order of a key's operations that explains every response? Wing and Gong's search with Lowe's memory.
 
 Knows one register: a value, or nothing. Values are unique, so what a read saw names the write it saw. Must not know
 what a key or a value is.
@@ -6,7 +6,7 @@ what a key or a value is.
 An operation takes effect at one instant between its call and its return; one of unknown outcome at any instant from its
 call on, or never. The search keeps (which operations are placed, the register's value), tries next any operation called
 before the first return among those not yet placed, and never visits a configuration twice. Two shortcuts lose nothing:
-what never changes anything and fits now is placed at once (moving it forward changes no other answer), and of unknown
+what never changes anything and fits now is placed at once (moving it forward changes no other response), and of unknown
 operations that do the same only the one called first is tried.
 """
 
@@ -69,7 +69,7 @@ def _that_tell(operations: Sequence[Operation]) -> list[Operation]:
 
 
 def _seen(operations: Sequence[Operation]) -> set[str]:
-    """Values that some answer speaks of, and absence."""
+    """Values that some response speaks of, and absence."""
     return {one.value for one in operations if one.kind is Kind.READ} | {one.expected for one in operations} | {ABSENT}
 
 

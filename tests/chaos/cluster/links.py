@@ -1,4 +1,4 @@
-"""The links between members as a test cuts and mends them. Knows the switchboard's orders (switchboard.py)."""
+"""The links between members as a test cuts and repairs them. Knows the switchboard's orders (switchboard.py)."""
 
 import json
 import subprocess
@@ -39,7 +39,7 @@ class Links:
         self._expect("ready")
 
     def know(self, members: Mapping[int, str]) -> None:
-        """Tell whose each session is; nothing happens when that is known."""
+        """Register the owner of each session; nothing happens when that is known."""
         if dict(members) != self._members:
             self._members = dict(members)
             self._order({"members": {str(session): name for session, name in members.items()}})

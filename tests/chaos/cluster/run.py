@@ -1,4 +1,4 @@
-"""One seed: a cluster under load while things go wrong, then mended, then judged."""
+"""One seed: a cluster under load while things go wrong, then repaired, then judged."""
 
 import time
 from dataclasses import dataclass, field
@@ -33,8 +33,8 @@ class Run:
     _unknown: set[bytes] = field(default_factory=set)
 
     def on(self, cluster: ClusterUnderTest) -> str:
-        """Faults under load on a started cluster, everything mended and judged; a line of what was done. Raises
-        Violation with what went wrong, before whom the faults are told."""
+        """Faults under load on a started cluster, everything repaired and judged; a line of what was done. Raises
+        Violation with what went wrong, preceded by the list of faults."""
         scene = Scene(cluster.gateways(), cluster.credentials, f"chaos-{self.seed}")
         make_bucket(cluster, scene.bucket)
         self._unknown = stored(cluster).unknown()

@@ -1,4 +1,4 @@
-"""What lies on a running cluster's devices and what its rows refer to, read behind its back.
+"""What is stored on a running cluster's devices and what its rows refer to, read behind its back.
 
 Knows the devices' indices and two columns of the database. Must not change either.
 """
@@ -26,7 +26,7 @@ from tests.support.chunk_stores import opened
 class Stored:
     """The blobs on the devices and in the database.
 
-    `fragments`: blob -> how many fragments of it lie on devices. `live`: blobs of chunks. `waiting`: freed blobs
+    `fragments`: blob -> how many fragments of it are stored on devices. `live`: blobs of chunks. `waiting`: freed blobs
     that have not been removed yet, and when they may be, by the clock of who freed them.
     """
 

@@ -53,8 +53,8 @@ class Board:
                 link.close()
 
     def rule(self, link: "Link", *, back: bool = False) -> Rule | None:
-        """What holds for the bytes of a connection; `back`: for the answers. Whose it is, is looked for when a rule
-        speaks of its target: that costs a look at every process."""
+        """What holds for the bytes of a connection; `back`: for the responses. Whose it is, is looked for when a rule
+        speaks of its target: that costs a scan of every process."""
         if not any(link.target in pair for pair in self.rules):
             return None
         if link.session is None:
@@ -68,7 +68,7 @@ class Board:
         return any(rule is not None and rule[0] == "break" for rule in found)
 
     async def passing(self, link: "Link", *, back: bool) -> None:
-        """Return when a piece may go on."""
+        """Return when a piece may continue."""
         delayed = False
         while (rule := self.rule(link, back=back)) is not None:
             action, seconds = rule
@@ -85,7 +85,7 @@ class Board:
 @dataclass(slots=True, eq=False)
 class Link:
     """One connection: the opener's socket and ours to the target. `ports`: the opener's, and the one listened on.
-    `session`: the opener's, None while nobody had to know it."""
+    `session`: the opener's, None until it is needed."""
 
     ports: tuple[int, int]
     target: str

@@ -1,4 +1,4 @@
-"""A cluster that a test starts, breaks and mends: the one `zapfs cluster` runs, with links between its members.
+"""A cluster that a test starts, breaks and repairs: the one `zapfs cluster` runs, with links between its members.
 
 Knows processes, sessions, ports and the admin face. Must not know what is right or wrong (checks.py).
 """
@@ -131,7 +131,7 @@ class ClusterUnderTest:
         """The directories of a file host's devices."""
         return [Path(path) for path in self.member(name).settings["devices"]]
 
-    # --- breaking and mending
+    # --- breaking and repairing
 
     def kill(self, name: str) -> None:
         """SIGKILL to every process of a member at once; returns when none is left."""
@@ -187,7 +187,7 @@ class ClusterUnderTest:
         self._know()
 
     def recover(self) -> None:
-        """Mend links and clocks, let everybody go on, start what has ended, and wait until all are ready."""
+        """Repair links and clocks, let everybody continue, start what has ended, and wait until all are ready."""
         self.links.mend()
         self.clocks.mend()
         for name in list(self.held):
@@ -233,7 +233,7 @@ class ClusterUnderTest:
         return RawClient(*self.gateways()[number], self.credentials)
 
     def ask(self, method: str, path: str, content: Mapping[str, Any] | None = None) -> Any:
-        """The admin face of the first manager that answers. Raises Refused when none does."""
+        """The admin face of the first manager that responds. Raises Refused when none does."""
         refused = RequestRefused("no manager")
         for name in self.names(MANAGER):
             try:
@@ -250,14 +250,14 @@ class ClusterUnderTest:
         )
 
     def status(self) -> dict[str, Any]:
-        """GET /v1/cluster; {} while no manager answers."""
+        """GET /v1/cluster; {} while no manager responds."""
         try:
             return dict(self.ask("GET", "/v1/cluster"))
         except RequestRefused:
             return {}
 
     def leader(self) -> str:
-        """The manager that leads, as the first that answers has it; "" when none does."""
+        """The manager that leads, as the first that responds has it; "" when none does."""
         try:
             return str(self.ask("GET", "/v1/cluster/managers").get("leader", ""))
         except RequestRefused:

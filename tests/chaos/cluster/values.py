@@ -51,5 +51,5 @@ class Etags:
         return etag
 
     def value(self, etag: str) -> str:
-        """The value of an ETag, TORN for one nobody made."""
+        """The value of an ETag, TORN for one that no client wrote."""
         return self._values.get(etag.strip('"'), TORN)

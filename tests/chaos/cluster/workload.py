@@ -1,7 +1,7 @@
 """Clients that change and read a handful of keys and many keys, over every gateway, and record all of it.
 
-Knows requests, and what each answer promises (`judged`). A client has one request in flight; when an answer does not
-come in time, its outcome is unknown and the client goes on with another connection.
+Knows requests, and what each response promises (`judged`). A client has one request in flight; when a response does not
+come in time, its outcome is unknown and the client continues with another connection.
 """
 
 import random
@@ -38,7 +38,7 @@ class Ask:
 
 
 def judged(ask: Ask, answer: Answer | None) -> Outcome:
-    """What an answer promises of a change. A 503 may follow a commit whose answer was lost: it promises nothing."""
+    """What a response promises of a change. A 503 may follow a commit whose response was lost: it promises nothing."""
     if answer is None or answer.code == "InternalError":
         return Outcome.UNKNOWN
     if answer.status in (200, 204) and not answer.code:
@@ -84,7 +84,7 @@ class Client:
         self._connections: dict[tuple[str, int], Connection] = {}
 
     def run(self) -> None:
-        """Until told to stop; what breaks here is a fault of the suite, and said."""
+        """Until stopped; what breaks here is a fault of the suite, and said."""
         moves = self._moves()
         try:
             while not self.scene.stop.is_set():
@@ -228,7 +228,7 @@ class Client:
     def _call(
         self, method: str, target: str, body: bytes = b"", headers: dict[str, str] | None = None
     ) -> Answer | None:
-        """Ask any gateway; None when no answer came."""
+        """Ask any gateway; None when no response came."""
         where = self.dice.choice(self.scene.gateways)
         raw = RawClient(*where, self.scene.credentials)
         try:

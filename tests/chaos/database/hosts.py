@@ -102,7 +102,7 @@ class Host:
         self.signal(signal.SIGKILL)  # what was forked meanwhile
 
     def unplug(self) -> None:
-        """Packets vanish, and neither end is told."""
+        """Packets vanish, and neither end is notified."""
         call("ip", "link", "set", self._cable, "nomaster")
 
     def plug_in(self) -> None:

@@ -76,7 +76,7 @@ class Figures:
 
 
 class Application:
-    """One thread of requests; `run` until told to stop."""
+    """One thread of requests; `run` until stopped."""
 
     def __init__(self, client: Any, bucket: str, name: str, seed: int) -> None:
         self.figures = Figures()
@@ -122,7 +122,7 @@ class Application:
         self._change(key, body, lambda: self._client.put_object(Bucket=self._bucket, Key=key, Body=body))
 
     def multipart(self, key: str) -> None:
-        """As `aws s3 cp` does it, or part by part with all that their answers say."""
+        """As `aws s3 cp` does it, or part by part with all that their responses say."""
         body = self._body(PART_BYTES + self._dice.choice((1, 300_000)))
         if self._dice.random() < 0.5:
             self._change(key, body, lambda: self._client.upload_fileobj(BytesIO(body), self._bucket, key, Config=PARTS))
@@ -195,7 +195,7 @@ class Application:
         self._there[key] = {found}
 
     def _call(self, kind: str, call: Callable[[], Any]) -> Any:
-        """The answer, None when the request failed in the end."""
+        """The response, None when the request failed in the end."""
         begun = time.monotonic()
         self.figures.calls += 1
         try:

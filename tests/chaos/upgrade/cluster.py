@@ -1,4 +1,4 @@
-"""A cluster of which each node runs the release it is told to."""
+"""A cluster of which each node runs a chosen release."""
 
 import os
 import signal
@@ -108,7 +108,7 @@ class RollingCluster:
         assert run_migration(self.plan.of_kind(GATEWAY)[0], self.plan.logs, zapfs), "zapfs migrate failed"
 
     def status(self) -> dict[str, object]:
-        """GET /v1/cluster of the first manager that answers."""
+        """GET /v1/cluster of the first manager that responds."""
         refused = RequestRefused("no manager")
         for member in self.plan.of_kind(MANAGER):
             try:

@@ -75,7 +75,7 @@ class Operator:
         assert other.get_object(Bucket=name, Key="one")["Body"].read() == b"1"
 
     def _upload(self, name: str, here: str, there: str) -> None:
-        """An upload begun here, and completed there with all that the answers say."""
+        """An upload begun here, and completed there with all that the responses say."""
         s3, other = client_of(here, self._credentials), client_of(there, self._credentials)
         where = {"Bucket": name, "Key": "parts"}
         upload = s3.create_multipart_upload(**where)["UploadId"]

@@ -25,7 +25,7 @@ class Outcome:
     once: Figures
 
     def faults(self) -> list[str]:
-        """What must not be: wrong answers, and failures in spite of retries."""
+        """What must not be: wrong responses, and failures in spite of retries."""
         return [*self.patient.wrong, *self.once.wrong, *self.patient.failed]
 
 

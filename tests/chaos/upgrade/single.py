@@ -1,6 +1,6 @@
 """A single machine: the server of an earlier release is stopped, and today's starts on its data directory.
 
-Between both nobody listens. Clients of a balancer that holds their connections meanwhile see a delay.
+In between, the port is closed. Clients of a balancer that holds their connections meanwhile see a delay.
 """
 
 import os

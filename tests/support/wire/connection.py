@@ -1,6 +1,6 @@
 """A raw HTTP/1.1 connection: sends any bytes, right or wrong, and reads answers strictly.
 
-Knows framing of answers by Content-Length or chunked coding. Must not correct what a test wants to get wrong.
+Knows framing of responses by Content-Length or chunked coding. Must not correct what a test wants to get wrong.
 """
 
 import re
@@ -14,7 +14,7 @@ from tests.support.wire.signer import EMPTY_SHA256, UNSIGNED, Credentials, Signe
 
 
 class Closed(Exception):
-    """The peer closed (or reset) the connection before a whole answer was read."""
+    """The peer closed (or reset) the connection before a whole response was read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Connection:
         return f"{self.host}:{self.port}"
 
     def send(self, data: bytes) -> None:
-        """Send everything. Closed when the peer went away, so that the answer it left may still be read."""
+        """Send everything. Closed when the peer went away, so that the response it left may still be read."""
         try:
             self.sock.sendall(data)
         except (BrokenPipeError, ConnectionResetError) as error:
@@ -82,7 +82,7 @@ class Connection:
         self.send_tolerant(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("latin-1"))
 
     def answer(self, method: str = "GET") -> Answer:
-        """The next final answer (1xx skipped). Raises Closed, TimeoutError."""
+        """The next final response (1xx skipped). Raises Closed, TimeoutError."""
         while True:
             head = self._until(b"\r\n\r\n")
             lines = head.decode("latin-1").split("\r\n")
@@ -97,7 +97,7 @@ class Connection:
         return Answer(status, headers, self._exactly(int(headers.get("content-length", "0"))))
 
     def interim(self) -> int:
-        """The status of the next answer's head, 100 included."""
+        """The status of the next response's head, 100 included."""
         return int(self._until(b"\r\n\r\n").split(b" ")[1])
 
     def ended(self, within_s: float = 10.0) -> bool:
@@ -181,7 +181,7 @@ class RawClient:
         body: bytes = b"",
         headers: Mapping[str, str] | None = None,
     ) -> Answer:
-        """One good signed request on a connection, and its answer."""
+        """One good signed request on a connection, and its response."""
         extra = dict(headers or {})
         if body or method in ("PUT", "POST"):
             extra["content-length"] = str(len(body))

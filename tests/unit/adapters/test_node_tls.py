@@ -1,4 +1,4 @@
-"""Who has the cluster's secret gets in, at both ends of a socket, and nobody else."""
+"""Only holders of the cluster secret are accepted, at both ends of a socket."""
 
 import socket
 import ssl

@@ -1,4 +1,4 @@
-"""IAM's actions: what they do, who may ask for them, and what nobody reaches by way of them."""
+"""IAM's actions: their effects, their permissions, and the prevention of privilege escalation."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The S3 door: authentication first, one answer for every outcome, one record for every answer."""
+"""The S3 application: authentication first, one answer for every outcome, one record for every response."""
 
 from dataclasses import dataclass, field
 from io import BytesIO
@@ -40,7 +40,7 @@ class OneAccount:
 
 @dataclass
 class Seen:
-    """What left the door: the answer, the record of it, the bugs reported."""
+    """The output of the application: the response, the record of it, the bugs reported."""
 
     status: str = ""
     headers: dict[str, str] = field(default_factory=dict)
@@ -51,7 +51,7 @@ class Seen:
 
 @pytest.fixture
 def ask():
-    """Send a request through a door whose handlers all are `handler`."""
+    """Send a request through an application whose handlers all are `handler`."""
     offload = ThreadPool(1)
     access = Authenticator(CredentialStore(OneAccount(), lambda access_key, sealed: signing.SECRET), offload)
 

@@ -1,4 +1,4 @@
-"""S3 Control's tagging calls: how they are told from S3's, signed, and allowed by permissions of their own."""
+"""S3 Control's tagging calls: how they are distinguished from S3's, signed, and allowed by permissions of their own."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -80,7 +80,7 @@ def answering(*pieces: bytes) -> Iterator[int]:
 
 
 def ask(port: int, **expected: int) -> int:
-    """One request; the number of answers."""
+    """One request; the number of responses."""
     request = b"GET / HTTP/1.1\r\nhost: here\r\n\r\n"
     return len(Run(Load("127.0.0.1", port, [request], 1, 10.0, once=True, **expected)).go().latencies)
 

@@ -1,4 +1,4 @@
-"""A cluster on one machine is planned once: secrets and ports stay, and nobody else may read them."""
+"""A cluster on one machine is planned once: secrets and ports stay, and no other user may read them."""
 
 import json
 import tomllib

@@ -1,4 +1,4 @@
-"""What `zapfs fsck` must be told to read a cluster's bytes."""
+"""The settings that `zapfs fsck` needs to read a cluster's bytes."""
 
 import os
 

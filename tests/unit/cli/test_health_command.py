@@ -1,4 +1,4 @@
-"""`zapfs health` tells a container's engine whether the server of a data directory is ready."""
+"""`zapfs health` reports to a container's engine whether the server of a data directory is ready."""
 
 import ssl
 import threading
@@ -66,7 +66,7 @@ def test_health_names_a_directory_without_a_server(tmp_path: Path, capsys: pytes
     assert main(["health", "--data-dir", str(tmp_path)]) == 1
     assert capsys.readouterr().err == f"zapfs: {tmp_path} has no running server: No such file or directory\n"
     (tmp_path / "run").mkdir()
-    write_health_url(tmp_path, "http", ("127.0.0.1", 1))  # nobody listens there
+    write_health_url(tmp_path, "http", ("127.0.0.1", 1))  # a closed port
     assert main(["health", "--data-dir", str(tmp_path)]) == 1
     assert "http://127.0.0.1:1 is unreachable" in capsys.readouterr().err
 

@@ -1,4 +1,4 @@
-"""What the front door asks of those it waits for, and what it says of them."""
+"""What the front process asks of those it waits for, and what it says of them."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,7 @@ from app.cli.serve.probes import Probe, first_failure
 
 @dataclass(frozen=True, slots=True)
 class Asked(Probe):
-    """A probe with its answer, which notes that it was asked."""
+    """A probe with its response, which notes that it was asked."""
 
     answer: str | None = None
     asked: list[str] | None = None

@@ -1,4 +1,4 @@
-"""Checksums: known answers, pieces, combination of parts, strict base64."""
+"""Checksums: known results, pieces, combination of parts, strict base64."""
 
 import hashlib
 import zlib

@@ -1,4 +1,4 @@
-"""Where a manager sits: what it must be told, and where others reach it."""
+"""Where a manager sits: its required settings, and where others reach it."""
 
 import base64
 

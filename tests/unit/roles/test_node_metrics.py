@@ -1,5 +1,5 @@
-"""What a node says of itself: its background tasks, and as much as there is while a store is away. Runs in a process of
-its own, since the library decides at its import where the numbers go."""
+"""What a node says of itself: its background tasks, and as much as there is while a store is unreachable. Runs in a
+process of its own, since the library decides at its import where the numbers go."""
 
 import os
 import re

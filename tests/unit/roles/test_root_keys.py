@@ -1,4 +1,4 @@
-"""Root's access keys over restarts: what an operator did to them stays done, and nobody is locked out for ever."""
+"""Root's access keys over restarts: what an operator did to them stays done, and no lockout is permanent."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -132,7 +132,7 @@ def forget(root: Path) -> None:
 def test_in_a_directory_of_an_earlier_release_a_key_made_for_root_says_that_the_settings_are_old(tmp_path):
     begin(tmp_path)
     forget(tmp_path)
-    assert begin(tmp_path, OTHER) == OTHER  # nobody rotated anything: the settings were changed
+    assert begin(tmp_path, OTHER) == OTHER  # no key was rotated: the settings were changed
     new = replaced(tmp_path, OTHER.access_key, delete)
     forget(tmp_path)
     assert begin(tmp_path, OTHER) == new

@@ -55,7 +55,7 @@ def test_a_greenlet_serves_again_and_keeps_nothing_of_a_call():
         answer = run_beside(use, body)
         seen.append(answer.get()[0])
         del body, answer
-        gevent.sleep(0)  # gevent is still telling that the answer is there
+        gevent.sleep(0)  # gevent is still signalling that the response is there
         assert gone() is None
     assert seen[0] == seen[1]
 

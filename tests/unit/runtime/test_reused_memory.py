@@ -1,4 +1,4 @@
-"""Memory that is used again: never while anyone refers to it, and little of it lies idle."""
+"""Memory that is used again: never while anyone refers to it, and little of it stays idle."""
 
 import random
 from ctypes import addressof, c_char

@@ -50,7 +50,7 @@ class Checked:
 
 
 class Away(MemoryStore):
-    """Devices that do not answer."""
+    """Devices that do not respond."""
 
     def open(self, blob_id: bytes, length: int = 0) -> MemoryReader:
         raise Unavailable("too little answers")

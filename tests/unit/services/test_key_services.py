@@ -253,7 +253,7 @@ class Answering:
 
 
 def signature(handler, body, secret):
-    """Of a request to AWS, computed anew from what arrived."""
+    """Of a request to AWS, computed again from what arrived."""
     scope, signed, _ = (part.partition("=")[2].strip(",") for part in handler.headers["Authorization"].split()[1:])
     names = signed.split(";")
     head = "".join(f"{name}:{' '.join(handler.headers[name].split())}\n" for name in names)

@@ -1,4 +1,4 @@
-"""Quotas and rates by themselves: what is admitted, what is refused and when to come back, on a clock that is told."""
+"""Quotas and rates by themselves: what is admitted, what is refused and when to come back, on a simulated clock."""
 
 import errno
 import os
@@ -27,7 +27,7 @@ def state_of(**limits: Limits) -> ClusterState:
 
 
 class Worker:
-    """One worker of a node, whose clock is told."""
+    """One worker of a node, whose clock is simulated."""
 
     def __init__(self, path: Path, state: ClusterState) -> None:
         self.now_s = 0.0

@@ -79,7 +79,7 @@ def test_the_first_rate_for_the_time_counts() -> None:
 
 
 class Answers:
-    """A remote that answers, refuses or is silent."""
+    """A remote that responds, refuses or is silent."""
 
     def __init__(self, answer) -> None:
         self.answer = answer

@@ -123,7 +123,7 @@ def _path(span: Span, times: Sequence[int], values: Sequence[float | None], top:
 
 
 def usage_charts(answer: Mapping[str, Any]) -> list[Chart]:
-    """The size and the number of objects, from the answer of GET /v1/buckets/{bucket}/usage or /v1/usage."""
+    """The size and the number of objects, from the response of GET /v1/buckets/{bucket}/usage or /v1/usage."""
     step_s, steps = answer["step_s"], answer["steps"]
     times = [int(datetime.fromisoformat(step["time"]).timestamp()) for step in steps]
     begin_s = times[0] if times else 0

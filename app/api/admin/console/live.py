@@ -190,7 +190,7 @@ def show_requests(visit: Visit) -> Any:
     if order == "slowest":
         found, older = sorted(found, key=lambda one: -float(one["seconds"]))[:_LISTED_MAX], ""
     else:
-        # Every node has answered completely from this time on.
+        # Every node has responded completely from this time on.
         reached = max((int(answer["older"]) for answer in answers if answer["older"]), default=0)
         found = sorted((one for one in found if one["time_ms"] >= reached), key=lambda one: -int(one["time_ms"]))
         older = f"?{urlencode(asked | {'older': str(reached)})}" if reached else ""

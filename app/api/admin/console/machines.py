@@ -153,7 +153,8 @@ def _show_cluster(visit: Visit) -> Response:
 
 def _show_disks(visit: Visit) -> Response:
     shown, told, *_ = _server_status(visit)
-    several = bool(told["disks"] and told["disks"][0]["device_id"])  # otherwise objects lie in the data directory
+    # otherwise objects are stored in the data directory
+    several = bool(told["disks"] and told["disks"][0]["device_id"])
     return visit.page(
         "machines/disks.html",
         tabs=tabs(visit) if several else [],

@@ -107,9 +107,9 @@ class Visit:
     # --- the admin API
 
     def admin(self, method: str, path: str, content: object = None, *, with_buckets: bool = False) -> Any:
-        """The JSON that the admin API answers, None for an empty answer. `path`: as "/v1/iam/users?after=x".
+        """The JSON that the admin API answers, None for an empty response. `path`: as "/v1/iam/users?after=x".
 
-        What this node does not have is asked from a node that has it. `with_buckets`: the answer depends on buckets,
+        What this node does not have is asked from a node that has it. `with_buckets`: the response depends on buckets,
         which managers do not know although they have the path. Raises ApiError, Unavailable.
         """
         body = b"" if content is None else json.dumps(content).encode()
@@ -123,7 +123,7 @@ class Visit:
         return _json_answer(status, answer, request_id)
 
     def admin_all(self, path: str) -> Any:
-        """The answer to a GET with all pages of its list, of which there may be _PAGES_MAX."""
+        """The response to a GET with all pages of its list, of which there may be _PAGES_MAX."""
         answer = whole = self.admin("GET", path)
         for _ in range(_PAGES_MAX):
             if not answer.get("next"):
@@ -135,7 +135,7 @@ class Visit:
 
     def admin_of_each(self, path: str) -> list[tuple[str, Any]]:
         """(address, JSON of a GET) of every node that has this path: in a cluster, of this manager and all gateways. ""
-        is this node. Nodes that do not answer are left out."""
+        is this node. Nodes that do not respond are left out."""
         status, answer, request_id = self._ask_here("GET", path, b"")
         found = []
         if status != 404 or _error_code(answer) != "NoSuchPath":
@@ -206,24 +206,24 @@ class Visit:
         return sigv4.sign(credentials, method, target, headers, self.parts.now_ms() / 1000, digest)
 
     def viewer_headers(self) -> dict[str, str]:
-        """Tells another process of ZapFS the person's address."""
+        """Passes the user's address to another ZapFS process."""
         return {HEADER: self.parts.viewers.write(self.viewer)}
 
     # --- S3
 
     @property
     def s3(self) -> Any:
-        """A boto3 client with the person's credentials. Its ClientErrors need no handling: the site answers with a page
-        that says why."""
+        """A boto3 client with the person's credentials. Its ClientErrors need no handling: the site responds with a
+        page that says why."""
         access_key, secret, token, _ = self.key
         return self.parts.s3_client(self.parts.nodes.s3(), access_key, secret, token)
 
     def send_to_s3(
         self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes | Readable = b""
     ) -> HttpAnswer:
-        """Send a request to S3 and stream its answer, which the caller closes: for bodies that boto3 would hold in
+        """Send a request to S3 and stream its response, which the caller closes: for bodies that boto3 would hold in
         memory or read twice. `target`: path and query, percent-encoded. `headers`: lower-case names; a body that is not
-        bytes needs content-length. Raises Unavailable, and ApiError for an answer of 400 or more."""
+        bytes needs content-length. Raises Unavailable, and ApiError for a response of 400 or more."""
         address = self.parts.nodes.s3()
         more = {name: value for name, value in (headers or {}).items() if name != "content-length"}
         signed = self._signed("s3", method, target, urlsplit(address.url).netloc, sigv4.UNSIGNED_PAYLOAD, more)
@@ -270,7 +270,7 @@ class Visit:
         return Response(render_template(template, visit=self, **values), status, mimetype="text/html")
 
     def go(self, path: str, said: str = "") -> Response:
-        """Send the browser to another page of the console, which tells what was done. `said`: key of a text in
+        """Send the browser to another page of the console, which reports what was done. `said`: key of a text in
         done.toml, such as "bucket_created"."""
         mark = f"{'&' if '?' in path else '?'}done={said}" if said else ""
         return redirect(f"{path}{mark}", 303)
@@ -303,7 +303,7 @@ def _json_answer(status: int, body: bytes, request_id: str) -> Any:
 
 
 def s3_error(status: int, document: bytes, request_id: str) -> ApiError:
-    """The error in an answer of S3, IAM or STS."""
+    """The error in a response of S3, IAM or STS."""
     from defusedxml import ElementTree
 
     try:

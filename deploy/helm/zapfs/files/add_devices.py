@@ -47,7 +47,7 @@ def missing_hosts(devices: list[dict[str, Any]], hosts: list[str], number: int) 
 
 
 def known_devices() -> list[dict[str, Any]]:
-    """All devices that the managers know; none without an answer."""
+    """All devices that the managers know; none without a response."""
     told = admin("devices", "--json", stdout=subprocess.PIPE)
     return json.loads(told.stdout)["devices"] if told.returncode == 0 else []
 

@@ -3,7 +3,7 @@
 - A manager gets its name when its volume is new, and keeps it there. One that lost its volume comes back under another
   name, because the other managers refuse the old one, which may have voted.
 - A manager with a new volume joins a manager that runs. The first pod starts the cluster when every other pod has
-  answered that its volume is new too. A pod that does not answer might know a cluster, so the first pod waits for it.
+  responded that its volume is new too. A pod that does not respond might know a cluster, so the first pod waits for it.
 
 It needs nothing but Python.
 """
@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 NEW = b"new\n"
-"""What a pod with a new volume answers at its control address. A manager says nothing before its client does."""
+"""What a pod with a new volume responds at its control address. A manager says nothing before its client does."""
 ANSWER_SECONDS = 2.0
 PAUSE_SECONDS = 1.0
 
@@ -70,7 +70,7 @@ def find_manager(addresses: list[str], own: int) -> str:
 
 
 def answer(listener: socket.socket) -> None:
-    """Tell the other pods that this volume is new, until the listener is closed."""
+    """Inform the other pods that this volume is new, until the listener is closed."""
     while True:
         try:
             connection, _ = listener.accept()
@@ -82,7 +82,7 @@ def answer(listener: socket.socket) -> None:
 
 
 def ask(address: str) -> str:
-    """What a control address answers: "new", "runs" for a manager, "silent"."""
+    """What a control address responds: "new", "runs" for a manager, "silent"."""
     host, _, port = address.rpartition(":")
     try:
         with socket.create_connection((host, int(port)), ANSWER_SECONDS) as connection:

@@ -31,7 +31,7 @@ def main(url: str, region: str) -> int:
 
 
 def send(method: str, url: str, region: str, body: bytes = b"") -> bytes:
-    """Send a request, signed with root's keys, and return what the answer has."""
+    """Send a request, signed with root's keys, and return what the response has."""
     moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     scope = f"{moment[:8]}/{region}/s3/aws4_request"
     digest = hashlib.sha256(body).hexdigest()

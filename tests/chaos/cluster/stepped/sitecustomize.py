@@ -27,7 +27,7 @@ def cell(path: Path) -> memoryview:
 
 
 def install(offset: memoryview) -> None:
-    """Have time.time and time.time_ns tell the stepped time."""
+    """Have time.time and time.time_ns return the stepped time."""
     right_ns = time.time_ns
     time.time_ns = lambda: right_ns() + offset[0]
     time.time = lambda: (right_ns() + offset[0]) / 1e9

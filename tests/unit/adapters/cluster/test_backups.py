@@ -70,7 +70,7 @@ def test_each_reason_is_one_clear_line() -> None:
 
 
 class Shelf:
-    """A target in memory. `broken`: it does not answer."""
+    """A target in memory. `broken`: it does not respond."""
 
     name = "shelf"
 

@@ -1,4 +1,4 @@
-"""What MySQL is told for a statement written for SQLite, and how values are put into it."""
+"""The SQL sent to MySQL for a statement written for SQLite, and how values are put into it."""
 
 import pytest
 

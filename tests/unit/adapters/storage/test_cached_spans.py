@@ -37,7 +37,7 @@ def test_blocks_are_read_ahead_unless_they_were_sent_lately(tmp_path, read_ahead
             assert read_ahead == [8]
             reader.unverified_span(4 * BLOCK_BYTES, 12 * BLOCK_BYTES, now_s)  # a half of it is new
             assert read_ahead == [8, 12]
-        for _ in range(3):  # each send counts anew
+        for _ in range(3):  # each send counts again
             now_s += module._CACHED_S
             with store.open(name_of(1).blob_id) as reader:
                 reader.unverified_span(0, SIZE, now_s)

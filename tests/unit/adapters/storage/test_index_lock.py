@@ -1,4 +1,5 @@
-"""The lock file of a device's index lies outside the device, so that a device that hangs does not halt its readers."""
+"""The lock file of a device's index is stored outside the device, so that a device that hangs does not halt its
+readers."""
 
 import shutil
 

@@ -1,4 +1,4 @@
-"""A file host whose answers are nonsense: Unavailable, never a bug of the node that asked."""
+"""A file host whose responses are nonsense: Unavailable, never a bug of the node that asked."""
 
 import time
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The storage class of a bucket's STANDARD writes, set and read over HTTP by root's signature and nobody else's."""
+"""The storage class of a bucket's STANDARD writes, set and read over HTTP only by root."""
 
 import json
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""Lifecycle rules in a form: what comes back is what was typed, and a refusal stands at the field that mends it."""
+"""Lifecycle rules in a form: what comes back is what was typed, and a refusal is shown at the field to correct."""
 
 from datetime import UTC, datetime
 from types import SimpleNamespace

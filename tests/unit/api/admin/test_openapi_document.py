@@ -17,7 +17,7 @@ MODULES = [importlib.import_module(one.name) for one in pkgutil.iter_modules(adm
 
 
 def endpoints() -> list:
-    """Those of all modules. Nothing is called, so what they would ask is nobody's."""
+    """Those of all modules. Nothing is called, so they need no real dependencies."""
     makers = [
         function
         for module in MODULES

@@ -1,4 +1,4 @@
-"""Signature Version 2: botocore's own requests, and what nobody may change in them."""
+"""Signature Version 2: botocore's own requests, and the parts that must not be altered."""
 
 from base64 import b64encode
 from hmac import digest

@@ -1,4 +1,4 @@
-"""The keys the system made itself are nobody's to take away."""
+"""The keys that the system created cannot be removed."""
 
 import pytest
 

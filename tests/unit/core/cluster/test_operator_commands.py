@@ -1,4 +1,4 @@
-"""What operators may do to an account and the system: disable, rename, trust issuers, set limits, seal anew."""
+"""What operators may do to an account and the system: disable, rename, trust issuers, set limits, seal again."""
 
 from dataclasses import replace
 
@@ -157,7 +157,7 @@ def _applied(plane: Plane, command):
     return state, outcome.error
 
 
-# --- sealed anew
+# --- sealed again
 
 
 def test_secrets_are_resealed_only_if_unchanged(plane: Plane) -> None:

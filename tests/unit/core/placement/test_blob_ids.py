@@ -1,4 +1,4 @@
-"""Placed blob ids: what an id tells of group, profile, fragment and time."""
+"""Placed blob ids: what an id encodes about group, profile, fragment and time."""
 
 import os
 

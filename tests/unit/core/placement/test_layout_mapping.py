@@ -49,7 +49,7 @@ def moves(former: GroupMap, groups: GroupMap) -> int:
 
 
 def least_moves(former: GroupMap, groups: GroupMap) -> int:
-    """What nobody can do without, for the shares the devices end with: each has to get what it had not."""
+    """The unavoidable minimum, for the shares the devices end with: each has to get what it had not."""
     before = counts(former)
     return sum(max(0, count - before[number]) for number, count in counts(groups).items())
 
@@ -170,8 +170,8 @@ def test_a_device_larger_than_its_bound_allows_takes_every_group_once_and_the_ot
 
 
 def test_a_map_of_a_thousand_groups_over_a_hundred_devices_takes_less_than_a_second():
-    """It is computed while a command is applied. On an idle core: 0.1 s anew, 0.02 s for a change, 0.6 s at worst, from
-    one device to a hundred."""
+    """It is computed while a command is applied. On an idle core: 0.1 s from scratch, 0.02 s for a change, 0.6 s at
+    worst, from one device to a hundred."""
     nodes, devices = cluster(25, 4, 3, capacities=(1_000, 2_000))
     alone = with_state(devices, WAITING, *range(2, 101))
     former = None

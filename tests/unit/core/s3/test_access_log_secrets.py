@@ -1,4 +1,4 @@
-"""What an access log tells of a request's target: nothing a reader of the log could use."""
+"""What an access log records of a request's target: nothing a reader of the log could use."""
 
 import pytest
 

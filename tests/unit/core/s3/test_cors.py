@@ -1,4 +1,4 @@
-"""CORS: the grammar of its rules, which rule allows what, and the headers of answers."""
+"""CORS: the grammar of its rules, which rule allows what, and the headers of responses."""
 
 import pytest
 

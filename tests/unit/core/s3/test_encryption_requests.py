@@ -1,4 +1,4 @@
-"""Headers of encryption: what they ask for, how they contradict each other, and what is told of it."""
+"""Headers of encryption: what they ask for, how they contradict each other, and what is reported of it."""
 
 import json
 from base64 import b64encode

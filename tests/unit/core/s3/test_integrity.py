@@ -1,4 +1,4 @@
-"""Integrity: what clients declare about a body, and the exact answers when it does not hold."""
+"""Integrity: what clients declare about a body, and the exact responses when it does not hold."""
 
 import hashlib
 

@@ -12,7 +12,7 @@ BOUNDARY = b"xYz"
 
 
 class Arriving:
-    """A body of bytes. `length` None: nobody told; `lost` of them never come."""
+    """A body of bytes. `length` None: not declared; `lost` of them never come."""
 
     def __init__(self, data: bytes, told: bool = True, lost: int = 0) -> None:
         self._left = data[: len(data) - lost]

@@ -1,4 +1,5 @@
-"""Answers over a real socket: framing, promises kept to the byte, and what the client is told about the connection."""
+"""Answers over a real socket: framing, promises kept to the byte, and what the client is reported about the
+connection."""
 
 import os
 import tempfile

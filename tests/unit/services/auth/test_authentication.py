@@ -1,4 +1,5 @@
-"""Who is believed to call: accounts, users and nobody, as the control state says at the moment of the request."""
+"""Who is believed to call: accounts, users and anonymous callers, as the control state says at the moment of the
+request."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""The gate: who may do what, told from owners, lists, policies and the public access block alone."""
+"""The gate: who may do what, decided from owners, lists, policies and the public access block alone."""
 
 from dataclasses import replace
 

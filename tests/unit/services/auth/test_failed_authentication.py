@@ -31,7 +31,7 @@ def slowing(clock: Clock) -> LoginThrottle:
 
 
 def waits(slowing: LoginThrottle, address: str, access_key: str = "AKROOT") -> int:
-    """Seconds an address is told to wait."""
+    """Seconds an address must wait."""
     try:
         slowing.check(address, access_key)
     except TooManyFailures as error:

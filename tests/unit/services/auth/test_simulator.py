@@ -1,4 +1,4 @@
-"""What is foretold: by the gate's own word, for every kind of caller, and worded as AWS words it."""
+"""Policy simulation: by the gate's own word, for every kind of caller, and worded as AWS words it."""
 
 from itertools import product
 

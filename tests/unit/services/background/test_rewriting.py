@@ -202,7 +202,7 @@ def test_a_version_replaced_meanwhile_is_left_alone(rig: Rig) -> None:
 
 
 class Suspended:
-    """A chunk store whose caller sleeps for long after each put, while others go on."""
+    """A chunk store whose caller sleeps for long after each put, while others continue."""
 
     def __init__(self, rig: Rig) -> None:
         self._rig = rig

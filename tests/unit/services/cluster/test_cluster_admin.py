@@ -114,7 +114,7 @@ class Rig:
             self.beat(node)
 
     def settle(self) -> None:
-        """Report every group moved, and let every node tell of the epoch that is current then."""
+        """Report every group moved, and let every node report the epoch that is current then."""
         while (placement := self.writer.state().placement).pending:
             width, groups = next(iter(placement.pending.items()))
             moved = GroupsMoved(os.urandom(8).hex(), placement.current.epoch, width, tuple(groups))
@@ -217,7 +217,7 @@ def test_nothing_short_unswept_moving_or_down_is_called_healed(rig):
     assert rig.json("status")["healed"]
     rig.heard.silence("file-3")
     assert rig.json("status")["not_healed_because"] == ["node file-3 is down"]
-    # What a node that is down led is told of by others by now.
+    # By now, other nodes report the groups that a failed node led.
     assert rig.json("status")["profiles"][0]["full"] == 20
     rig.settle()
     rig("drain", "1")

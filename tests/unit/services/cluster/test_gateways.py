@@ -1,4 +1,4 @@
-"""Where gateways are reached: what they tell the managers, and which one the console of a manager uses."""
+"""Where gateways are reached: what they report to the managers, and which one the console of a manager uses."""
 
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,4 +1,5 @@
-"""Healing on nodes whose date was set wrong: it waits by a clock that only goes on, and believes no date from ahead."""
+"""Healing on nodes whose date was set wrong: it waits by a clock that only advances, and believes no date from
+ahead."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The suspects' desks: bounded, told by many, taken once."""
+"""The suspects' desks: bounded, reported by many, taken once."""
 
 from dataclasses import replace
 from pathlib import Path

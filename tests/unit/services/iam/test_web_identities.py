@@ -211,7 +211,7 @@ def test_an_issuer_that_hangs_keeps_no_other_s_people_waiting(issuer, clock):
     ]
     for one in people:
         one.start()
-    while len(outcomes) < 4:  # who finds too many waiting is told at once
+    while len(outcomes) < 4:  # a caller is rejected immediately if too many are waiting
         time.sleep(0.001)
     assert told(issuers, issuer.token())
     silent.set()

@@ -116,7 +116,7 @@ def test_a_budget_is_given_in_order_and_not_for_ever() -> None:
     assert not budget.try_take(3)
     large = gevent.spawn(budget.take, 10)
     gevent.sleep(0)
-    assert not budget.try_take(1)  # nobody passes who waits
+    assert not budget.try_take(1)  # no caller overtakes a waiting one
     budget.give(8)
     large.get()
     with pytest.raises(Unavailable):

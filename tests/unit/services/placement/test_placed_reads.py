@@ -1,4 +1,4 @@
-"""Reading chunks from devices that fail: what is readable of what is left, what is asked for, who is told."""
+"""Reading chunks from devices that fail: what is readable of what is left, what is asked for, what is reported."""
 
 from itertools import combinations
 

@@ -33,7 +33,7 @@ def test_versions_of_a_key_arrive_in_their_order_after_the_remote_was_away(sites
     asked = len(sites.remote.calls)
     assert (sites.statuses(), sites.remote.bodies()) == (["PENDING"] * 3, [])
     sites.work(2)
-    assert len(sites.remote.calls) <= asked + 1  # a remote that is away is left in peace
+    assert len(sites.remote.calls) <= asked + 1  # a remote that is unreachable is left in peace
     (route,) = sites.status.status("bucket")
     assert (route.waiting, "there did not answer" in route.error) == (3, True)
     sites.remote.fails.clear()

@@ -1,4 +1,4 @@
-"""What is promised when a request, a clock or a device gives way in the middle: no loss, no leak, no torn answer."""
+"""What is promised when a request, a clock or a device gives way in the middle: no loss, no leak, no torn response."""
 
 import fcntl
 import os

@@ -49,7 +49,7 @@ def test_a_rename_in_a_bucket_without_versioning_leaves_nothing(zapfs: Versioned
     zapfs.renaming.rename(zapfs.call(), request)
     keys = [version.key for version in zapfs.listing.objects(zapfs.call(), "plain", "", ListingQuery()).items]
     assert keys == [b"b"]
-    zapfs.renaming.rename(zapfs.call(), request)  # a client that lost the answer
+    zapfs.renaming.rename(zapfs.call(), request)  # a client that lost the response
     with pytest.raises(S3Error, match="IdempotencyParameterMismatch"):
         zapfs.renaming.rename(zapfs.call(), request._replace(source_key=b"c"))
     with pytest.raises(S3Error, match="NoSuchKey"):

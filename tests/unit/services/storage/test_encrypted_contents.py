@@ -1,4 +1,4 @@
-"""Contents taken in sealed and read back: what lies in the stores, what a span reads, what is refused."""
+"""Contents taken in sealed and read back: what is stored in the stores, what a span reads, what is refused."""
 
 import hashlib
 import itertools

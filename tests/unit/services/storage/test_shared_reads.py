@@ -1,4 +1,4 @@
-"""Several gateways and one database: nobody's read is forgotten."""
+"""Several gateways and one database: no read is forgotten."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path

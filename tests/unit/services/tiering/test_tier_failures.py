@@ -1,4 +1,4 @@
-"""Tiers whose remote refuses, lies or lacks features: local data stays, and the status gives the reason."""
+"""Tiers whose remote refuses, corrupts data or lacks features: local data stays, and the status gives the reason."""
 
 from dataclasses import replace
 from itertools import count

@@ -1,4 +1,4 @@
-"""Versions whose bytes lie at a remote: moved, read, restored and deleted, and what failures leave behind."""
+"""Versions whose bytes are stored at a remote: moved, read, restored and deleted, and what failures leave behind."""
 
 import os
 from collections.abc import Iterator

@@ -28,7 +28,7 @@ Values = Mapping[str, Any]
 
 
 def of_bucket(show: Callable[..., Any]) -> Callable[..., Any]:
-    """A page about a bucket, which answers 404 for what no bucket can be called: boto3 would not send it."""
+    """A page about a bucket, which returns 404 for what no bucket can be called: boto3 would not send it."""
 
     @wraps(show)
     def checked(visit: Visit, bucket: str, **others: str) -> Any:

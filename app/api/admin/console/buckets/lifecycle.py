@@ -61,7 +61,7 @@ def save_rules(visit: Visit, bucket: str) -> Any:
 
 @of_bucket
 def preview_rules(visit: Visit, bucket: str) -> Any:
-    """The part of the page that tells what the rules would do, with the one being typed if there is one. It may take as
+    """The part of the page that shows what the rules would do, with the one being typed if there is one. It may take as
     long as PREVIEW_SECONDS_MAX, so pages ask for it when they are shown."""
     document = _read(visit, bucket)
     changed = document["Rules"]

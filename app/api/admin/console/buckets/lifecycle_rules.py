@@ -37,7 +37,8 @@ _FIELDS: Final = (
 
 
 def rule_of(form: Form) -> Rule:
-    """The rule in a form. Raises WrongField for what S3 refuses, with S3's reason, at the field that mends it."""
+    """The rule in a form. Raises WrongField for what S3 refuses, with S3's reason, at the field that must be
+    corrected."""
     rule = _rule(form)
     if refusal := _refusal(rule):
         for name in _FIELDS:

@@ -81,7 +81,7 @@ def save_policy(visit: Visit, bucket: str) -> Any:
 
 @of_bucket
 def preview_policy(visit: Visit, bucket: str) -> Any:
-    """The part of the page that tells who could do what, for the policy being typed."""
+    """The part of the page that shows who could do what, for the policy being typed."""
     return visit.page("buckets/access.html", bucket=bucket, found=_preview(visit, bucket, edits.posted_text("policy")))
 
 

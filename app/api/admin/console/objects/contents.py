@@ -137,8 +137,8 @@ def _as_text(begin: bytes, content_type: str) -> str | None:
 
 
 def send_archive(visit: Visit, bucket: str) -> Any:
-    """The selected objects and folders as one ZIP file. When an object cannot be read, the transfer breaks off, so that
-    nobody takes a part for the whole."""
+    """The selected objects and folders as one ZIP file. When an object cannot be read, the transfer is aborted, so that
+    a partial download never appears complete."""
     selection = Selection.of_form(bucket)
     if selection.keys and selection.single:
         return visit.go(f"/console/buckets/{bucket}/content?key={quote(selection.single)}")
@@ -161,7 +161,7 @@ def _pieces(answer: HttpAnswer) -> Iterator[bytes]:
 
 
 class _Outlet:
-    """What ZipFile has written and nobody has taken yet. It cannot seek, so sizes follow the content."""
+    """The output of ZipFile that has not been consumed yet. It cannot seek, so sizes follow the content."""
 
     def __init__(self) -> None:
         self._parts: list[bytes] = []

@@ -17,7 +17,7 @@ from app.core.limits import MIB, PART_NUMBER_MAX, PUT_BYTES_MAX
 from app.core.s3.headers import encode_rfc2047
 from app.core.s3.xml import is_valid_in_xml
 
-_PART_BYTES: Final = 512 * MIB  # S3 reads a part before it answers
+_PART_BYTES: Final = 512 * MIB  # S3 reads a part before it responds
 _DELETIONS_MAX: Final = 1_000  # in one DeleteObjects
 _LINE_BREAKS: Final = {"\r": "&#13;"}  # a parser turns it into a line feed otherwise
 _CONTENT_HEADERS: Final = (
@@ -42,7 +42,7 @@ def headers_of(visit: Visit, bucket: str, key: str, version: str = "") -> dict[s
         target = target_of(bucket, key, versionId=version)
         answer = visit.send_to_s3("HEAD", target, {"x-amz-checksum-mode": "ENABLED"})
     except ApiError as error:
-        # The answer to HEAD has no text.
+        # The response to HEAD has no text.
         if error.status in _HEAD_ERRORS:
             error.message = say(f"objects.head.{_HEAD_ERRORS[error.status]}")
         raise
@@ -81,7 +81,7 @@ def header_value(text: str) -> str:
 
 
 def ask_s3(visit: Visit, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Any:
-    """The XML that S3 answers, None for an empty answer. Raises ApiError, also for an error after a good status."""
+    """The XML that S3 answers, None for an empty response. Raises ApiError, also for an error after a good status."""
     answer = visit.send_to_s3(method, target, headers, body)
     try:
         document = answer.read()

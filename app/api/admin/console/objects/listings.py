@@ -143,7 +143,7 @@ def _read(visit: Visit, place: Place, parameters: dict[str, str]) -> Any:
 
 
 def xml_of(document: bytes) -> Any:
-    """The root of an answer of S3, without namespaces."""
+    """The root of a response of S3, without namespaces."""
     return ElementTree.fromstring(document.replace(b' xmlns="http://s3.amazonaws.com/doc/2006-03-01/"', b"", 1))
 
 

@@ -36,7 +36,7 @@ def icon_of(key: str) -> str:
 
 
 def shown(name: str) -> str:
-    """A name with symbols in place of characters that nobody sees."""
+    """A name with symbols in place of invisible characters."""
     return _EDGE_SPACES.sub(lambda found: "\N{OPEN BOX}" * len(found[0]), name.translate(_SHOWN))
 
 
@@ -70,7 +70,7 @@ def folders_of(prefix: str) -> Iterator[tuple[str, str]]:
 
 
 def file_header(name: str) -> str:
-    """Content-Disposition that saves an answer as a file of this name (RFC 6266)."""
+    """Content-Disposition that saves a response as a file of this name (RFC 6266)."""
     name = _FILE_CHARACTERS.sub("_", name.replace("/", "_"))
     plain = re.sub(r'[^ !#-~]|[%"]', "_", name)
     return f"attachment; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe='')}"

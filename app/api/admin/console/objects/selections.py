@@ -39,7 +39,7 @@ class Selection(NamedTuple):
 
     @property
     def nested(self) -> bool:
-        """Whether keys lie in folders below `prefix`, as the results of a search do."""
+        """Whether keys are in folders below `prefix`, as the results of a search do."""
         return any("/" in key[len(self.prefix) :] for key in self.keys)
 
     @property

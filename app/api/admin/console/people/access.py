@@ -77,7 +77,7 @@ class Explanation(NamedTuple):
 
 
 def show_access(visit: Visit) -> Any:
-    """The two forms, and the answer to the one that was sent."""
+    """The two forms, and the response to the one that was sent."""
     people, asked = People(visit, ""), {name: request.args.get(name, "").strip() for name in ("paste", "who", "bucket")}
     explanation, error = None, ""
     try:

@@ -21,7 +21,7 @@ _LISTED: Final = {
     "policies": ("ListPolicies", "policies"),
     "oidc-providers": ("ListOidcProviders", "oidc_providers"),
 }
-"""Collection -> the action that lists it, and its field in the answer."""
+"""Collection -> the action that lists it, and its field in the response."""
 
 
 class People(NamedTuple):
