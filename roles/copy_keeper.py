@@ -42,7 +42,7 @@ class _Job:
         self._throttle = Throttle(lambda: COPY_BYTES_PER_SECOND, time.monotonic, time.sleep)
         self._progress = (0.0, 0)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Called every second: begins the next step when the last one has ended, or hangs."""
         now = time.monotonic()
         if self._call is not None:
@@ -76,7 +76,7 @@ def main(config: InheritedConfig) -> int:
     log.write("info", "copy keeper started", role=config.role, pid=os.getpid())
     while not ending.wait(_STEP_SECONDS):
         for job in jobs:
-            job.look()
+            job.poll()
         log.flush()
     log.flush()
     return 0

@@ -140,7 +140,7 @@ class _RaftStatusPoller:
             "zapfs_raft_is_leader": ("1 on the leader.", float(status.leader == self._node_id)),
             "zapfs_raft_members": (
                 "Number of voting managers.",
-                float(sum(bool(one.raft_address) for one in status.seats)),
+                float(sum(bool(one.raft_address) for one in status.nodes)),
             ),
             "zapfs_raft_entries_behind": ("Log entries that this manager has not applied yet.", float(status.behind)),
         }

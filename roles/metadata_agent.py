@@ -139,13 +139,13 @@ def _start_database_backups(
     backups = DatabaseBackups(settings, own)
     heartbeat.watch_backups(backups.record)
     schedule = DatabaseBackupSchedule(backups, settings, running.log)
-    look_s = min(settings.database_backup_interval_s, limits.DATABASE_BACKUP_LOOK_SECONDS)
+    check_s = min(settings.database_backup_interval_s, limits.DATABASE_BACKUP_CHECK_SECONDS)
 
     def step() -> None:
         if state().database_id:
             schedule.step()
 
-    running.run_job("database backup", look_s, step)
+    running.run_job("database backup", check_s, step)
 
 
 def _application(

@@ -119,7 +119,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
         IamUseCases(Iam(submitter, naming), Accounts(submitter, sealer.seal), key_use.last_used(running))
     )
     query = QueryApplication([iam, sts_actions(settings, cluster, tokens).service()], authenticator)
-    door = S3Application(
+    application = S3Application(
         table,
         authenticator,
         CLOCK_AND_IDS,
@@ -136,7 +136,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
         ),
     )
     # Flask's routing would cost more than S3's own work.
-    return Application(door, running, viewer_seal(sealer))
+    return Application(application, running, viewer_seal(sealer))
 
 
 def _minio_apis(running: WorkerProcess, deps: S3Deps, sealer: Sealer, callers: CredentialStore) -> MinioApis | None:
@@ -196,7 +196,7 @@ def _handler_table(
         regions=settings.regions,
     )
     logs = background.start_access_logs(running, store, objects, directory)
-    return HandlerTable(_handlers(running, deps, use_cases), use_cases.crossing.answer_headers), logs
+    return HandlerTable(_handlers(running, deps, use_cases), use_cases.crossing.response_headers), logs
 
 
 def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> dict[str, Handler]:

@@ -11,7 +11,7 @@ from app.adapters.certificate_trust import trust_only
 from app.adapters.client_tls import client_context, context_with
 from app.core.errors import Unavailable
 from app.core.limits import KIB, REMOTE_REQUESTS_MAX
-from app.ports.nodes import HttpAnswer, NodeAddress, Readable
+from app.ports.nodes import HttpResponse, NodeAddress, Readable
 
 _CONNECT_SECONDS_MAX: Final = 5
 _SILENT_SECONDS_MAX: Final = 120  # copying a large object takes a while
@@ -36,12 +36,12 @@ class KeptConnections:
 
     def send(
         self, address: NodeAddress, method: str, target: str, headers: Mapping[str, str], body: bytes | Readable = b""
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """See NodeHttp."""
         import urllib3  # here, because it takes 2 MiB of memory and many processes never need it
 
         try:
-            answer: HttpAnswer = self._pool(address).urlopen(
+            response: HttpResponse = self._pool(address).urlopen(
                 method,
                 target,
                 body=body or None,
@@ -54,7 +54,7 @@ class KeptConnections:
             )
         except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
             raise Unavailable(f"{address.url} is unreachable: {type(error).__name__}: {error}") from error
-        return answer
+        return response
 
     def _pool(self, address: NodeAddress) -> Any:
         import urllib3

@@ -96,11 +96,11 @@ class OidcSignIn:
             pair = f"{quote_plus(self._client.client_id)}:{quote_plus(self._client.secret)}"
             del form["client_id"]  # RFC 6749, 4.1.3; Okta rejects it beside the header
             headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
-        answer = self._ask(lambda: self._http.send("POST", endpoint, headers, urlencode(form).encode()))
-        if answer[0] != 200:
-            refusal = _object(answer[1])
-            self._report(f"{answer[0]} {refusal.get('error', '')}: {refusal.get('error_description', '')}")
-        token = _token_of(*answer)
+        response = self._ask(lambda: self._http.send("POST", endpoint, headers, urlencode(form).encode()))
+        if response[0] != 200:
+            refusal = _object(response[1])
+            self._report(f"{response[0]} {refusal.get('error', '')}: {refusal.get('error_description', '')}")
+        token = _token_of(*response)
         claims = _claims_of(token)
         if not compare_digest(str(claims.get("nonce", "")).encode(), attempt.nonce.encode()):
             raise IdentityRefused(
@@ -146,11 +146,11 @@ class OidcSignIn:
 
 def _token_of(status: int, document: bytes) -> str:
     """The id token in a response of the token endpoint. Raises IdentityRefused for an error."""
-    answer = _object(document)
-    token = answer.get("id_token")
+    response = _object(document)
+    token = response.get("id_token")
     if status == 200 and isinstance(token, str) and len(token) <= OIDC_TOKEN_CHARS_MAX:
         return token
-    error = str(answer.get("error", ""))
+    error = str(response.get("error", ""))
     if error in _CLIENT_WRONG:
         text = "The sign-in provider rejected the client credentials. Check oidc_client_id and oidc_client_secret."
     elif error == "invalid_grant":

@@ -48,24 +48,24 @@ class ObjectGetter:
         headers |= {"x-amz-checksum-mode": parameters["ChecksumMode"]} if "ChecksumMode" in parameters else {}
         signed = sign(self._credentials, "GET", target, headers, self._now_s(), EMPTY_SHA256)
         # Accept-Encoding is not signed: proxies and Google's front end rewrite it.
-        answer = self._http.send(self._address, "GET", target, {**signed, "accept-encoding": "identity"})
-        if answer.status not in (200, 206):
-            raise self._error(answer)
-        told = {name.lower(): value for name, value in answer.headers.items()}
-        length = told.get("content-length", "")
+        response = self._http.send(self._address, "GET", target, {**signed, "accept-encoding": "identity"})
+        if response.status not in (200, 206):
+            raise self._error(response)
+        sent_headers = {name.lower(): value for name, value in response.headers.items()}
+        length = sent_headers.get("content-length", "")
         if not length.isdecimal():
-            answer.close()
+            response.close()
             raise Unavailable(f"{self._address.url} did not report the length of an object")
-        found = {"ContentLength": int(length), "ETag": told.get("etag", ""), "Body": answer}
-        return {"ResponseMetadata": {"HTTPHeaders": told, "HTTPStatusCode": answer.status}, **found}
+        found = {"ContentLength": int(length), "ETag": sent_headers.get("etag", ""), "Body": response}
+        return {"ResponseMetadata": {"HTTPHeaders": sent_headers, "HTTPStatusCode": response.status}, **found}
 
-    def _error(self, answer: Any) -> Exception:
+    def _error(self, response: Any) -> Exception:
         try:
-            document = answer.read(XML_BYTES_MAX)
+            document = response.read(XML_BYTES_MAX)
         finally:
-            answer.close()
+            response.close()
         code, message = _CODE.search(document), _MESSAGE.search(document)
-        name = code[1].decode("utf-8", "replace") if code else str(answer.status)
-        if is_transient(answer.status, name):
-            return Unavailable(f"{self._address.url} returned {answer.status} {name}")
-        return RemoteRefusal(name, answer.status, message[1].decode("utf-8", "replace") if message else "")
+        name = code[1].decode("utf-8", "replace") if code else str(response.status)
+        if is_transient(response.status, name):
+            return Unavailable(f"{self._address.url} returned {response.status} {name}")
+        return RemoteRefusal(name, response.status, message[1].decode("utf-8", "replace") if message else "")

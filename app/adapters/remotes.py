@@ -117,8 +117,8 @@ class RemoteClient:
         getter = self._getter
         if getter is None:
             return self.call("get_object", **parameters)
-        answer = self._repeat(lambda: getter.get(parameters), _ATTEMPTS)
-        return answer | {"Body": _AnswerBody(answer["Body"], self._throttle, self.remote)}
+        response = self._repeat(lambda: getter.get(parameters), _ATTEMPTS)
+        return response | {"Body": _ResponseBody(response["Body"], self._throttle, self.remote)}
 
     def _repeat(self, send: Callable[[], dict[str, Any]], attempts: int) -> dict[str, Any]:
         wait_s = _FIRST_WAIT_S
@@ -135,10 +135,10 @@ class RemoteClient:
     def _send(self, operation: str, headers: Mapping[str, str], parameters: Mapping[str, Any]) -> dict[str, Any]:
         _sending.headers = headers
         with _translating_errors(self.remote):
-            answer: dict[str, Any] = getattr(self._client, operation)(**parameters)
-        if hasattr(answer.get("Body"), "read"):
-            answer["Body"] = _AnswerBody(answer["Body"], self._throttle, self.remote)
-        return answer
+            response: dict[str, Any] = getattr(self._client, operation)(**parameters)
+        if hasattr(response.get("Body"), "read"):
+            response["Body"] = _ResponseBody(response["Body"], self._throttle, self.remote)
+        return response
 
 
 def _add_headers(params: dict[str, Any], **_: Any) -> None:
@@ -157,13 +157,13 @@ def _translating_errors(remote: Remote) -> Iterator[None]:
     try:
         yield
     except ClientError as error:
-        told, answer = error.response.get("Error", {}), error.response.get("ResponseMetadata", {})
-        status = int(answer.get("HTTPStatusCode", 0))
-        code = str(told.get("Code") or status)
+        details, response = error.response.get("Error", {}), error.response.get("ResponseMetadata", {})
+        status = int(response.get("HTTPStatusCode", 0))
+        code = str(details.get("Code") or status)
         if is_transient(status, code):
             raise Unavailable(f"{remote.url} returned {status} {code}") from error
-        region = answer.get("HTTPHeaders", {}).get("x-amz-bucket-region") or told.get("Region", "")
-        raise RemoteRefusal(code, status, str(told.get("Message", "")), region) from error
+        region = response.get("HTTPHeaders", {}).get("x-amz-bucket-region") or details.get("Region", "")
+        raise RemoteRefusal(code, status, str(details.get("Message", "")), region) from error
     except ParamValidationError as error:
         raise RemoteRefusal("InvalidArgument", 400, str(error)) from error
     except (BotoCoreError, UnicodeError, OSError) as error:
@@ -183,7 +183,7 @@ class _PacedBody:
         return data
 
 
-class _AnswerBody:
+class _ResponseBody:
     """The body of a response. Raises Unavailable when the connection ends before it does."""
 
     def __init__(self, body: Any, throttle: Throttle, remote: Remote) -> None:

@@ -91,8 +91,8 @@ class S3Clients:
             }
             target = request.url[len(f"{parts.scheme}://{parts.netloc}") :]
             headers |= self._more_headers()
-            answer = self._http.send(address, request.method, target, headers, request.body or b"")
-            return AWSResponse(request.url, answer.status, dict(answer.headers), answer)
+            response = self._http.send(address, request.method, target, headers, request.body or b"")
+            return AWSResponse(request.url, response.status, dict(response.headers), response)
 
         def set_host(request: Any, **_: Any) -> None:
             request.headers["Host"] = urlsplit(address.url).netloc

@@ -92,13 +92,13 @@ complete -F _zapfs zapfs"""
 def _bash(commands: Iterable[Command]) -> str:
     cases = []
     for command in commands:
-        told = {
+        descriptions = {
             "commands": [name for name, _ in command.subcommands],
             "flags": [_bash_flag(flag) for flag in command.flags if not flag.rare],
             "rare": [_bash_flag(flag) for flag in command.flags if flag.rare],
             "arguments": [_kind(argument) + ("..." if argument.many else "") for argument in command.arguments],
         }
-        sets = " ".join(f"{name}={quote(' '.join(words))}" for name, words in told.items() if words)
+        sets = " ".join(f"{name}={quote(' '.join(words))}" for name, words in descriptions.items() if words)
         cases.append(f"    {quote(' '.join(command.words))}) {sets} ;;")
     return _BASH.replace("@COMMANDS@", "\n".join(cases))
 

@@ -41,8 +41,8 @@ def run(data_dir: Path, *, live: bool) -> int:
     except OSError as error:
         print_error(f"{data_dir} has no running server: {error.strerror}")
         return 1
-    status, answer = _get(url, "/health" if live else "/ready")
-    (print_line if status == 200 else print_error)(answer or f"{url} returned HTTP {status}")
+    status, response = _get(url, "/health" if live else "/ready")
+    (print_line if status == 200 else print_error)(response or f"{url} returned HTTP {status}")
     return 0 if status == 200 else 1
 
 
@@ -53,8 +53,8 @@ def _get(url: str, path: str) -> tuple[int, str]:
     connection = connect_locally(address, PROBE_SECONDS_MAX, encrypted=parts.scheme == "https")
     try:
         connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.status, answer.read(1_000).decode("utf-8", "replace").strip()
+        response = connection.getresponse()
+        return response.status, response.read(1_000).decode("utf-8", "replace").strip()
     except (OSError, HTTPException) as error:
         return 0, f"{url} is unreachable: {error or type(error).__name__}"
     finally:

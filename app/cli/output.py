@@ -70,10 +70,10 @@ def format_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str] = ())
     return ["  ".join(one.ljust(width) for one, width in zip(line, widths, strict=True)).rstrip() for line in cells]
 
 
-def format_fields(answer: Mapping[str, Any], prefix: str = "") -> list[str]:
+def format_fields(response: Mapping[str, Any], prefix: str = "") -> list[str]:
     """A line for each field, nested ones too. A list of objects becomes a table, a policy is printed as JSON."""
     lines = []
-    for name, value in answer.items():
+    for name, value in response.items():
         if name in ("document", "trust"):
             lines += [f"{prefix}{name}", *("  " + line for line in json.dumps(value, indent=2).splitlines())]
         elif isinstance(value, Mapping) and value:
@@ -148,30 +148,30 @@ def format_time(at_ms: int) -> str:
 Row = Mapping[str, Any]
 
 
-def format_status(answer: Row) -> list[str]:
+def format_status(response: Row) -> list[str]:
     """The state of the whole cluster."""
-    devices, transition = answer["devices"], answer["transition"]
-    healed = "yes" if answer["healed"] else "no: " + "; ".join(answer["not_healed_because"])
-    nodes = {state: [one for one, its in answer["nodes"].items() if its == state] for state in _NODE_STATES}
+    devices, transition = response["devices"], response["transition"]
+    healed = "yes" if response["healed"] else "no: " + "; ".join(response["not_healed_because"])
+    nodes = {state: [one for one, its in response["nodes"].items() if its == state] for state in _NODE_STATES}
     states = ", ".join(f"{devices[state]} {state}" for state in ("in", "waiting", "draining", "out") if devices[state])
     filled = f"{devices['filled_percent']} % of {format_size(devices['bytes_total'])} used"
     lines = [
-        f"cluster     {answer['cluster_id'] or 'not bootstrapped yet'}",
-        f"epoch       {answer['epoch']}, control state version {answer['version']}",
+        f"cluster     {response['cluster_id'] or 'not bootstrapped yet'}",
+        f"epoch       {response['epoch']}, control state version {response['version']}",
         f"healed      {healed}",
-        *_redundancy_of_cluster(answer.get("redundancy")),
-        *_metadata(answer.get("metadata"), 12, problems=False),
-        *_health(answer, 12),
+        *_redundancy_of_cluster(response.get("redundancy")),
+        *_metadata(response.get("metadata"), 12, problems=False),
+        *_health(response, 12),
         f"nodes       {_nodes(nodes)}",
-        f"releases    {_releases(answer.get('releases', {}))}",
-        *_node_tls(answer.get("node_tls")),
+        f"releases    {_releases(response.get('releases', {}))}",
+        *_node_tls(response.get("node_tls")),
         f"devices     {states or 'none'}; {filled}",
-        *_savings(answer, 12),
+        *_savings(response, 12),
         f"transition  {_transition(transition)}",
         "",
     ]
-    profiles = [_of(one, _PROFILE_COLUMNS) for one in answer["profiles"]]
-    work = [_of(one, _WORK_COLUMNS) | _pace(one) for one in answer["work"]]
+    profiles = [_of(one, _PROFILE_COLUMNS) for one in response["profiles"]]
+    work = [_of(one, _WORK_COLUMNS) | _pace(one) for one in response["work"]]
     return [*lines, *format_table(profiles), "", *format_table(work)]
 
 
@@ -188,14 +188,14 @@ def _health(status: Row, width: int) -> list[str]:
     return lines
 
 
-def _savings(answer: Row, width: int) -> list[str]:
-    if "savings" not in answer:  # an earlier release
+def _savings(response: Row, width: int) -> list[str]:
+    if "savings" not in response:  # an earlier release
         return []
-    told, text = answer["savings"], "not measured yet"
-    if told is not None:
-        deduplicated, compressed = (format_size(told[f"{way}_bytes"]) for way in ("deduplication", "compression"))
-        about = "about " if told["estimated"] else ""
-        total = format_size(told["object_bytes"])
+    report, text = response["savings"], "not measured yet"
+    if report is not None:
+        deduplicated, compressed = (format_size(report[f"{way}_bytes"]) for way in ("deduplication", "compression"))
+        about = "about " if report["estimated"] else ""
+        total = format_size(report["object_bytes"])
         text = f"{deduplicated} by deduplication and {about}{compressed} by compression, of {total}"
     return ["saved".ljust(width) + text]
 
@@ -212,35 +212,35 @@ def _node_tls(status: Row | None) -> list[str]:
     return ["node TLS    " + "; ".join(["not enforced", *listed])]
 
 
-def _redundancy_of_cluster(told: Row | None) -> list[str]:
+def _redundancy_of_cluster(report: Row | None) -> list[str]:
     """Managers of older releases do not send it."""
-    if told is None:
+    if report is None:
         return []
-    hosts = told["hosts_may_fail"]
+    hosts = report["hosts_may_fail"]
     fail = f"any {hosts} hosts may fail" if hosts > 1 else "any one host may fail" if hosts else "no host may fail"
-    data = told.get("data_hosts_may_fail", hosts)
-    if not told.get("may_fail_known", True):
+    data = report.get("data_hosts_may_fail", hosts)
+    if not report.get("may_fail_known", True):
         fail = f"the number of hosts that may fail is {_UNKNOWN_MARGIN}"
     elif data > hosts:
         fail += f" (object data alone survives the loss of {data})"
-    return [f"redundancy  {_since(told['level'], told['level'], told)}; {fail}"]
+    return [f"redundancy  {_since(report['level'], report['level'], report)}; {fail}"]
 
 
-def _metadata(told: Row | None, width: int, *, problems: bool = True) -> list[str]:
+def _metadata(report: Row | None, width: int, *, problems: bool = True) -> list[str]:
     """Where the database and its standbys are, with labels of `width` characters. Older releases do not send it."""
-    if told is None:
+    if report is None:
         return []
-    lines = [("database", told["database"] or "not reported by any gateway")]
-    lines += [("member", _member(one, told["replication"])) for one in told.get("members", ())]
-    if (backup := told.get("backup")) and backup["destination"]:
+    lines = [("database", report["database"] or "not reported by any gateway")]
+    lines += [("member", _member(one, report["replication"])) for one in report.get("members", ())]
+    if (backup := report.get("backup")) and backup["destination"]:
         last = {None: "unknown", 0: "none yet"}.get(backup["last_ms"]) or format_time(backup["last_ms"])
         lines.append(("backup", f"{last}; every {backup['interval_s']} s to {backup['destination']}"))
-    lines += [("standby", f"{one['path']} ({one['state']})") for one in told["standbys"]]
-    lines += [("set aside", path) for path in told["set_aside"]]
-    lines += [("risk", line) for line in told["single_points_of_failure"]]
-    if not told["serving"]:
+    lines += [("standby", f"{one['path']} ({one['state']})") for one in report["standbys"]]
+    lines += [("set aside", path) for path in report["set_aside"]]
+    lines += [("risk", line) for line in report["single_points_of_failure"]]
+    if not report["serving"]:
         lines.append(("serving", "no: every gateway is unreachable or rejects requests"))
-    lines += [("warning", line) for line in told["problems"] if problems]
+    lines += [("warning", line) for line in report["problems"] if problems]
     return [f"{label:{width}}{text}" for label, text in lines]
 
 
@@ -289,13 +289,13 @@ def _of(row: Row, columns: Sequence[str]) -> dict[str, Any]:
     return {name: _cell(name, row[name]) for name in columns}
 
 
-def _transition(told: Row | None) -> str:
-    if told is None:
+def _transition(report: Row | None) -> str:
+    if report is None:
         return "none"
-    follows = "; another transition is queued" if told["another_follows"] else ""
-    epochs = f"epoch {told['from_epoch']} to {told['to_epoch']}"
-    left = f"{told['groups_pending']} groups remaining, ETA {_eta(told['eta_s'])}"
-    return f"{epochs}: {told['complete_percent']} % complete, {left}{follows}"
+    follows = "; another transition is queued" if report["another_follows"] else ""
+    epochs = f"epoch {report['from_epoch']} to {report['to_epoch']}"
+    left = f"{report['groups_pending']} groups remaining, ETA {_eta(report['eta_s'])}"
+    return f"{epochs}: {report['complete_percent']} % complete, {left}{follows}"
 
 
 def _pace(work: Row) -> dict[str, str]:
@@ -317,9 +317,9 @@ def _eta(seconds: int | None) -> str:
     return f"{rest // 60} min {rest % 60} s" if rest >= 60 else f"{rest} s"
 
 
-def format_rows(answer: Row) -> list[str]:
+def format_rows(response: Row) -> list[str]:
     """The only list of a response, as a table."""
-    found = next(iter(answer.values()))
+    found = next(iter(response.values()))
     return format_table([{name: _cell(name, value) for name, value in one.items()} for one in found])
 
 
@@ -329,54 +329,54 @@ def _cell(name: str, value: Any) -> Any:
     return format_size(value) if name.startswith("bytes_") else value
 
 
-def format_disks(answer: Row) -> list[str]:
+def format_disks(response: Row) -> list[str]:
     """The disks of a single machine, and how safe its objects are."""
-    if answer.get("dry_run"):
-        return format_rehearsal(answer)
+    if response.get("dry_run"):
+        return format_rehearsal(response)
     columns = ("path", "state", "status", "bytes_total", "bytes_free", "filled_percent", "errors")
-    rows = [{name: _cell(name, one[name]) for name in columns} for one in answer["disks"]]
-    reasons = [one["why"] for one in answer["disks"] if one["why"]]
-    heads = [f"redundancy    {_redundancy(answer)}", f"next failure  {_next_failure(answer)}"]
-    if answer.get("unready"):
-        heads.insert(0, f"serving       no: {answer['unready']}")
+    rows = [{name: _cell(name, one[name]) for name in columns} for one in response["disks"]]
+    reasons = [one["why"] for one in response["disks"] if one["why"]]
+    heads = [f"redundancy    {_redundancy(response)}", f"next failure  {_next_failure(response)}"]
+    if response.get("unready"):
+        heads.insert(0, f"serving       no: {response['unready']}")
     return [
         *heads,
-        *_metadata(answer.get("metadata"), 14, problems="health" not in answer),
-        *_savings(answer, 14),
-        *_health(answer, 14),
+        *_metadata(response.get("metadata"), 14, problems="health" not in response),
+        *_savings(response, 14),
+        *_health(response, 14),
         "",
         *format_table(rows),
         *reasons,
     ]
 
 
-def _redundancy(answer: Row) -> str:
-    return _since(f"{answer['redundancy']} ({answer['kept_as']})", answer["redundancy"], answer)
+def _redundancy(response: Row) -> str:
+    return _since(f"{response['redundancy']} ({response['kept_as']})", response["redundancy"], response)
 
 
-def _since(text: str, level: str, answer: Row) -> str:
+def _since(text: str, level: str, response: Row) -> str:
     """Such as: reduced since 14:02, 81 % restored, ETA 15:10. Times are those of the reader's clock."""
     pieces = [text]
-    if answer["since_ms"]:
-        pieces[0] += f" since {_clock(answer['since_ms'])}"
-    if answer["restored_percent"] is not None:
+    if response["since_ms"]:
+        pieces[0] += f" since {_clock(response['since_ms'])}"
+    if response["restored_percent"] is not None:
         done = "checked" if level == "unknown" else "restored"
-        pieces.append(f"{answer['restored_percent']} % {done}")
-    if answer["done_ms"]:
-        pieces.append(f"ETA {_clock(answer['done_ms'])}")
-    elif has_stalled(answer["restored_percent"], answer["done_ms"]):
+        pieces.append(f"{response['restored_percent']} % {done}")
+    if response["done_ms"]:
+        pieces.append(f"ETA {_clock(response['done_ms'])}")
+    elif has_stalled(response["restored_percent"], response["done_ms"]):
         pieces.append("no progress: the remaining work may be waiting for a disk or host")
     return ", ".join(pieces)
 
 
-def _next_failure(answer: Row) -> str:
-    spare = answer["disks_may_fail"]
-    data = answer.get("data_disks_may_fail", spare)
-    if answer["redundancy"] == "lost":
+def _next_failure(response: Row) -> str:
+    spare = response["disks_may_fail"]
+    data = response.get("data_disks_may_fail", spare)
+    if response["redundancy"] == "lost":
         return "some objects are unreadable: bring the unavailable disks back online, then run `zapfs fsck`"
-    if answer.get("converting"):
+    if response.get("converting"):
         return "objects that have not moved to the devices yet will be lost if the disk of the data directory fails"
-    if not answer.get("may_fail_known", True):
+    if not response.get("may_fail_known", True):
         return _UNKNOWN_MARGIN
     text = "any one disk may fail" if spare == 1 else f"any {spare} disks may fail at the same time"
     text = text if spare else "objects will be lost if one disk fails"
@@ -387,45 +387,45 @@ def _clock(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000).astimezone().strftime("%H:%M")
 
 
-def format_layout(answer: Row) -> list[str]:
+def format_layout(response: Row) -> list[str]:
     """A line for each group of each width."""
     found = [
         {"width": width, "group": group, "devices": homes, "complete": "no" if group in moving else "yes"}
-        for width, groups in answer["maps"].items()
-        for moving in [set(answer["pending"].get(width, ()))]
+        for width, groups in response["maps"].items()
+        for moving in [set(response["pending"].get(width, ()))]
         for group, homes in enumerate(groups)
     ]
-    return [f"epoch {answer['epoch']}, {answer['groups']} groups", "", *format_table(found)]
+    return [f"epoch {response['epoch']}, {response['groups']} groups", "", *format_table(found)]
 
 
-def format_device_changes(answer: Row) -> list[str]:
+def format_device_changes(response: Row) -> list[str]:
     """The new states of devices."""
-    if answer.get("dry_run"):
-        return format_rehearsal(answer)
-    numbers = {what: found for what, found in answer.items() if what != "effects"}
+    if response.get("dry_run"):
+        return format_rehearsal(response)
+    numbers = {what: found for what, found in response.items() if what != "effects"}
     lines = [f"{what}: {', '.join(map(str, found))}" for what, found in numbers.items() if found]
-    lines += [f"note: {line}" for line in answer.get("effects", ())]
-    if answer.get("out"):
+    lines += [f"note: {line}" for line in response.get("effects", ())]
+    if response.get("out"):
         lines.append("Remove the devices that are out with `remove-devices` after the transition.")
     return lines or ["nothing changed"]
 
 
-def format_rehearsal(answer: Row) -> list[str]:
+def format_rehearsal(response: Row) -> list[str]:
     """What a change would mean."""
-    space = answer["space"]
-    changed = [f"{what}: {', '.join(map(str, found))}" for what, found in answer.items() if _is_numbers(found)]
+    space = response["space"]
+    changed = [f"{what}: {', '.join(map(str, found))}" for what, found in response.items() if _is_numbers(found)]
     lines = [
         "dry run: nothing was changed. The change would have these effects:",
         *changed,
         f"moves   about {format_size(space['bytes_to_move'])}",
         f"used    {space['filled_percent']} % now, {space['filled_percent_after']} % afterwards",
-        *(f"note: {line}" for line in answer["effects"]),
+        *(f"note: {line}" for line in response["effects"]),
         "",
     ]
     columns = ("objects", "storage_class", "kept_as", "hosts_may_fail", "disks_may_fail")
     rows = [
         {name: _change(one[name], one.get(f"{name}_after", one[name])) for name in columns}
-        for one in answer["redundancy"]
+        for one in response["redundancy"]
     ]
     return lines + format_table(rows)
 
@@ -438,15 +438,15 @@ def _change(now: Any, then: Any) -> str:
     return str(now) if now == then else f"{now} -> {then}"
 
 
-def format_healing(answer: Row) -> list[str]:
+def format_healing(response: Row) -> list[str]:
     """The settings of repair, rebalance or scrub."""
     limit = (
-        f"{format_size(answer['bytes_per_s'])}/s on each host"
-        if answer["bytes_per_s"]
+        f"{format_size(response['bytes_per_s'])}/s on each host"
+        if response["bytes_per_s"]
         else "limited by the settings of each host"
     )
-    lines = [f"{answer['kind']}: {'paused' if answer['paused'] else 'running'}, {limit}"]
-    return [*lines, f"all data is verified every {answer['days']} days"] if answer["days"] else lines
+    lines = [f"{response['kind']}: {'paused' if response['paused'] else 'running'}, {limit}"]
+    return [*lines, f"all data is verified every {response['days']} days"] if response["days"] else lines
 
 
 # --- progress of work that continues after its command
@@ -458,26 +458,26 @@ _WIDTH: Final = 30
 ProgressReport = tuple[float, str] | None
 
 
-def transition_progress(answer: Any) -> ProgressReport:
+def transition_progress(response: Any) -> ProgressReport:
     """Done when no transition is running."""
-    transition = answer["transition"]
+    transition = response["transition"]
     if transition is None:
         return None
     return transition["complete_percent"] / 100, f"{transition['groups_pending']} groups remaining"
 
 
-def repair_progress(answer: Any) -> ProgressReport:
+def repair_progress(response: Any) -> ProgressReport:
     """Done when everything that can be repaired is. Lost data does not count."""
-    sums = {name: sum(one[name] for one in answer["profiles"]) for name in ("full", "reduced", "critical", "unswept")}
+    sums = {name: sum(one[name] for one in response["profiles"]) for name in ("full", "reduced", "critical", "unswept")}
     short = sums["reduced"] + sums["critical"] + sums["unswept"]
     if not short:
         return None
     return sums["full"] / (sums["full"] + short), f"{short} remaining"
 
 
-def scrub_progress(answer: Any) -> ProgressReport:
+def scrub_progress(response: Any) -> ProgressReport:
     """Done when every host has finished its pass."""
-    work = next(one for one in answer["work"] if one["kind"] == "scrub")
+    work = next(one for one in response["work"] if one["kind"] == "scrub")
     if not work["waiting"]:
         return None
     return work["done"] / (
@@ -486,17 +486,17 @@ def scrub_progress(answer: Any) -> ProgressReport:
 
 
 def wait_until_done(
-    look: Callable[[], Any], settled: ProgressOf, what: str, pause: Callable[[float], None] = time.sleep
+    poll: Callable[[], Any], settled: ProgressOf, what: str, pause: Callable[[float], None] = time.sleep
 ) -> None:
-    """Return when the work is done; `look` gives a response of GET /v1/cluster. Shows the progress on stderr: a bar on
-    a terminal, else a line for each step. Raises what `look` raises, and KeyboardInterrupt."""
+    """Return when the work is done; `poll` gives a response of GET /v1/cluster. Shows the progress on stderr: a bar on
+    a terminal, else a line for each step. Raises what `poll` raises, and KeyboardInterrupt."""
     steps, calm = ProgressDisplay(what, sys.stderr), 0
     try:
         while calm < _CALM_POLLS:
-            told = settled(look())
-            calm = calm + 1 if told is None else 0
-            if told is not None:
-                steps.show(*told)
+            report = settled(poll())
+            calm = calm + 1 if report is None else 0
+            if report is not None:
+                steps.show(*report)
             if calm < _CALM_POLLS:
                 pause(_POLL_SECONDS)
         steps.show(1.0, "done")
@@ -533,21 +533,21 @@ class ProgressDisplay:
             self._out.flush()
 
 
-def format_import(answer: Mapping[str, Any]) -> list[str]:
+def format_import(response: Mapping[str, Any]) -> list[str]:
     """What an import of identities did, or would do."""
-    missing = answer.get("incomplete", ())  # absent before 0.3.0
+    missing = response.get("incomplete", ())  # absent before 0.3.0
     lines = [
-        *answer["created"],
-        *(f"not created: {line}" for line in answer["refused"]),
-        *(f"note: {line}" for line in answer["remarks"] if line not in missing),
+        *response["created"],
+        *(f"not created: {line}" for line in response["refused"]),
+        *(f"note: {line}" for line in response["remarks"] if line not in missing),
         *(f"incomplete: {line}" for line in missing),
     ]
-    return [f"from {answer['source']}:", *(lines or ["nothing new"])]
+    return [f"from {response['source']}:", *(lines or ["nothing new"])]
 
 
-def import_failure(answer: Mapping[str, Any]) -> str:
+def import_failure(response: Mapping[str, Any]) -> str:
     """Why an import is incomplete; "" if it is complete."""
-    count = len(answer["refused"]) + len(answer.get("incomplete", ()))
+    count = len(response["refused"]) + len(response.get("incomplete", ()))
     return (
         f'the import is incomplete: see the {count} lines that begin with "not created" or "incomplete"'
         if count

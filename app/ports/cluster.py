@@ -54,17 +54,17 @@ class ManagerNode:
 
 @dataclass(frozen=True, slots=True)
 class QuorumStatus:
-    """The state of the managers' quorum as the manager `told_by` sees it.
+    """The state of the managers' quorum as the manager `reported_by` sees it.
 
     `leader`: a node id, "" when that manager hears none. `behind`: committed log entries it has not applied.
     """
 
-    told_by: str
+    reported_by: str
     leader: str
     version: int
     term: int
     behind: int
-    seats: tuple[ManagerNode, ...]
+    nodes: tuple[ManagerNode, ...]
     cluster_id: str
 
 
@@ -75,7 +75,7 @@ class ManagerRegistry(Protocol):
         """The view of one manager that responds. Raises Unavailable when none does."""
         ...
 
-    def add_manager(self, seat: ManagerNode) -> QuorumStatus:
+    def add_manager(self, node: ManagerNode) -> QuorumStatus:
         """Make a manager a voting member once it has caught up, and announce its address. Does nothing for a member
         with the same addresses. Raises Conflict, Unavailable."""
         ...

@@ -22,7 +22,7 @@ class Readable(Protocol):
     def read(self, size: int = -1, /) -> bytes: ...
 
 
-class HttpAnswer(Protocol):
+class HttpResponse(Protocol):
     """A response whose body is read as it arrives. `close` must be called."""
 
     @property
@@ -42,7 +42,7 @@ class NodeHttp(Protocol):
 
     def send(
         self, address: NodeAddress, method: str, target: str, headers: Mapping[str, str], body: bytes | Readable = b""
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """A body that is not bytes needs a content-length among the headers (lower-case names)."""
 
 

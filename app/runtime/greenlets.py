@@ -28,26 +28,26 @@ def run_beside(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "
     idle: deque[Any] | None = getattr(_of_thread, "idle", None)
     if idle is None:
         idle = _of_thread.idle = deque()
-    answer: AsyncResult[T] = AsyncResult()
-    call = [answer, function, args]
+    response: AsyncResult[T] = AsyncResult()
+    call = [response, function, args]
     if idle:
         gevent.get_hub().loop.run_callback(idle.pop().switch, call)
     else:
         gevent.spawn(_serve, idle, call)
-    return answer
+    return response
 
 
 def _serve(idle: deque[Any], call: list[Any]) -> None:
     """Make one call after the other. Between them only `idle` knows the greenlet, and it holds nothing of a call."""
     me, hub = gevent.getcurrent(), gevent.get_hub()
     while True:
-        answer, function, args = call
+        response, function, args = call
         call.clear()  # gevent keeps the first list as long as the greenlet
         try:
-            answer.set(function(*args))
+            response.set(function(*args))
         except BaseException as error:  # noqa: BLE001 - raised where the response is asked for
-            answer.set_exception(error)
-        del answer, function, args, call
+            response.set_exception(error)
+        del response, function, args, call
         if len(idle) >= _IDLE_MAX:
             return
         idle.append(me)

@@ -85,7 +85,7 @@ class Caller(NamedTuple):
         return self.principal or account_root(self.account_id)
 
 
-NOBODY = Caller("", "", "", "", principal=ANONYMOUS)
+ANONYMOUS_CALLER = Caller("", "", "", "", principal=ANONYMOUS)
 SYSTEM = Caller("", "", "", "", root=True, principal=SERVICE)
 
 

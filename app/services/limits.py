@@ -268,11 +268,11 @@ class Quotas:
             limits = state.limits.get(scope.key)
             if limits is None or not (limits.bytes or limits.objects):
                 continue
-            known = self._look(scope, bucket, call.now_ms)
+            known = self._read_usage(scope, bucket, call.now_ms)
             self._require(scope, limits, known, size, objects)
             yield known
 
-    def _look(self, scope: Scope, bucket: Bucket, now_ms: int) -> _KnownUsage:
+    def _read_usage(self, scope: Scope, bucket: Bucket, now_ms: int) -> _KnownUsage:
         # By bucket id, since a bucket may be deleted and created again under the same name.
         key = f"{scope.key}/{bucket.bucket_id.hex()}" if scope.kind == SCOPE_BUCKET else scope.key
         known = self._known.get(key)

@@ -114,7 +114,7 @@ class RemoteSettings:
     def check(self, remote: Remote) -> RemoteCheck:
         """Ask a remote for its buckets. Raises CommandRefused with the reason why it cannot be used."""
         try:
-            answer = self._remotes.of(remote).call("list_buckets")
+            response = self._remotes.of(remote).call("list_buckets")
         except RemoteRefusal as refusal:
             if refusal.code == "AccessDenied":  # a key for some buckets only
                 return RemoteCheck(None, 0)
@@ -122,9 +122,9 @@ class RemoteSettings:
             raise CommandRefused("RemoteRefused", f"{remote.url} rejected the request: {refusal}{advice}") from refusal
         except Unavailable as error:
             raise CommandRefused("RemoteUnavailable", str(error)) from error
-        date = parse_http_date(answer["ResponseMetadata"]["HTTPHeaders"].get("date", ""))
+        date = parse_http_date(response["ResponseMetadata"]["HTTPHeaders"].get("date", ""))
         ahead_s = 0 if date is None else date - self._commands.now_ms() // 1000
-        return RemoteCheck(len(answer.get("Buckets", ())), ahead_s)
+        return RemoteCheck(len(response.get("Buckets", ())), ahead_s)
 
     def _remote(self, known: Remote, options: RemoteOptions) -> Remote:
         for field in ("url", "region", "access_key"):

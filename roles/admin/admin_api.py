@@ -19,7 +19,7 @@ from app.config.settings import OLD_NAMES, SETTINGS, Settings
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.health.conditions import Condition
-from app.core.limits import BACKUP_LOOK_SECONDS
+from app.core.limits import BACKUP_CHECK_SECONDS
 from app.core.model import iso_time_or_empty
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import DataDir
@@ -52,7 +52,7 @@ def build_authenticator(running: WorkerProcess, cluster: Cluster, sealer: Sealer
     """Authenticates callers by access key, session or bearer token, and writes the audit log."""
     settings, audit, note_key = running.config.settings, AuditLog(running), key_use.start(running)
 
-    def tell(call: AdminCallRecord) -> None:
+    def record_call(call: AdminCallRecord) -> None:
         audit.record_admin_call(call)
         note_key(call.long_term_key, call.at_ms)
 
@@ -61,7 +61,7 @@ def build_authenticator(running: WorkerProcess, cluster: Cluster, sealer: Sealer
         CredentialStore(cluster, sealer.unseal, SessionTokenReader(SessionTokens(sealer).open, CLOCK_AND_IDS.now_ms)),
         CLOCK_AND_IDS,
         scraping=MetricsAccess(settings.metrics_token, settings.dev),
-        tell=tell,
+        record_call=record_call,
         bearers=_bearer_tokens(sealer),
     )
 
@@ -113,7 +113,7 @@ def start_backups(
     schedule = BackupSchedule(settings.backup_interval_s, settings.backup_keep, settings.backup_keep_days)
     scheduled = [ScheduledBackups(target, made, schedule, now_ms, leads) for target in backup_targets(settings)]
     for number, one in enumerate(scheduled):
-        running.run_every(f"backup {number}", min(BACKUP_LOOK_SECONDS, settings.backup_interval_s), one.step).run_now()
+        running.run_every(f"backup {number}", min(BACKUP_CHECK_SECONDS, settings.backup_interval_s), one.step).run_now()
 
     def gauges() -> dict[str, tuple[str, float]]:
         if not scheduled:
@@ -149,12 +149,12 @@ def backup_targets(settings: Settings) -> list[BackupTarget]:
     return found
 
 
-def leadership_check(seats: ManagerRegistry, node_id: str) -> Callable[[], bool]:
+def leadership_check(registry: ManagerRegistry, node_id: str) -> Callable[[], bool]:
     """Asks whether a manager is the leader; False while no manager responds."""
 
     def leads() -> bool:
         with suppress(Unavailable):
-            return seats.managers().leader == node_id
+            return registry.managers().leader == node_id
         return False
 
     return leads

@@ -13,11 +13,11 @@ from app.adapters.kms.local import Sealer, SessionTokens
 from app.adapters.node_http import KeptConnections
 from app.adapters.s3_client import S3Clients
 from app.api.admin.app import AdminAuthenticator
+from app.api.admin.console.context import ConsoleParts, MayCall
 from app.api.admin.console.provider_sign_in import ProviderSignIn
 from app.api.admin.console.sessions import CookieSeal
 from app.api.admin.console.sign_in import SignIn, SignInOptions
-from app.api.admin.console.site import Doors, add_console
-from app.api.admin.console.visit import ConsoleParts, MayCall
+from app.api.admin.console.site import Authenticators, add_console
 from app.api.admin.endpoints import SYSTEM_SCOPE, Endpoint
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
 from app.config.values import Bind
@@ -62,7 +62,7 @@ def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
     store = CredentialStore(deps.cluster, deps.sealer.unseal, SessionTokenReader(tokens.open, now_ms))
     http, viewers = KeptConnections(), viewer_seal(deps.sealer)
     clients = S3Clients(
-        http, settings.region, lambda: g.visit.viewer_headers() if has_request_context() and "visit" in g else {}
+        http, settings.region, lambda: g.console.viewer_headers() if has_request_context() and "console" in g else {}
     )
 
     def secret_of(access_key: str) -> str | None:
@@ -100,7 +100,7 @@ def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
     add_console(
         flask,
         parts,
-        Doors(cookies, caller_of, sign_in, _provider(running, sign_in, deps.sealer)),
+        Authenticators(cookies, caller_of, sign_in, _provider(running, sign_in, deps.sealer)),
         lambda error: running.log.failure("console page failed", error),
     )
 

@@ -35,7 +35,7 @@ from roles.control import control_plane
 from roles.control.root_keys import RootKeys
 from roles.node.inherited_config import InheritedConfig
 
-_LOOK_SECONDS: Final = 0.02
+_CHECK_SECONDS: Final = 0.02
 _JOINING: Final = "joining"
 """Suffix of the marker file: this manager asked to join and has no confirmation yet."""
 
@@ -219,5 +219,5 @@ class _FollowerCluster(_LeaderCluster):
         while self.state().version < reply.version:
             if monotonic() > deadline:
                 raise Unavailable("the change was committed, but this manager did not receive it in time")
-            sleep(_LOOK_SECONDS)
+            sleep(_CHECK_SECONDS)
         return Outcome(reply.error, reply.message)

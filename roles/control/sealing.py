@@ -9,7 +9,7 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer, key_id_of
 from app.adapters.standby.files import SECRETS
 from app.core.errors import Unavailable
-from app.core.limits import MASTER_KEYS_LOOK_SECONDS
+from app.core.limits import MASTER_KEYS_CHECK_SECONDS
 from app.operations.clock import now_ms
 from app.operations.node import server_places
 from app.operations.node.credentials import master_key_path, read_master_keys, undecryptable, unique_keys
@@ -30,7 +30,7 @@ def build_sealer(running: WorkerProcess, catch_up: Callable[[], object] = bool) 
     if not config.settings.iam_master_key and path.exists():
         copy = partial(running.offload.call, server_places.copied_files(config.settings, SECRETS))
         follow = MasterKeyWatcher(path, keys, running, copy, catch_up)
-        running.run_every("master keys", MASTER_KEYS_LOOK_SECONDS, follow.step)
+        running.run_every("master keys", MASTER_KEYS_CHECK_SECONDS, follow.step)
     return keys
 
 

@@ -58,7 +58,7 @@ class WorkerProcess:
         directory = DataDir(settings.data_dir)
         changed = partial(server_address.replace_certificate, directory) if tls.is_admin(role) else str
         watch = tls.CertificateWatch(settings, role, self.log, changed)
-        self.run_every("certificates", limits.CERTIFICATE_LOOK_SECONDS, watch.step)
+        self.run_every("certificates", limits.CERTIFICATE_CHECK_SECONDS, watch.step)
 
     def run_every(self, name: str, interval_s: float, step: Callable[[], object]) -> PeriodicTask:
         """Start a periodic task. A failure is logged and counted, and the task runs again at its next turn."""

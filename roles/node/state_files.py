@@ -17,4 +17,4 @@ def start_verification(running: WorkerProcess, repair: Callable[[], bool]) -> No
             reason = "the files of the control state were damaged, deleted or replaced; they were rewritten from memory"
             running.log.write("error", "control state repaired", reason=reason)
 
-    running.run_every("state files", limits.STATE_FILES_LOOK_SECONDS, step)
+    running.run_every("state files", limits.STATE_FILES_CHECK_SECONDS, step)

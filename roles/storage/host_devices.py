@@ -23,8 +23,8 @@ def open_devices(running: WorkerProcess, cluster_id: str) -> dict[str, IsolatedD
             running.log.write("error", f"device {device.root} was never prepared")
             continue
         guarded = IsolatedDevice(device_id, device, (cluster_id, settings.node_id), time.monotonic)
-        running.run_every(f"device {device_id}", limits.DEVICE_LOOK_SECONDS, guarded.check_health).run_now()
+        running.run_every(f"device {device_id}", limits.DEVICE_CHECK_SECONDS, guarded.check_health).run_now()
         running.at_end(guarded.close)
         opened[device_id] = guarded
-    running.run_every("moved devices", limits.DEVICE_LOOK_SECONDS, lambda: follow_moved(opened.values()))
+    running.run_every("moved devices", limits.DEVICE_CHECK_SECONDS, lambda: follow_moved(opened.values()))
     return opened

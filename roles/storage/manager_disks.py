@@ -73,7 +73,7 @@ from roles.storage.server_storage import ServerStorage
 
 _WATCH_SECONDS = 1.0
 _REMOVAL_SECONDS = 5.0
-_SETTLE_SECONDS = 2 * limits.DEVICE_LOOK_SECONDS + limits.CLUSTER_POLL_SECONDS
+_SETTLE_SECONDS = 2 * limits.DEVICE_CHECK_SECONDS + limits.CLUSTER_POLL_SECONDS
 _EMPTY_SECONDS = 10.0
 _RESERVE_SECONDS = 5.0
 
@@ -274,8 +274,8 @@ def _only_disk(
         return single_disk_summary(row, metadata_of_server(metadata_copies(settings)), len(census.lost()))
 
     def gauges() -> Readings:
-        told = summary()
-        return safety_gauges(told["redundancy"], told["metadata"])
+        report = summary()
+        return safety_gauges(report["redundancy"], report["metadata"])
 
     def conditions() -> Iterator[Condition]:
         return single_disk_conditions(summary(), metadata_of_server(metadata_copies(settings)), reserve_bytes)

@@ -74,9 +74,9 @@ class Bench:
             ("LIST prefix+delimiter", "delimiter=%2F&list-type=2&max-keys=1000&prefix=dir3%2F"),
         ):
             target = f"/{LARGE}?{query}"
-            answer = self.server.raw().call("GET", target)
-            assert b"<KeyCount>1000</KeyCount>" in answer.body, answer.body[:500]
-            shown = len(answer.body)
+            response = self.server.raw().call("GET", target)
+            assert b"<KeyCount>1000</KeyCount>" in response.body, response.body[:500]
+            shown = len(response.body)
             for concurrency in self.plan.concurrencies:
                 shot = replace(self._shot("GET", concurrency), targets=[target], answer_bytes=shown)
                 self._keep(name, 0, concurrency, self._measure(shot), None)
@@ -124,8 +124,8 @@ class Bench:
         targets, digests, raw = [], [], self.server.raw()
         for number in range(SET_OBJECTS[size]):
             data, target = os.urandom(size), f"/bench/get/{size}/{number}"
-            answer = raw.call("PUT", target, data)
-            assert answer.status == 200, answer.body
+            response = raw.call("PUT", target, data)
+            assert response.status == 200, response.body
             assert raw.call("GET", target).body == data  # and in the page cache now, as nginx's files are
             if self.reference:
                 path = self.reference.files / target[1:]

@@ -27,7 +27,7 @@ LAST_CHUNK = b"\r\n0\r\n\r\n"
 STEP_SECONDS_MAX = 30.0  # no response at all for this long ends the run as broken
 
 
-class WrongAnswer(Exception):
+class WrongResponse(Exception):
     """The server answered something else than it must."""
 
 
@@ -168,14 +168,14 @@ class Lane:
         return True
 
     def pull(self, sample: bool) -> bool:
-        """Receive what is there. True when the response is complete and right. Raises WrongAnswer."""
+        """Receive what is there. True when the response is complete and right. Raises WrongResponse."""
         while True:
             try:
                 got = self.sock.recv_into(self.input[self.filled :] if self.left < 0 else self.input)
             except BlockingIOError:
                 return False
             if not got:
-                raise WrongAnswer("the server closed the connection")
+                raise WrongResponse("the server closed the connection")
             if self.left < 0:
                 self.filled += got
                 if not self._head_read(sample):
@@ -204,7 +204,7 @@ class Lane:
         elif b"\r\ntransfer-encoding: chunked" in head:
             expected, length, self.end = -1, sys.maxsize, b"\r\n"
         if status not in self.load.statuses or self.load.answer_bytes not in (-1, expected):
-            raise WrongAnswer(f"{status}, {expected} bytes: {data[: end + 500]!r}")
+            raise WrongResponse(f"{status}, {expected} bytes: {data[: end + 500]!r}")
         self.last_head = head
         if sample:
             self.digest = hashlib.md5(usedforsecurity=False)
@@ -222,20 +222,20 @@ class Lane:
             self.digest.update(view)
         self.left -= len(view)
         if self.left < 0:
-            raise WrongAnswer("more bytes than Content-Length says")
+            raise WrongResponse("more bytes than Content-Length says")
 
     def _check_digest(self) -> None:
         if self.digest is not None:
             self.checked += 1
             if self.digest.hexdigest() != self.load.digests[self.index]:
-                raise WrongAnswer(f"wrong bytes for {self.load.heads[self.index][:80]!r}")
+                raise WrongResponse(f"wrong bytes for {self.load.heads[self.index][:80]!r}")
 
     def check_last_body(self) -> None:
-        """The ETag of the last PUT is the MD5 of what was sent. Raises WrongAnswer."""
+        """The ETag of the last PUT is the MD5 of what was sent. Raises WrongResponse."""
         digest = hashlib.md5(self.body.view, usedforsecurity=False).hexdigest()
         self.checked += 1
         if digest.encode() not in self.last_head:
-            raise WrongAnswer(f"the ETag is not the MD5 of the body: {self.last_head!r}")
+            raise WrongResponse(f"the ETag is not the MD5 of the body: {self.last_head!r}")
 
 
 class Run:
@@ -254,7 +254,7 @@ class Run:
         self.sampling = bool(load.digests) and 0 < load.answer_bytes <= SAMPLE_BYTES_MAX
 
     def go(self) -> Tally:
-        """Drive the load to its end; every response was right when this returns. Raises WrongAnswer, OSError."""
+        """Drive the load to its end; every response was right when this returns. Raises WrongResponse, OSError."""
         now = self.tally.begun_s = time.monotonic()
         self.stop_s = now + self.load.seconds
         for fd in self.lanes:
@@ -262,7 +262,7 @@ class Run:
         while self.active:
             events = self.poll.poll(STEP_SECONDS_MAX)
             if not events:
-                raise WrongAnswer(f"no answer for {STEP_SECONDS_MAX} s")
+                raise WrongResponse(f"no answer for {STEP_SECONDS_MAX} s")
             for fd, event in events:
                 self._serve(fd, event)
         self._close()

@@ -77,8 +77,8 @@ def work(where: str, answers: str, options: argparse.Namespace) -> None:
     read, read_cpu = timed(lambda key: store.current_with_content(BUCKET, key), keys[:5000], options.greenlets)
     listed, _ = timed(lambda key: store.currents_scan(BUCKET, key, True, None, 1_000), sorted(keys)[:50], 1)
     store.close()
-    answer = (latencies, cpu, read, read_cpu, listed, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
-    (Path(answers) / f"answer.{os.getpid()}").write_text(json.dumps(answer))
+    report = (latencies, cpu, read, read_cpu, listed, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
+    (Path(answers) / f"answer.{os.getpid()}").write_text(json.dumps(report))
 
 
 def timed(call: Callable[[bytes], object], keys: list[bytes], greenlets: int) -> tuple[float, float]:
@@ -126,18 +126,18 @@ def run(where: str, directory: str, options: argparse.Namespace) -> None:
         with contextlib.suppress(FileNotFoundError):
             wal = max(wal, os.stat(where + "-wal").st_size)
         time.sleep(0.05)
-    answers = [json.loads(answer.read_text()) for answer in Path(directory).glob("answer.*")]
-    latencies = sorted(one for answer in answers for one in answer[0])
+    results = [json.loads(report.read_text()) for report in Path(directory).glob("answer.*")]
+    latencies = sorted(one for report in results for one in report[0])
     count = len(latencies)
     print(
         f"{options.on}, {options.processes}x{options.greenlets}, {options.bytes} B: "
         f"{count / options.seconds:.0f} commits/s, "
         f"p50 {latencies[count // 2] * 1e3:.2f} ms, p99 {latencies[count * 99 // 100] * 1e3:.2f} ms, "
-        f"max {latencies[-1] * 1e3:.0f} ms, CPU {sum(answer[1] for answer in answers) / count * 1e6:.0f} us a commit, "
-        f"{sum(answer[2] for answer in answers):.0f} reads/s of "
-        f"{sum(answer[3] for answer in answers) / len(answers) * 1e6:.0f} us CPU, "
-        f"a list of 1,000 {len(answers) / sum(answer[4] for answer in answers) * 1e3:.1f} ms, "
-        f"log {wal / 2**20:.0f} MiB, rss {max(answer[5] for answer in answers) // 1024} MiB"
+        f"max {latencies[-1] * 1e3:.0f} ms, CPU {sum(report[1] for report in results) / count * 1e6:.0f} us a commit, "
+        f"{sum(report[2] for report in results):.0f} reads/s of "
+        f"{sum(report[3] for report in results) / len(results) * 1e6:.0f} us CPU, "
+        f"a list of 1,000 {len(results) / sum(report[4] for report in results) * 1e3:.1f} ms, "
+        f"log {wal / 2**20:.0f} MiB, rss {max(report[5] for report in results) // 1024} MiB"
     )
 
 

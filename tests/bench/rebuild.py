@@ -256,9 +256,9 @@ def verify(store: Store, case: Case) -> str:
     time.sleep(2)  # every worker checks its disks once a second
     with _step("read without two other disks"):
         for key, members in list(objects_of(case.chunks, case.chunk_bytes).items())[::stride]:
-            answer = store.s3.call("GET", f"/{BUCKET}/{key}")
-            if answer.body != b"".join(chunk_of(number, case.chunk_bytes) for number in members):
-                raise SystemExit(f"{key} cannot be read without two other disks: {answer.status} {answer.code}")
+            response = store.s3.call("GET", f"/{BUCKET}/{key}")
+            if response.body != b"".join(chunk_of(number, case.chunk_bytes) for number in members):
+                raise SystemExit(f"{key} cannot be read without two other disks: {response.status} {response.code}")
     with _step("stop and compare the new disk"):
         store.stop()
         _run_offline("compare", store, case)

@@ -67,7 +67,7 @@ class Side:
                 assert raw.call("GET", target).body == body  # and in the page cache now
         names = [f"/listed/file-{number:05}" for number in range(LISTED + 1)]
         with ThreadPoolExecutor(FILLERS) as pool:
-            assert {answer.status for answer in pool.map(lambda name: raw.call("PUT", name, b"x"), names)} == {200}
+            assert {response.status for response in pool.map(lambda name: raw.call("PUT", name, b"x"), names)} == {200}
         assert raw.call("GET", self._listing).body.count(b"<Key>") == LISTED
 
     _listing = f"/listed?list-type=2&max-keys={LISTED}"

@@ -72,19 +72,19 @@ def headers_of(number: int) -> dict[str, str]:
 
 
 def put(client: RawClient, connection: Connection, number: int) -> bytes:
-    answer = client.on(connection, "PUT", f"/{BUCKET}/{key_of(number)}", body_of(number), headers_of(number))
-    require(answer.status == 200, f"PUT {key_of(number)}: {answer.status} {answer.code}")
+    response = client.on(connection, "PUT", f"/{BUCKET}/{key_of(number)}", body_of(number), headers_of(number))
+    require(response.status == 200, f"PUT {key_of(number)}: {response.status} {response.code}")
     return b""
 
 
 def fingerprint(client: RawClient, connection: Connection, key: str) -> tuple[bytes, bytes]:
     """The body, and a digest of it, of all response headers and of the tags."""
-    answer = client.on(connection, "GET", f"/{BUCKET}/{key}", headers={"x-amz-checksum-mode": "ENABLED"})
-    require(answer.status == 200, f"GET {key}: {answer.status} {answer.code}")
-    headers = sorted((name, value) for name, value in answer.headers.items() if name not in VOLATILE)
-    is_tagged = "x-amz-tagging-count" in answer.headers
+    response = client.on(connection, "GET", f"/{BUCKET}/{key}", headers={"x-amz-checksum-mode": "ENABLED"})
+    require(response.status == 200, f"GET {key}: {response.status} {response.code}")
+    headers = sorted((name, value) for name, value in response.headers.items() if name not in VOLATILE)
+    is_tagged = "x-amz-tagging-count" in response.headers
     tags = client.on(connection, "GET", f"/{BUCKET}/{key}?tagging").body if is_tagged else b""
-    return answer.body, hashlib.sha256(repr(headers).encode() + tags + answer.body).digest()
+    return response.body, hashlib.sha256(repr(headers).encode() + tags + response.body).digest()
 
 
 def read(client: RawClient, connection: Connection, number: int) -> bytes:
@@ -110,9 +110,9 @@ def for_each(action: Callable[..., bytes], server: Server, count: int, processes
 
 
 def admin(server: Server, method: str, path: str, content: object = None) -> Any:
-    status, answer = ask(server, method, path, b"" if content is None else json.dumps(content).encode())
-    require(status < 300, f"{method} {path}: {status} {answer}")
-    return answer
+    status, response = ask(server, method, path, b"" if content is None else json.dumps(content).encode())
+    require(status < 300, f"{method} {path}: {status} {response}")
+    return response
 
 
 def aws(shell: Shell, *arguments: str) -> "subprocess.CompletedProcess[str]":
@@ -280,8 +280,8 @@ class Drill:
 
 
 def overwrite(client: RawClient, connection: Connection, number: int) -> bytes:
-    answer = client.on(connection, "PUT", f"/{BUCKET}/{key_of(number)}", b"garbage")
-    require(answer.status == 200, f"PUT {key_of(number)}: {answer.status} {answer.code}")
+    response = client.on(connection, "PUT", f"/{BUCKET}/{key_of(number)}", b"garbage")
+    require(response.status == 200, f"PUT {key_of(number)}: {response.status} {response.code}")
     return b""
 
 

@@ -385,5 +385,5 @@ def _fetch_jar(name: str, place: Path) -> None:
     group, artifact, version = name.split(":")
     file = f"{artifact}-{version}.jar"
     url = f"{MAVEN}/{group.replace('.', '/')}/{artifact}/{version}/{file}"
-    with urllib.request.urlopen(url, timeout=60) as answer:
-        (place / file).write_bytes(answer.read())
+    with urllib.request.urlopen(url, timeout=60) as response:
+        (place / file).write_bytes(response.read())

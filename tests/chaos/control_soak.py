@@ -39,7 +39,7 @@ class Load:
         self.acknowledged: set[str] = set()
         self.slowest_s = 0.0
         self._threads = [threading.Thread(target=self._propose, args=(n,)) for n in range(PROPOSERS)]
-        self._threads.append(threading.Thread(target=self._look))
+        self._threads.append(threading.Thread(target=self._sample))
 
     def start(self) -> None:
         for thread in self._threads:
@@ -68,7 +68,7 @@ class Load:
                 known = str(refused).startswith("Unavailable")
                 self.counts["unavailable" if known else f"refused: {refused}"] += 1
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         while not self._stop.wait(0.1):
             begun = time.monotonic()
             status, _ = self._face.ask("/health")

@@ -63,8 +63,8 @@ class Crash:
             server.start()
             locked = {"x-amz-bucket-object-lock-enabled": "true"}
             for bucket, headers in ((BUCKET, {}), (STACKED, locked)):
-                answer = server.raw().call("PUT", f"/{bucket}", b"", headers)
-                assert answer.status == 200, answer.body
+                response = server.raw().call("PUT", f"/{bucket}", b"", headers)
+                assert response.status == 200, response.body
             for number in range(self.rounds):
                 self._round(server, dice, number)
                 server.start()
@@ -125,10 +125,10 @@ class Crash:
                 if key.startswith(STACKS):
                     self._settle(key, key.rpartition("#")[2] if key in versions else ABSENT)
                     continue
-                answer = raw.on(connection, "GET", f"/{BUCKET}/{escape(key)}")
-                if answer.status not in (200, 404):
-                    raise Violation(f"seed {self.seed}: {key} answers {answer.status} {answer.body!r}")
-                state = md5(answer.body) if answer.status == 200 else ABSENT
+                response = raw.on(connection, "GET", f"/{BUCKET}/{escape(key)}")
+                if response.status not in (200, 404):
+                    raise Violation(f"seed {self.seed}: {key} answers {response.status} {response.body!r}")
+                state = md5(response.body) if response.status == 200 else ABSENT
                 self._settle(key, state)
                 if state != ABSENT:
                     present.add(key.encode())
@@ -139,8 +139,8 @@ class Crash:
     def _settle(self, key: str, state: str) -> None:
         allowed = self.model.keys[key]
         if state not in allowed.states():
-            told = f"seed {self.seed}: {key} is {state or 'absent'}, allowed {allowed}"
-            raise Violation("\n".join([told, *self._history(key)]))
+            description = f"seed {self.seed}: {key} is {state or 'absent'}, allowed {allowed}"
+            raise Violation("\n".join([description, *self._history(key)]))
         self.model.found(key, state)
 
     def _history(self, key: str) -> list[str]:

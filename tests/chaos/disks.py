@@ -37,21 +37,21 @@ class DiskLoss(Crash):
             arguments=["--devices", ",".join(map(str, disks))],
             environment={"ZAPFS_GC_GRACE_S": "1", "ZAPFS_GC_INTERVAL_S": "1", "ZAPFS_HEAL_BYTES_PER_S": str(1 << 30)},
         )
-        told = []
+        lines = []
         try:
             server.start()
             locked = {"x-amz-bucket-object-lock-enabled": "true"}
             for bucket, headers in ((BUCKET, {}), (STACKED, locked)):
-                answer = server.raw().call("PUT", f"/{bucket}", b"", headers)
-                assert answer.status == 200, answer.body
+                response = server.raw().call("PUT", f"/{bucket}", b"", headers)
+                assert response.status == 200, response.body
             dice.shuffle(disks)
             for number in range(self.rounds):
-                told.append(self._lose(server, dice, disks[number % DISKS], number))
+                lines.append(self._lose(server, dice, disks[number % DISKS], number))
             server.stop()
             self._fsck(server)
         finally:
             server.close()
-        return f"seed {self.seed}: {', '.join(told)}; {self.model.acknowledged} acknowledged changes, all as allowed"
+        return f"seed {self.seed}: {', '.join(lines)}; {self.model.acknowledged} acknowledged changes, all as allowed"
 
     def _disks(self) -> list[Path]:
         """The directories of the disks."""

@@ -42,9 +42,9 @@ def upload(raw: RawClient, target: str, total: int, start: int = 0) -> str:
         connection.send_head("PUT", target, raw.head("PUT", target, {"content-length": str(total)}))
         for piece in pieces(total, start):
             connection.send(piece)
-        answer = connection.answer("PUT")
-    assert answer.status == 200, answer.body
-    return answer.headers["etag"]
+        response = connection.answer("PUT")
+    assert response.status == 200, response.body
+    return response.headers["etag"]
 
 
 def upload_in_parts(raw: RawClient, target: str, total: int) -> None:
@@ -57,9 +57,9 @@ def upload_in_parts(raw: RawClient, target: str, total: int) -> None:
         etag = upload(raw, part, min(PART_BYTES, total - start), start)
         entries += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
     document = f"<CompleteMultipartUpload>{entries}</CompleteMultipartUpload>".encode()
-    answer = raw.call("POST", f"{target}?uploadId={upload_id}", document)
-    assert answer.status == 200, answer.body
-    assert not answer.code, answer.body
+    response = raw.call("POST", f"{target}?uploadId={upload_id}", document)
+    assert response.status == 200, response.body
+    assert not response.code, response.body
 
 
 def download(raw: RawClient, target: str, total: int) -> None:

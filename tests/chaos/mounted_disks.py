@@ -21,7 +21,7 @@ from tests.chaos.ledger import lines_of
 from tests.support.server import Server
 
 DISK_BYTES = 4 << 30  # sparse
-ANSWER_SECONDS_MAX = 120.0
+RESPONSE_SECONDS_MAX = 120.0
 
 
 def call(*command: str | Path) -> None:
@@ -69,7 +69,7 @@ class MountedDiskLoss(DiskLoss):
             time.sleep(dice.uniform(*ROUND_SECONDS))
         for path in paths:
             self.model.replay(lines_of(path))
-        self._wait_for_answers(server)
+        self._wait_for_responses(server)
         self._check(server)
         if way == self._freeze:
             call("fsfreeze", "--unfreeze", mount)
@@ -80,9 +80,9 @@ class MountedDiskLoss(DiskLoss):
         self._wait_until_full(server)
         return way.__name__[1:]
 
-    def _wait_for_answers(self, server: Server) -> None:
+    def _wait_for_responses(self, server: Server) -> None:
         """When the database's disk hangs, the server begins again on another one."""
-        deadline = time.monotonic() + ANSWER_SECONDS_MAX
+        deadline = time.monotonic() + RESPONSE_SECONDS_MAX
         while True:
             try:
                 if server.raw().call("GET", f"/{BUCKET}?max-keys=1").status == 200:

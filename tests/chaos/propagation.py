@@ -27,7 +27,7 @@ SHAPE = ("--managers", "3", "--gateways", "2", "--hosts", "1", "--devices", "1",
 SHARES = {"p50": 50, "p90": 90, "p99": 99, "p100": 100}
 
 
-class Doors:
+class Authenticators:
     """The admin face that is asked, the S3 ports that must obey."""
 
     def __init__(self, admin_port: int, s3_ports: Sequence[int], operator: Credentials) -> None:
@@ -48,11 +48,11 @@ class Doors:
         return [(client, client.connect()) for client in clients for _ in range(CONNECTIONS)]
 
 
-def measured(doors: Doors, changes: int) -> list[float]:
+def measured(doors: Authenticators, changes: int) -> list[float]:
     """Seconds from each change's acknowledgement to its effect on the last connection."""
     keys = doors.user("moved")
     connections = doors.opened(keys)
-    told(connections)
+    print_process_count(connections)
     path = f"/v1/iam/users/moved/access-keys/{keys.access_key}"
     until(connections, 200)
     taken = []
@@ -72,7 +72,7 @@ def until(connections: Sequence[tuple[RawClient, Connection]], status: int) -> f
     return time.monotonic() - begun
 
 
-def told(connections: Sequence[tuple[RawClient, Connection]]) -> None:
+def print_process_count(connections: Sequence[tuple[RawClient, Connection]]) -> None:
     """How many processes serve these connections."""
     for client, one in connections:
         client.on(one, "GET", "/")
@@ -97,20 +97,20 @@ def holders(inodes: set[str]) -> Iterator[int]:
 
 
 @contextmanager
-def gateways(root: Path) -> Iterator[Doors]:
+def gateways(root: Path) -> Iterator[Authenticators]:
     """Two gateways, three managers."""
     with running(root / "cluster", shape=SHAPE):
         kept = json.loads((root / "cluster" / "cluster.json").read_text())
         ports = [kept["ports"][f"gateway-{number}.s3_bind"] for number in (1, 2)]
         operator = Credentials(kept["access_key"], kept["secret_key"])
-        yield Doors(kept["ports"]["manager-1.admin_bind"], ports, operator)
+        yield Authenticators(kept["ports"]["manager-1.admin_bind"], ports, operator)
 
 
 @contextmanager
-def one_machine(root: Path) -> Iterator[Doors]:
+def one_machine(root: Path) -> Iterator[Authenticators]:
     """Run `zapfs server` with four workers."""
     with Server(root / "data", workers=4, dev=True) as server:
-        yield Doors(server.admin_port, [server.s3_port], server.credentials)
+        yield Authenticators(server.admin_port, [server.s3_port], server.credentials)
 
 
 def main() -> int:
@@ -121,8 +121,8 @@ def main() -> int:
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as root, (one_machine if given.one else gateways)(Path(root)) as doors:
         taken = sorted(measured(doors, given.changes))
-    told_of = {name: taken[min(len(taken) - 1, len(taken) * part // 100)] for name, part in SHARES.items()}
-    print("; ".join(f"{name} {seconds:.3f} s" for name, seconds in told_of.items()))
+    percentiles = {name: taken[min(len(taken) - 1, len(taken) * part // 100)] for name, part in SHARES.items()}
+    print("; ".join(f"{name} {seconds:.3f} s" for name, seconds in percentiles.items()))
     return 0 if taken[-1] <= PROMISED_SECONDS else 1
 
 

@@ -275,9 +275,11 @@ def stack(s3: Any, bucket: str) -> dict[str, Any]:
             continue
         named = {"Bucket": bucket, "Key": one["Key"], "VersionId": one["VersionId"]}
         head = s3.head_object(**named, ChecksumMode="ENABLED")
-        told = {name: value for name, value in head.items() if name not in ("ResponseMetadata", "ReplicationStatus")}
+        reported = {
+            name: value for name, value in head.items() if name not in ("ResponseMetadata", "ReplicationStatus")
+        }
         tags = s3.get_object_tagging(**named)["TagSet"] if "TagCount" in head else []
-        found[one["VersionId"]] = (*place, told, tags)
+        found[one["VersionId"]] = (*place, reported, tags)
     return found
 
 

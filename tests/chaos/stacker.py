@@ -46,14 +46,14 @@ class Stacker(Writer):
         self.ledger.intend(source, ABSENT)
         self.etags.pop(source, None)
         where = {"x-amz-rename-source": f"/{self.at.bucket}/{source}"}
-        answers: list[Answer] = []
+        responses: list[Answer] = []
 
         def ask() -> Answer:
-            answers.append(self._ask("PUT", f"{key}?renameObject", b"", where))
-            return answers[0]
+            responses.append(self._ask("PUT", f"{key}?renameObject", b"", where))
+            return responses[0]
 
         self._change(key, md5(held.body), ask)
-        self.ledger.settle(source, happened=answers[0].status == 200)
+        self.ledger.settle(source, happened=responses[0].status == 200)
 
     def encrypted(self, key: str) -> None:
         """PUT of an object that is sealed."""
@@ -65,11 +65,11 @@ class Stacker(Writer):
         body = self.dice.randbytes(16) + self._body()
         held = self.dice.random() < HELD_RATIO
         headers = (SSE if self.dice.random() < 0.3 else {}) | (HELD if held else {})
-        answer = self._stacked(key, body, lambda: self._ask_of(STACKED, "PUT", key, body, headers))
-        if answer.status == 200 and held:
-            self.held.append((key, answer.headers["x-amz-version-id"]))
-        elif answer.status == 200:
-            self.versions.append((key, answer.headers["x-amz-version-id"], md5(body)))
+        response = self._stacked(key, body, lambda: self._ask_of(STACKED, "PUT", key, body, headers))
+        if response.status == 200 and held:
+            self.held.append((key, response.headers["x-amz-version-id"]))
+        elif response.status == 200:
+            self.versions.append((key, response.headers["x-amz-version-id"], md5(body)))
 
     def restack(self, key: str) -> None:
         """A rename in the bucket with versioning, to a key never used before: one version more, and none less."""
@@ -96,19 +96,19 @@ class Stacker(Writer):
         if self.held:
             key, version_id = self.dice.choice(self.held)
             bypass = {"x-amz-bypass-governance-retention": "true"}
-            answer = self._ask_of(STACKED, "DELETE", f"{key}?versionId={version_id}", b"", bypass)
-            assert answer.status in (403, 503), f"a held version was answered {answer.status}"
+            response = self._ask_of(STACKED, "DELETE", f"{key}?versionId={version_id}", b"", bypass)
+            assert response.status in (403, 503), f"a held version was answered {response.status}"
 
     def _stacked(self, key: str, body: bytes, ask: Callable[[], Answer]) -> Answer:
-        answers: list[Answer] = []
+        responses: list[Answer] = []
 
         def asked() -> Answer:
-            answers.append(ask())
-            return answers[0]
+            responses.append(ask())
+            return responses[0]
 
         digest = md5(body)
         self._change(f"{STACKS}{key}#{digest}", digest, asked)
-        return answers[0]
+        return responses[0]
 
 
 def work(assignment: Assignment) -> None:

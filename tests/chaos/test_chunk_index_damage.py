@@ -81,7 +81,7 @@ def test_maintenance_keeps_records_that_the_index_has_lost(tmp_path, kept):
         with pytest.raises(Corrupt, match="being rebuilt"):
             [store.maintain() for _ in range(5)]
         with pytest.raises(IndexDamaged):
-            store.watch.look(time.monotonic)
+            store.watch.poll(time.monotonic)
     assert recovered_blobs(device)[1] == blobs_of(range(1, 45))
 
 
@@ -91,14 +91,14 @@ def test_daily_check_finds_a_damaged_entry_while_the_device_is_open(tmp_path):
         put(store, range(1, 20))
         store.maintain()
         for _ in range(2):  # the index is intact
-            store.watch.look(lambda: now[0])
+            store.watch.poll(lambda: now[0])
             store.watch.close()
             now[0] += INDEX_CHECK_SECONDS
         flip_an_entry(device.index / "data.mdb")
-        store.watch.look(lambda: now[0])
+        store.watch.poll(lambda: now[0])
         store.watch.close()
         with pytest.raises(IndexDamaged, match="checksum"):
-            store.watch.look(lambda: now[0])
+            store.watch.poll(lambda: now[0])
     assert recovered_blobs(device)[0].rebuilt
 
 

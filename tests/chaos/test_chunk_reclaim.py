@@ -87,18 +87,18 @@ def test_empty_segments_are_deleted_and_sparse_ones_merged(tmp_path: Path) -> No
 
 def test_one_segment_scan_plans_many_reclaim_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "COMPACT_SOURCES_MAX", 2)
-    looks: list[Index] = []
+    scans: list[Index] = []
     counts = Index.counts
-    monkeypatch.setattr(Index, "counts", lambda index: looks.append(index) or counts(index))
+    monkeypatch.setattr(Index, "counts", lambda index: scans.append(index) or counts(index))
     device = device_at(tmp_path, segment_bytes_max=MIB)
     alive = sparse(device)
     with opened(device) as store:
-        looks.clear()
+        scans.clear()
         steps = 0
         while store.maintain():
             steps += 1
         assert steps >= 8
-        assert len(looks) <= steps // 2
+        assert len(scans) <= steps // 2
         check(store, alive)
 
 

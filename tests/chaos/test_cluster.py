@@ -42,6 +42,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnderTe
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_cluster_keeps_its_guarantees_under_random_faults(cluster: ClusterUnderTest, seed: int) -> None:
-    told = Run(seed, SECONDS, QUICK_FAULTS, clients=3, patient=seed == SEEDS[-1]).on(cluster)
-    print(told)
-    assert "clean" in told
+    report = Run(seed, SECONDS, QUICK_FAULTS, clients=3, patient=seed == SEEDS[-1]).on(cluster)
+    print(report)
+    assert "clean" in report

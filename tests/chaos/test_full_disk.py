@@ -62,8 +62,8 @@ def test_a_full_disk_refuses_writes_serves_reads_and_recovers(small_disk: Path, 
         for _ in range(5):
             assert raw.call("PUT", "/full/more", noise(8 * MIB, 999)).status in (503, 507)
         for key, digest in stored.items():
-            answer = raw.call("GET", f"/full/{key}")
-            assert (answer.status, hashlib.md5(answer.body).hexdigest()) == (200, digest)
+            response = raw.call("GET", f"/full/{key}")
+            assert (response.status, hashlib.md5(response.body).hexdigest()) == (200, digest)
         assert raw.call("GET", "/full/more").status == 404
         assert raw.call("GET", "/full?list-type=2").status == 200
         for key in list(stored)[: len(stored) // 2]:
@@ -110,9 +110,9 @@ def fill(server: Server) -> dict[str, str]:
     raw, stored = server.raw(), {}
     for number in range(DISK_BYTES // (8 * MIB) + 1):
         data = noise(8 * MIB, number)
-        answer = raw.call("PUT", f"/full/k{number:03}", data)
-        if answer.status != 200:
-            assert answer.status in (503, 507), answer.body
+        response = raw.call("PUT", f"/full/k{number:03}", data)
+        if response.status != 200:
+            assert response.status in (503, 507), response.body
             return stored
         stored[f"k{number:03}"] = hashlib.md5(data).hexdigest()
     raise AssertionError("the disk never ran full")

@@ -102,7 +102,7 @@ def test_linearizable_history_is_accepted(name: str) -> None:
 def test_a_history_without_one_is_refused_and_shown(name: str) -> None:
     broken = check_key(KEY, WRONG[name])
     assert broken is not None
-    assert KEY in broken.told()
+    assert KEY in broken.describe()
 
 
 def register(dice: random.Random, length: int, clients: int) -> list[Operation]:

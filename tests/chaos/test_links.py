@@ -99,16 +99,18 @@ def test_link_holds_one_direction_until_rule_is_removed(links: Links, way: tuple
         links.set([way[0]], [way[1]], HOLD)
         one.sendall(b"held")
         assert is_quiet(one)
-        links.mend()
+        links.repair()
         assert received(one, 4) == b"held"
 
 
 def test_others_pass_while_one_is_held(links: Links) -> None:
     links.part(["client"], ["server"])
-    told = "import socket,sys; s=socket.create_connection((sys.argv[1], int(sys.argv[2])), 30); s.send(b'x'); s.recv(1)"
+    program = (
+        "import socket,sys; s=socket.create_connection((sys.argv[1], int(sys.argv[2])), 30); s.send(b'x'); s.recv(1)"
+    )
     (port,) = links.ports
     stranger = subprocess.run(
-        [sys.executable, "-c", told, OUTER, str(port)], start_new_session=True, timeout=40, check=False
+        [sys.executable, "-c", program, OUTER, str(port)], start_new_session=True, timeout=40, check=False
     )
     assert stranger.returncode == 0
     with opened(links) as one:

@@ -117,9 +117,9 @@ class Writer:
 
     def read(self, key: str) -> None:
         """What is read is whole, always."""
-        answer = self._ask("GET", key)
-        if answer.status == 200 and "-" not in answer.headers["etag"]:
-            assert answer.headers["etag"] == f'"{md5(answer.body)}"', f"{key} is torn"
+        response = self._ask("GET", key)
+        if response.status == 200 and "-" not in response.headers["etag"]:
+            assert response.headers["etag"] == f'"{md5(response.body)}"', f"{key} is torn"
 
     def listing(self, key: str) -> None:
         """A listing answers."""
@@ -145,28 +145,28 @@ class Writer:
     def _change(self, key: str, state: str, ask: Callable[[], Answer]) -> None:
         self.ledger.intend(key, state)
         known = self.etags.pop(key, None)
-        answer = ask()
-        if answer.status in (200, 204) and not answer.code:
+        response = ask()
+        if response.status in (200, 204) and not response.code:
             self.ledger.settle(key, happened=True)
-            if answer.status == 200 and "etag" in answer.headers:
-                self.etags[key] = answer.headers["etag"].strip('"')
-        elif answer.status in REFUSED or answer.code in REFUSED_CODES:
+            if response.status == 200 and "etag" in response.headers:
+                self.etags[key] = response.headers["etag"].strip('"')
+        elif response.status in REFUSED or response.code in REFUSED_CODES:
             self.ledger.settle(key, happened=False)
-            if known is not None and answer.status != 412:
+            if known is not None and response.status != 412:
                 self.etags[key] = known
         else:
-            raise Unsettled(f"{answer.status} {answer.code}")
+            raise Unsettled(f"{response.status} {response.code}")
 
     def _begin(self, key: str) -> str:
-        answer = self._expect(200, self._ask("POST", f"{key}?uploads"))
-        found = re.search(rb"<UploadId>([^<]+)</UploadId>", answer.body)
+        response = self._expect(200, self._ask("POST", f"{key}?uploads"))
+        found = re.search(rb"<UploadId>([^<]+)</UploadId>", response.body)
         assert found is not None
         return found[1].decode()
 
-    def _expect(self, status: int, answer: Answer) -> Answer:
-        if answer.status != status:
-            raise Unsettled(f"{answer.status} {answer.code}")
-        return answer
+    def _expect(self, status: int, response: Answer) -> Answer:
+        if response.status != status:
+            raise Unsettled(f"{response.status} {response.code}")
+        return response
 
     def _ask(self, method: str, key: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Answer:
         return self._ask_of(self.at.bucket, method, key, body, headers)
@@ -176,13 +176,13 @@ class Writer:
     ) -> Answer:
         target = f"/{bucket}/{key}" if not key.startswith("?") else f"/{bucket}{key}"
         try:
-            answer = self.raw.on(self._connected(), method, target, body, headers)
+            response = self.raw.on(self._connected(), method, target, body, headers)
         except (Closed, OSError, ValueError, IndexError) as error:
             raise Unsettled from error
-        assert answer.status != 500, f"{method} {target}: {answer.body!r}"
-        if answer.headers.get("connection", "").lower() == "close":
+        assert response.status != 500, f"{method} {target}: {response.body!r}"
+        if response.headers.get("connection", "").lower() == "close":
             self._reconnect()
-        return answer
+        return response
 
     def _connected(self) -> Connection:
         while self.connection is None:

@@ -73,6 +73,6 @@ def test_a_refusal_in_the_console_leads_to_its_reason(page: Page, server: Server
 
 @pytest.mark.parametrize("text", ["no id at all", "0000000000000000", "<script>", "'"])
 def test_pasted_text_without_request_shows_error(signed_in: Client, text: str):
-    answer = signed_in.get("/console/access", params={"paste": text})
-    assert answer.status_code == 200
-    assert re.search(r'role="alert">(This is not a request ID|This node has no trace)', answer.text)
+    response = signed_in.get("/console/access", params={"paste": text})
+    assert response.status_code == 200
+    assert re.search(r'role="alert">(This is not a request ID|This node has no trace)', response.text)

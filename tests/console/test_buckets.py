@@ -24,15 +24,15 @@ class Person(requests.Session):
         self.csrf = re.search(r'<meta name="csrf" content="(\w+)">', self.page("/buckets"))[1]
 
     def page(self, path: str) -> str:
-        answer = self.get(self.address + path)
-        assert answer.status_code == 200, answer.text
-        return answer.text
+        response = self.get(self.address + path)
+        assert response.status_code == 200, response.text
+        return response.text
 
     def submit(self, path: str, **form: Any) -> str:
         """The page that a form leads to."""
-        answer = self.post(self.address + path, data={"csrf": self.csrf, **form})
-        assert answer.status_code == 200, answer.text
-        return answer.text
+        response = self.post(self.address + path, data={"csrf": self.csrf, **form})
+        assert response.status_code == 200, response.text
+        return response.text
 
 
 @pytest.fixture(scope="module")
@@ -88,9 +88,9 @@ def test_a_bucket_is_made_with_options_filled_and_deleted(root: Page, s3: Any, a
 
 
 def test_new_bucket_form_shows_validation_errors(person: Person, s3: Any):
-    answer = person.submit("/buckets", name="part-bucket", **{"tags.tags": "a=<b>", "versioning.on": "on"})
-    assert "The bucket was created, but this setting could not be saved" in answer
-    assert "a=&lt;b&gt;" in answer
+    response = person.submit("/buckets", name="part-bucket", **{"tags.tags": "a=<b>", "versioning.on": "on"})
+    assert "The bucket was created, but this setting could not be saved" in response
+    assert "a=&lt;b&gt;" in response
     assert s3.get_bucket_versioning(Bucket="part-bucket")["Status"] == "Enabled"
     assert "You already own a bucket with this name." in person.submit("/buckets", name="part-bucket")
 
@@ -177,10 +177,10 @@ def test_inventories_are_added_and_removed(person: Person, s3: Any):
 def test_rejected_form_shows_error_and_keeps_input(
     person: Person, s3: Any, name: str, form: dict[str, Any], message: str
 ):
-    answer = person.submit(f"/buckets/set-bucket/settings/{name}", **form)
-    assert message in answer
+    response = person.submit(f"/buckets/set-bucket/settings/{name}", **form)
+    assert message in response
     typed = next(iter(form.values()))
-    assert typed.replace("<", "&lt;").replace(">", "&gt;") in answer
+    assert typed.replace("<", "&lt;").replace(">", "&gt;") in response
 
 
 def test_a_document_is_edited_as_xml_and_its_fault_is_marked(person: Person, s3: Any):
@@ -199,8 +199,8 @@ def test_overview_shows_replication_status(person: Person, s3: Any):
     rule = {"ID": "r", "Prefix": "", "Status": "Enabled", "Destination": {"Bucket": "arn:aws:s3:::copy-bucket"}}
     configuration = {"Role": "arn:aws:iam::111111111111:role/r", "Rules": [rule]}
     s3.put_bucket_replication(Bucket="copied-bucket", ReplicationConfiguration=configuration)
-    told = person.page("/buckets/copied-bucket/settings")
-    assert "arn:aws:s3:::copy-bucket</span><span></span><span>No versions are pending." in told
+    output = person.page("/buckets/copied-bucket/settings")
+    assert "arn:aws:s3:::copy-bucket</span><span></span><span>No versions are pending." in output
     assert "No versions are pending." not in person.page("/buckets/copy-bucket/settings")
 
 
@@ -229,6 +229,6 @@ def test_every_kind_of_page_is_accessible(root: Page, s3: Any, accessible: Calla
 )
 def test_missing_bucket_is_reported_for_any_name(person: Person, name: str):
     for page in ("", "/policy", "/lifecycle", "/cors", "/limits", "/usage", "/delete", "/xml/acl"):
-        answer = person.get(f"{person.address}/buckets/{name}/settings{page}")
-        assert 400 <= answer.status_code < 500, (page, answer.status_code, answer.text)
-        assert "<script>" not in answer.text
+        response = person.get(f"{person.address}/buckets/{name}/settings{page}")
+        assert 400 <= response.status_code < 500, (page, response.status_code, response.text)
+        assert "<script>" not in response.text

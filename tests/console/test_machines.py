@@ -26,9 +26,9 @@ def env(directory: Path, hosts: int, disks: int) -> tuple[ConsoleCluster, Callab
     def read(path: str, **form: object) -> str:
         method = "POST" if form else "GET"
         options = {"data": {"csrf": "csrf", **form}} if form else {}
-        answer = client.open(f"/console/machines{path}", method=method, **options)
-        assert answer.status_code in (200, 303), answer.text
-        return " ".join(re.sub(r"<[^>]*>", " ", answer.text).split())
+        response = client.open(f"/console/machines{path}", method=method, **options)
+        assert response.status_code in (200, 303), response.text
+        return " ".join(re.sub(r"<[^>]*>", " ", response.text).split())
 
     return made, read
 

@@ -77,7 +77,7 @@ def test_a_manager_shows_objects_and_drains_a_host(
     assert gateway.call("PUT", "/photos").status == 200
     upload_and_download(root)
     restore_from_snapshot(root, gateway, accessible)
-    visit_every_section(root)
+    open_every_section(root)
     snapshot_in_another_account(cluster, browser)
     stop_gateway_in_use(cluster)
     root.goto("/console/buckets/photos")
@@ -100,8 +100,8 @@ def upload_and_download(root: Page) -> None:
     photos.click()
     root.locator("#files").set_input_files({"name": "sea.bin", "mimeType": "image/x", "buffer": CONTENT})
     expect(root.get_by_role("link", name="sea.bin", exact=True)).to_be_visible()
-    answer = root.request.get("/console/buckets/photos/content?key=sea.bin")
-    assert answer.body() == CONTENT
+    response = root.request.get("/console/buckets/photos/content?key=sea.bin")
+    assert response.body() == CONTENT
     root.get_by_role("link", name="Largest objects").click()
     expect(root.get_by_role("row", name="sea.bin")).to_contain_text("293 KiB")
     root.get_by_role("link", name="Folder sizes").click()
@@ -130,7 +130,7 @@ def restore_from_snapshot(root: Page, gateway: RawClient, accessible: Callable[[
     accessible(root)
 
 
-def visit_every_section(root: Page) -> None:
+def open_every_section(root: Page) -> None:
     """Each page shows something that it read from a manager or a gateway."""
     for section, text in SECTIONS.items():
         root.get_by_role("banner").get_by_role("link", name=section).click()

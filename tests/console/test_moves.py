@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from app.api.admin.console.context import ApiError
 from app.api.admin.console.objects import copies
-from app.api.admin.console.visit import ApiError
 from app.cli.admin.client import AdminClient, AdminCredentials
 from app.core.s3.inheritance import CONSOLE_MOVE, Rule
 from tests.support.console_user import Person
@@ -117,9 +117,9 @@ def test_copy_in_parts_keeps_every_attribute(server, s3, new_bucket, monkeypatch
     raw = server.raw()
 
     def send_to_s3(method, target, headers=None, body=b""):
-        answer = raw.call(method, target, headers=headers or {}, body=body)
-        assert answer.status < 400, answer.body
-        return SimpleNamespace(headers=answer.headers, read=lambda: answer.body, close=lambda: None)
+        response = raw.call(method, target, headers=headers or {}, body=body)
+        assert response.status < 400, response.body
+        return SimpleNamespace(headers=response.headers, read=lambda: response.body, close=lambda: None)
 
     copies.copy_object(SimpleNamespace(send_to_s3=send_to_s3), (bucket, "k", ""), (bucket, "copy"))
     expected, found = attributes(s3, bucket), attributes(s3, bucket, "copy")

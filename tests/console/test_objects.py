@@ -109,18 +109,18 @@ def test_pages_follow_each_other_in_both_directions(person: Person, s3, bucket: 
 def test_no_content_runs_as_a_page_of_the_console(person: Person, s3, server, name: str, stored: str, shown: str):
     s3.create_bucket(Bucket="shown-safely")
     s3.put_object(Bucket="shown-safely", Key=name, Body=b"<script>parent.alert(1)</script>", ContentType=stored)
-    answer = person.get(f"buckets/shown-safely/content?key={name}&view")
-    assert answer.headers["content-type"] == shown
-    assert answer.headers["x-content-type-options"] == "nosniff"
-    assert answer.headers["content-security-policy"].endswith("; sandbox")
-    assert "content-disposition" in answer.headers or shown.startswith("image/")
+    response = person.get(f"buckets/shown-safely/content?key={name}&view")
+    assert response.headers["content-type"] == shown
+    assert response.headers["x-content-type-options"] == "nosniff"
+    assert response.headers["content-security-policy"].endswith("; sandbox")
+    assert "content-disposition" in response.headers or shown.startswith("image/")
 
 
 def test_videos_are_sent_in_ranges(person: Person, s3, bucket: str):
     put(s3, bucket, "film.mp4", Body=b"0123456789")
-    answer = person.get(f"buckets/{bucket}/content?key=film.mp4&view", headers={"range": "bytes=2-4"})
-    assert (answer.status_code, answer.content) == (206, b"234")
-    assert answer.headers["content-range"] == "bytes 2-4/10"
+    response = person.get(f"buckets/{bucket}/content?key=film.mp4&view", headers={"range": "bytes=2-4"})
+    assert (response.status_code, response.content) == (206, b"234")
+    assert response.headers["content-range"] == "bytes 2-4/10"
 
 
 def test_an_archive_holds_everything_under_names_that_unpack_safely(person: Person, s3, bucket: str):
@@ -135,8 +135,8 @@ def test_an_archive_holds_everything_under_names_that_unpack_safely(person: Pers
         "other",
     ]
     put(s3, bucket, *names)
-    answer = person.fill(f"{bucket}/zip", prefix="", folder="top/", key="other")
-    with ZipFile(io.BytesIO(answer.content)) as archive:
+    response = person.fill(f"{bucket}/zip", prefix="", folder="top/", key="other")
+    with ZipFile(io.BytesIO(response.content)) as archive:
         assert archive.testzip() is None
         found = {name: archive.read(name).decode() for name in archive.namelist()}
     assert found == {
@@ -163,8 +163,8 @@ def test_shared_link_works_anonymously_until_it_expires(person: Person, s3, buck
     put(s3, bucket, name)
     page = person.fill(f"{bucket}/object/share", key=name, seconds="300")
     link = unescape(re.search(r'data-copy="(http.*?)"', page.text)[1])
-    answer = requests.get(link, timeout=30)
-    assert answer.content == name.encode()
+    response = requests.get(link, timeout=30)
+    assert response.content == name.encode()
     assert "X-Amz-Expires=300" in link
     assert requests.get(link.replace("=300", "=900"), timeout=30).status_code == 403
 
@@ -258,8 +258,8 @@ def test_metadata_tags_and_locks_are_changed(person: Person, s3):
 
 def test_uploads_are_compared_with_the_checksum_of_the_browser(person: Person, s3, bucket: str):
     def send(checksum: int) -> int:
-        told = base64.b64encode(checksum.to_bytes(4, "big")).decode()
-        headers = {"x-csrf": person.csrf, "x-crc32": told, "accept": "application/json"}
+        encoded = base64.b64encode(checksum.to_bytes(4, "big")).decode()
+        headers = {"x-csrf": person.csrf, "x-crc32": encoded, "accept": "application/json"}
         return person.post(f"buckets/{bucket}/upload?key=k%2Bé.txt&type=", data=b"body", headers=headers).status_code
 
     assert person.post(f"buckets/{bucket}/upload?key=k&type=", headers={"x-csrf": person.csrf}).status_code == 400
@@ -273,8 +273,8 @@ def test_names_that_are_taken_are_found_among_others(person: Person, s3, bucket:
     taken = ["d/a", "d/b/c", "d/z", "d/é\U0001f600", "d/\ue000"]
     put(s3, bucket, *taken, "d/a0", "other")
     wanted = [*taken, "d/A", "d/b", "d/b/", "d/zz", "d/\ue000\ue000"]
-    answer = person.ask(f"{bucket}/upload/taken", {"prefix": "d/", "keys": wanted})
-    assert sorted(answer.json()["taken"]) == sorted(taken)
+    response = person.ask(f"{bucket}/upload/taken", {"prefix": "d/", "keys": wanted})
+    assert sorted(response.json()["taken"]) == sorted(taken)
 
 
 @pytest.mark.parametrize(
@@ -290,6 +290,6 @@ def test_names_that_are_taken_are_found_among_others(person: Person, s3, bucket:
 def test_page_explains_why_content_cannot_be_shown(person: Person, s3, path: str, reason: str):
     s3.create_bucket(Bucket="asked-for-nothing")
     put(s3, "asked-for-nothing", "own", SSECustomerAlgorithm="AES256", SSECustomerKey=b"k" * 32)
-    answer = person.get(f"buckets/{path}")
-    assert answer.status_code in (400, 404)
-    assert reason in answer.text
+    response = person.get(f"buckets/{path}")
+    assert response.status_code in (400, 404)
+    assert reason in response.text

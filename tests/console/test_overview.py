@@ -129,26 +129,26 @@ class Operator(SimpleNamespace):
 def test_the_banner_shows_problems_to_operators_only(kind, shown):
     margins = {"disks_may_fail": 0, "data_disks_may_fail": 0, "may_fail_known": True}
     found = headline(judge([kind()]).as_json(), margins, "disks", is_cluster=False)
-    banner, visit = Banner(lambda _: found), Operator()
-    assert (banner.problem(visit) is not None) == shown
-    visit.operator = False
-    assert banner.problem(visit) is None
+    banner, console = Banner(lambda _: found), Operator()
+    assert (banner.problem(console) is not None) == shown
+    console.operator = False
+    assert banner.problem(console) is None
 
 
 def test_the_banner_does_not_report_health_that_it_could_not_check():
-    answer = Event()
+    response = Event()
 
     def check(_):
-        answer.wait()
+        response.wait()
         raise Unavailable("down")
 
-    banner, visit = Banner(check), Operator()
-    assert banner.problem(visit) is None
-    visit.now_ms += 11_000
-    assert banner.problem(visit).level == "unchecked"
-    answer.set()
+    banner, console = Banner(check), Operator()
+    assert banner.problem(console) is None
+    console.now_ms += 11_000
+    assert banner.problem(console).level == "unchecked"
+    response.set()
     gevent.idle()
-    assert banner.problem(visit).level == "unchecked"
+    assert banner.problem(console).level == "unchecked"
 
 
 def test_the_overview_shows_replication_and_tiers_whose_remote_is_unreachable(server, root: Page, accessible, tmp_path):

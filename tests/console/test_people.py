@@ -36,16 +36,16 @@ def test_a_program_gets_access_to_one_bucket_in_one_step(root: Page, server: Ser
     root.get_by_role("button", name="Create user and key").click()
     expect(root.get_by_role("heading", level=1)).to_have_text("New access key for resizer")
     accessible(root)
-    told = facts(root)
+    reported = facts(root)
     assert "resizer" not in root.url.partition("?")[2]
-    assert f"aws_secret_access_key = {told['Secret key']}" in root.locator("pre").nth(1).inner_text()
-    s3 = server.client(Credentials(told["Access key"], told["Secret key"]))
+    assert f"aws_secret_access_key = {reported['Secret key']}" in root.locator("pre").nth(1).inner_text()
+    s3 = server.client(Credentials(reported["Access key"], reported["Secret key"]))
     wait_until(lambda: allowed(s3.put_object, Bucket="people-photos", Key="a", Body=b"x", ACL="private"))  # as rclone
     assert denial(s3.put_object, Bucket="people-photos", Key="a", Body=b"x", ACL="public-read")
     assert denial(s3.list_objects_v2, Bucket="people-other")
     root.get_by_role("link", name="I have saved the key").click()
     expect(root.get_by_role("heading", level=1)).to_have_text("resizer")
-    assert told["Secret key"] not in root.content()
+    assert reported["Secret key"] not in root.content()
     accessible(root)
     root.get_by_role("button", name="Delete").last.click()
     expect(root.get_by_role("dialog")).to_contain_text("The user's access key will stop working.")
@@ -55,8 +55,8 @@ def test_a_program_gets_access_to_one_bucket_in_one_step(root: Page, server: Ser
 
 
 def test_failed_step_is_reported_and_rolled_back(signed_in: Client, server: Server):
-    answer = send(signed_in, "/program", name="half", bucket="no/such bucket", level="read")
-    assert "User half was created before this error occurred." in answer.text
+    response = send(signed_in, "/program", name="half", bucket="no/such bucket", level="read")
+    assert "User half was created before this error occurred." in response.text
     assert send(signed_in, "/users/half", do="delete").status_code == 303
     assert signed_in.get("/console/people/users/half").status_code == 404
 
@@ -83,17 +83,17 @@ def test_groups_and_policies_determine_user_permissions(signed_in: Client, serve
     assert "Group staff" in page
     send(signed_in, "/users/maria", do="attach", which="AmazonS3FullAccess")
     wait_until(lambda: allowed(maria.put_object, Bucket="people-shared", Key="a", Body=b"x"))
-    answer = send(signed_in, "/users/maria", do="attach", which="no-such-policy")
-    assert "no-such-policy" in re.search(r'role="alert">(.*?)<', answer.text)[1]
+    response = send(signed_in, "/users/maria", do="attach", which="no-such-policy")
+    assert "no-such-policy" in re.search(r'role="alert">(.*?)<', response.text)[1]
 
 
 def test_invalid_policy_keeps_its_text_and_shows_error(signed_in: Client):
     send(signed_in, "/new-policy", name="mine", document='{"Version": "2012-10-17", "Statement": []}')
     wrong = '{"Version": "2012-10-17", "Statement": [{"Effect": "Perhaps", "Action": "<b>", "Resource": "*"}]}'
-    answer = send(signed_in, "/policies/mine", do="save", document=wrong)
-    assert 'role="alert"' in answer.text
-    assert "&lt;b&gt;" in answer.text
-    assert "Perhaps" in re.search(r"<mark>(.*?)</mark>", answer.text)[1]
+    response = send(signed_in, "/policies/mine", do="save", document=wrong)
+    assert 'role="alert"' in response.text
+    assert "&lt;b&gt;" in response.text
+    assert "Perhaps" in re.search(r"<mark>(.*?)</mark>", response.text)[1]
     for number in range(6):  # older versions make room
         right = wrong.replace("Perhaps", "Allow").replace("<b>", f"s3:Get{number}*")
         assert send(signed_in, "/policies/mine", do="save", document=right).status_code == 303
@@ -132,8 +132,8 @@ def test_users_manage_own_keys_and_see_only_permitted_pages(page: Page, server: 
 def test_operator_can_view_another_account(signed_in: Client):
     made = send(signed_in, "/accounts", name="tenant").text
     assert "New access key for tenant" in made
-    answer = signed_in.post("/console/people/users?account=tenant", data={"csrf": csrf_of(signed_in), "name": "tina"})
-    assert answer.headers["location"].startswith("/console/people/users/tina?account=tenant")
+    response = signed_in.post("/console/people/users?account=tenant", data={"csrf": csrf_of(signed_in), "name": "tina"})
+    assert response.headers["location"].startswith("/console/people/users/tina?account=tenant")
     assert "tina" in signed_in.get("/console/people/users?account=tenant").text
     assert "tina" not in signed_in.get("/console/people/users").text
     arn = re.search(r"arn:aws:iam::\d+:user/tina", signed_in.get("/console/people/users/tina?account=tenant").text)[0]
@@ -144,6 +144,6 @@ def test_operator_can_view_another_account(signed_in: Client):
 
 @pytest.mark.parametrize("name", ["<b>x</b>", "a b", "ü", "", "%2e%2e"])
 def test_a_name_that_cannot_be_is_refused_beside_the_form(signed_in: Client, name: str):
-    answer = send(signed_in, "/users", name=name)
-    assert 'role="alert"' in answer.text
-    assert "<b>x" not in answer.text
+    response = send(signed_in, "/users", name=name)
+    assert 'role="alert"' in response.text
+    assert "<b>x" not in response.text

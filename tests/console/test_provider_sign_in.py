@@ -47,12 +47,12 @@ def come_back(client: Client, **query: str) -> requests.Response:
     """Go to the provider and come back, with other values in the query."""
     to_provider = client.get("/console/sign-in/provider", params={"next": "/console/buckets"})
     back = requests.get(to_provider.headers["location"], allow_redirects=False, timeout=20).headers["location"]
-    told = {name: value for name, [value] in parse_qs(urlsplit(back).query).items()}
-    return client.get("/console/sign-in/callback", params=told | query)
+    parameters = {name: value for name, [value] in parse_qs(urlsplit(back).query).items()}
+    return client.get("/console/sign-in/callback", params=parameters | query)
 
 
-def said(answer: requests.Response) -> str:
-    return re.search(r'role="alert">(.*?)<', answer.text)[1]
+def said(response: requests.Response) -> str:
+    return re.search(r'role="alert">(.*?)<', response.text)[1]
 
 
 def test_provider_sign_in_redirects_to_requested_page(page: Page, accessible):
@@ -75,8 +75,8 @@ def test_sign_in_uses_next_role_when_first_is_denied(client: Client, issuer: Iss
     issuer.person = BOB
     assert come_back(client).headers["location"] == "/console/buckets"
     assert "Signed in as guest/bob--b-" in client.get("/console/buckets").text
-    answer = client.get("/console/sign-in/provider", params={"role": ROLES[0]})
-    back = requests.get(answer.headers["location"], allow_redirects=False, timeout=20).headers["location"]
+    response = client.get("/console/sign-in/provider", params={"role": ROLES[0]})
+    back = requests.get(response.headers["location"], allow_redirects=False, timeout=20).headers["location"]
     assert "no role trusts this identity" in said(client.get(back.removeprefix(client.address)))
 
 
@@ -113,8 +113,8 @@ def test_the_way_back_works_once_and_only_in_the_browser_that_began(client: Clie
 def test_sign_in_ignores_external_redirect_and_rejects_unlisted_role(client: Client):
     assert come_back(client).status_code == 303
     client.get("/console/sign-in/provider", params={"next": "https://example.com/"})
-    answer = client.get("/console/sign-in/provider", params={"role": "arn:aws:iam::111122223333:role/other"})
-    assert "not listed in oidc_roles" in said(answer)
+    response = client.get("/console/sign-in/provider", params={"role": "arn:aws:iam::111122223333:role/other"})
+    assert "not listed in oidc_roles" in said(response)
 
 
 def test_provider_failure_is_reported(client: Client, issuer: Issuer, monkeypatch: pytest.MonkeyPatch):

@@ -63,9 +63,9 @@ def test_the_cookie_is_out_of_reach_of_scripts_and_foreign_sites(client: Client)
 
 @pytest.mark.parametrize("rule", [page.rule for page in PAGES if page.method != "GET"])
 def test_a_request_without_the_pages_proof_changes_nothing(signed_in: Client, rule: str):
-    answer = signed_in.post("/console" + re.sub("<.*?>", "x", rule), data={"name": "foreign"})
-    assert answer.status_code == 403
-    assert "earlier session" in answer.text
+    response = signed_in.post("/console" + re.sub("<.*?>", "x", rule), data={"name": "foreign"})
+    assert response.status_code == 403
+    assert "earlier session" in response.text
 
 
 @pytest.mark.parametrize(
@@ -80,23 +80,23 @@ def test_a_request_without_the_pages_proof_changes_nothing(signed_in: Client, ru
 def test_a_page_of_another_origin_cannot_act_for_a_person(signed_in: Client, headers: dict[str, str]):
     form = {"csrf": csrf_of(signed_in)}
     for path in ("/console/buckets", "/console/sign-in", "/console/sign-out"):
-        answer = signed_in.post(path, data=form, headers=headers)
-        assert answer.status_code == 403, path
-        assert "Another website" in answer.text
+        response = signed_in.post(path, data=form, headers=headers)
+        assert response.status_code == 403, path
+        assert "Another website" in response.text
 
 
 def test_a_second_cookie_from_elsewhere_is_not_believed(signed_in: Client):
     [value] = signed_in.cookies.values()
     twice = f"zapfs-console=somebody-elses; zapfs-console={value}"
     signed_in.cookies.clear()
-    answer = signed_in.get("/console/buckets", headers={"cookie": twice})
-    assert answer.headers["location"].startswith("/console/sign-in")
+    response = signed_in.get("/console/buckets", headers={"cookie": twice})
+    assert response.headers["location"].startswith("/console/sign-in")
 
 
 @pytest.mark.parametrize("target", ["https://example.com/", "//example.com", "/console/\\example.com", "javascript:x"])
 def test_sign_in_never_redirects_to_another_site(client: Client, target: str):
-    answer = client.post("/console/sign-in", data=FORM | {"next": target})
-    assert answer.headers["location"] == "/console/"
+    response = client.post("/console/sign-in", data=FORM | {"next": target})
+    assert response.headers["location"] == "/console/"
 
 
 def test_a_session_token_alone_is_no_cookie(server: Server, client: Client):
@@ -104,21 +104,21 @@ def test_a_session_token_alone_is_no_cookie(server: Server, client: Client):
     keys = {"aws_access_key_id": DEVELOPMENT.access_key, "aws_secret_access_key": DEVELOPMENT.secret_key}
     sts = boto3.client("sts", endpoint_url=server.endpoint, region_name="us-east-1", **keys)
     token = sts.get_session_token()["Credentials"]["SessionToken"]
-    answer = client.get("/console/buckets", headers={"cookie": f"zapfs-console={token}"})
-    assert answer.headers["location"].startswith("/console/sign-in")
+    response = client.get("/console/buckets", headers={"cookie": f"zapfs-console={token}"})
+    assert response.headers["location"].startswith("/console/sign-in")
 
 
 def test_scripts_and_styles_are_kept_by_browsers_until_they_change(signed_in: Client):
     style = re.search(r'href="(\S+\.css)"', signed_in.get("/console/buckets").text)[1]
-    answer = signed_in.get(style)
-    assert (answer.status_code, answer.headers["content-type"]) == (200, "text/css; charset=utf-8")
-    assert "immutable" in answer.headers["cache-control"]
+    response = signed_in.get(style)
+    assert (response.status_code, response.headers["content-type"]) == (200, "text/css; charset=utf-8")
+    assert "immutable" in response.headers["cache-control"]
 
 
 def test_no_page_weighs_more_than_150_kb_with_all_it_loads(root: Page, server: Server):
     server.client().create_bucket(Bucket="weighed")
     loaded: list[int] = []
-    root.on("response", lambda answer: loaded.append(len(answer.body()) if answer.status == 200 else 0))
+    root.on("response", lambda response: loaded.append(len(response.body()) if response.status == 200 else 0))
     weights = {}
     for path in ("buckets", "buckets/weighed", "buckets/weighed/settings/policy", "people/users", "machines", "live"):
         loaded.clear()

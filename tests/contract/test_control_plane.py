@@ -216,12 +216,12 @@ def test_barrier_delivers_previously_acknowledged_changes(manager, client):
 
 
 def test_managers_are_added_and_removed_in_idempotent_steps(manager, client):
-    seat = ManagerNode("manager-2", "127.0.0.1:7", "127.0.0.1:8")
+    node = ManagerNode("manager-2", "127.0.0.1:7", "127.0.0.1:8")
     client.add_manager(ManagerNode("manager-1", manager.address, "127.0.0.1:1"))
     for _ in range(2):
-        assert seat in client.add_manager(seat).seats
+        assert node in client.add_manager(node).nodes
     for _ in range(2):
-        assert [one.node_id for one in client.remove_manager("manager-2").seats] == ["manager-1"]
+        assert [one.node_id for one in client.remove_manager("manager-2").nodes] == ["manager-1"]
     assert set(manager.book.state().managers) == {"manager-1"}
 
 

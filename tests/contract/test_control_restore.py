@@ -133,8 +133,8 @@ def test_restore_recovers_state_of_lost_managers_and_their_followers(
     # A gateway of the lost managers, which saw more than the backup has: it knows its cluster and waits.
     gateway = follower(manager, cluster_id=LOST, node_id="gateway")
     gateway.start(kept=replace(lost, version=lost.version + 500))
-    told = backups(admin).restore(backup_of(lost))
-    assert (told.cluster_id, told.accounts, told.users, told.devices, told.version) == (
+    result = backups(admin).restore(backup_of(lost))
+    assert (result.cluster_id, result.accounts, result.users, result.devices, result.version) == (
         LOST,
         2,
         3,

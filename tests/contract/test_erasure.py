@@ -142,8 +142,8 @@ def test_fragments_match_those_of_every_release(data: int, parity: int) -> None:
 
 def test_another_process_makes_the_same_fragments() -> None:
     program = "from tests.contract.test_erasure import fingerprint; print(fingerprint(8, 3))"
-    told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
-    assert told.strip() == fingerprint(8, 3)
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert result.strip() == fingerprint(8, 3)
 
 
 def test_threads_share_a_codec() -> None:

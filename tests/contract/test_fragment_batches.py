@@ -35,8 +35,8 @@ class Remote:
 
     def routes(self):
         """The requests since the last call."""
-        routes = [record.what for record in self.host.told]
-        self.host.told.clear()
+        routes = [record.what for record in self.host.reports]
+        self.host.reports.clear()
         return routes
 
 

@@ -33,7 +33,7 @@ class Far(NamedTuple):
     device: RemoteDevice
 
     def requests(self) -> int:
-        return sum(record.what == "GET fragment" for record in self.env.told)
+        return sum(record.what == "GET fragment" for record in self.env.reports)
 
 
 @pytest.fixture
@@ -163,6 +163,6 @@ def test_damaged_fragment_is_substituted_during_read_and_reported(
         with env.store.open(env.name(1).blob_id, LENGTH) as reader:
             reader.span(0, LENGTH)
             assert b"".join(reader.read(at, length) for at, length in pieces(0, LENGTH)) == DATA
-        assert env.suspects.told == [(env.name(1).blob_id, "corrupt")]
+        assert env.suspects.reports == [(env.name(1).blob_id, "corrupt")]
         peer.close()
     offload.close()

@@ -62,7 +62,7 @@ def test_damage_on_the_medium_after_a_verification_is_rebuilt(disks, tmp_path, m
     else:
         monkeypatch.setattr(segment_store, "is_evicted", lambda fd, offset: True)
     assert send(disks, size) == (data, 0)
-    assert disks.suspects.told == [(disks.name(1).blob_id, "corrupt")]
+    assert disks.suspects.reports == [(disks.name(1).blob_id, "corrupt")]
 
 
 def test_a_fragment_on_a_hanging_disk_is_rebuilt_and_its_lease_released(disks, monkeypatch):

@@ -43,7 +43,7 @@ def appending(data: bytes = b"", *chunks: str, grow: Callable[[Version | None], 
     return Append(BUCKET, K, new, content, grow or grown(content.size), fresh)
 
 
-def told(one: Version) -> dict[str, list[Task]]:
+def announcer(one: Version) -> dict[str, list[Task]]:
     return {EVENT_QUEUE: [Task(b"%d" % one.size, 1, one.etag.encode())]}
 
 
@@ -69,7 +69,7 @@ class TestAppend:
         ask = inline(K, b"one")
         attributes = Attributes({"content-type": "text/plain"}, storage_class="COLD")
         old = store.commit(ask._replace(version=ask.version._replace(attributes=attributes)))
-        made = store.append(appending(b"two")._replace(announce=told))
+        made = store.append(appending(b"two")._replace(announce=announcer))
         again = store.append(appending(b"", "c"))
         assert (made.seq, made.version_id, made.attributes) == (old.seq, old.version_id, old.attributes)
         assert (made.size, made.part_count, again.size, again.part_count) == (6, 2, 106, 3)
@@ -134,7 +134,7 @@ class TestAppend:
         old = store.commit(inline(K))
         refused = appending(b"two", grow=refuse)
         with pytest.raises(S3Error):
-            store.append(refused._replace(announce=told))
+            store.append(refused._replace(announce=announcer))
         with pytest.raises(Conflict):
             store.append(appending(b"two")._replace(pinned=True))
         assert store.current(BUCKET, K) == old

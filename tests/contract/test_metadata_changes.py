@@ -18,7 +18,7 @@ from app.core.model import (
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import Deletion, MetadataStore
 from tests.support.metadata_values import BUCKET, chunked, entry, marker, new_id, upload
-from tests.support.version_stacks import K, delete, fresh, put, queued, refuse, remove, stack, switch, told
+from tests.support.version_stacks import K, announcer, delete, fresh, put, queued, refuse, remove, stack, switch
 
 
 class TestChecks:
@@ -35,9 +35,9 @@ class TestChecks:
             store.delete_version(BUCKET, K, version_ref_of(top), refuse)
         switch(store, Versioning.SUSPENDED)
         with pytest.raises(S3Error):
-            store.commit(fresh()._replace(replaced_check=refuse, announce=told(b"")))
+            store.commit(fresh()._replace(replaced_check=refuse, announce=announcer(b"")))
         with pytest.raises(S3Error):
-            store.delete_current(BUCKET, K, marker(K), None, refuse, told(b""))
+            store.delete_current(BUCKET, K, marker(K), None, refuse, announcer(b""))
         assert stack(store) == [covered, top, null]
         assert queued(store) == []
 
@@ -63,17 +63,17 @@ class TestChecks:
 
 class TestAnnouncing:
     def test_tasks_are_queued_atomically_with_their_change(self, enabled: MetadataStore) -> None:
-        made = enabled.commit(fresh()._replace(announce=told(b"put ")))
-        enabled.delete_current(BUCKET, K, marker(K), announce=told(b"marked "))
-        enabled.delete_version(BUCKET, K, version_ref_of(made), announce=told(b"removed "))
-        assert enabled.delete_version(BUCKET, K, version_ref_of(made), announce=told(b"nothing ")) is None
+        made = enabled.commit(fresh()._replace(announce=announcer(b"put ")))
+        enabled.delete_current(BUCKET, K, marker(K), announce=announcer(b"marked "))
+        enabled.delete_version(BUCKET, K, version_ref_of(made), announce=announcer(b"removed "))
+        assert enabled.delete_version(BUCKET, K, version_ref_of(made), announce=announcer(b"nothing ")) is None
         assert sorted(queued(enabled)) == [b"marked k", b"put k", b"removed k"]
 
     def test_a_commit_that_fails_announces_nothing(self, store: MetadataStore) -> None:
         late = chunked(K, entry("gone"), uploaded=False)
         with pytest.raises(Conflict):
-            store.commit(late._replace(announce=told(b"put ")))
-        assert store.delete_current(BUCKET, K, marker(K), announce=told(b"removed ")) == Deletion()
+            store.commit(late._replace(announce=announcer(b"put ")))
+        assert store.delete_current(BUCKET, K, marker(K), announce=announcer(b"removed ")) == Deletion()
         assert queued(store) == []
 
 
@@ -168,12 +168,14 @@ class TestAmending:
 
     def test_a_change_is_announced_as_it_is_now_and_a_refused_one_is_not(self, store: MetadataStore) -> None:
         put(store)
-        store.version_amend(BUCKET, K, None, lambda one: replace(one.attributes, tags={"a": "b"}), told(b"changed "))
+        store.version_amend(
+            BUCKET, K, None, lambda one: replace(one.attributes, tags={"a": "b"}), announcer(b"changed ")
+        )
 
         def refused(one: Version) -> Attributes:
             refuse(one)
             return one.attributes
 
         with pytest.raises(S3Error):
-            store.version_amend(BUCKET, K, None, refused, told(b"refused "))
+            store.version_amend(BUCKET, K, None, refused, announcer(b"refused "))
         assert queued(store) == [b"changed " + K]

@@ -18,14 +18,14 @@ def locked(found: Version | None) -> None:
     raise S3Error("AccessDenied")
 
 
-def told(version: Version) -> dict[str, list[Task]]:
+def announcer(version: Version) -> dict[str, list[Task]]:
     return {EVENT_QUEUE: [Task(version.key, 0, b"")]}
 
 
 def test_current_versions_are_deleted_unless_rejected(store: MetadataStore) -> None:
     for key in KEYS:
         store.commit(inline(key) if key < b"06" else chunked(key, entry(key.decode())))
-    several = [DeleteCurrent(marker(key), announce=told) for key in KEYS]
+    several = [DeleteCurrent(marker(key), announce=announcer) for key in KEYS]
     several[3] = several[3]._replace(check=locked)
     several[7] = several[7]._replace(replaced_check=locked)
     refusals = store.delete_many(BUCKET, several)

@@ -92,7 +92,7 @@ def database(tmp_path: Path) -> Iterator[NotedDatabase]:
     made.close()
 
 
-def told(made: Version) -> dict[str, list[Task]]:
+def announcer(made: Version) -> dict[str, list[Task]]:
     return {"events": [Task(b"task", 1, made.key)]}
 
 
@@ -100,7 +100,7 @@ def everything(store: SqlStore) -> Iterator[str]:
     """Makes every change there is; says the method's name after each."""
     store.bucket_create(bucket())
     yield "bucket_create"
-    store.commit(inline(b"a")._replace(announce=told))
+    store.commit(inline(b"a")._replace(announce=announcer))
     store.commit(chunked(b"k", entry("x"), entry("y")))
     store.commit(chunked(b"k", entry("x")))
     store.commit(inline(b"moved")._replace(moved_from=(b"a", None)))
@@ -113,15 +113,15 @@ def everything(store: SqlStore) -> Iterator[str]:
     piece = part(b"", 1, entry("z"))
     store.append(Append(BUCKET, b"grown", piece.part, piece.content, lambda _: grown.version, piece.uploaded))
     yield "append"
-    store.version_amend(BUCKET, b"k", None, lambda one: replace(one.attributes, acl="x"), told)
+    store.version_amend(BUCKET, b"k", None, lambda one: replace(one.attributes, acl="x"), announcer)
     yield "version_amend"
     store.bucket_amend(BUCKET, lambda one: replace(one, versioning=Versioning.ENABLED, configs={"cors": b"x"}))
     yield "bucket_amend"
     on_top = store.delete_current(BUCKET, b"k", marker(b"k")).marker
     yield "delete_current"
-    store.replication_amend(on_top, lambda state: state._replace(sent=(("there", "C"),)), told)
+    store.replication_amend(on_top, lambda state: state._replace(sent=(("there", "C"),)), announcer)
     yield "replication_amend"
-    store.delete_version(BUCKET, b"k", NULL_VERSION_REF, None, told, noncurrent=True)
+    store.delete_version(BUCKET, b"k", NULL_VERSION_REF, None, announcer, noncurrent=True)
     assert on_top is not None
     yield "delete_version"
     store.snapshot_delete(taken, 1)

@@ -9,7 +9,7 @@ from app.core.model import NULL_VERSION, NULL_VERSION_REF, Version, Versioning
 from app.core.s3.versions import dated_seq, version_ref_of
 from app.ports.metadata import Completion, MetadataStore
 from tests.support.metadata_values import BUCKET, marker, new_id, part, upload, version
-from tests.support.version_stacks import K, data_of, delete, fresh, put, queued, remove, stack, switch, told
+from tests.support.version_stacks import K, announcer, data_of, delete, fresh, put, queued, remove, stack, switch
 
 
 def place(store: MetadataStore, seq: int, data: bytes = b"data", version_id: bytes = b"") -> Version:
@@ -19,7 +19,7 @@ def place(store: MetadataStore, seq: int, data: bytes = b"data", version_id: byt
 
 
 def place_marker(store: MetadataStore, seq: int) -> Version:
-    return store.place_marker(marker(K)._replace(seq=seq, version_id=new_id()), told(b"marked "))
+    return store.place_marker(marker(K)._replace(seq=seq, version_id=new_id()), announcer(b"marked "))
 
 
 class TestPlaced:

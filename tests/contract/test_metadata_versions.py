@@ -21,7 +21,7 @@ from tests.support.metadata_values import (
     upload,
     version,
 )
-from tests.support.version_stacks import K, data_of, delete, fresh, put, queued, remove, stack, switch, told
+from tests.support.version_stacks import K, announcer, data_of, delete, fresh, put, queued, remove, stack, switch
 
 
 class TestEnabled:
@@ -136,7 +136,7 @@ class TestEnabled:
         sent = part(begun.upload_id, 1)
         enabled.part_commit(sent)
         ask = version(b"key", begun.upload_id, 4)._replace(version_id=new_id())
-        made = enabled.complete_upload(Completion(ask, [sent.part], announce=told(b"done ")))
+        made = enabled.complete_upload(Completion(ask, [sent.part], announce=announcer(b"done ")))
         assert stack(enabled, b"key") == [made, one]
         assert made.version_id == ask.version_id
         assert queued(enabled) == [b"done key"]

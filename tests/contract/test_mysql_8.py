@@ -100,13 +100,13 @@ def test_a_user_logs_in_whether_the_server_remembers_it_or_not(server: sql_serve
 
 
 def test_wrong_password_is_rejected_and_not_disclosed(url: str) -> None:
-    with pytest.raises(Unavailable, match="Access denied") as told:
+    with pytest.raises(Unavailable, match="Access denied") as error:
         MysqlStore(url.replace(quote(PASSWORD, safe=""), "hunter2"), 1)
-    assert "hunter2" not in str(told.value)
+    assert "hunter2" not in str(error.value)
 
 
 @pytest.mark.parametrize(
-    ("variable", "good", "bad", "told"),
+    ("variable", "good", "bad", "error"),
     [
         ("transaction_read_only", "OFF", "ON", "transaction_read_only must be OFF"),
         ("offline_mode", "OFF", "ON", "offline"),
@@ -115,12 +115,12 @@ def test_wrong_password_is_rejected_and_not_disclosed(url: str) -> None:
     ],
 )
 def test_a_server_that_is_no_single_primary_is_refused(
-    server: sql_server.SqlServer, url: str, variable: str, good: str, bad: str, told: str
+    server: sql_server.SqlServer, url: str, variable: str, good: str, bad: str, error: str
 ) -> None:
     MysqlStore(url, 1).close()
     administer(server, f"SET GLOBAL {variable} = {bad}")
     try:
-        with pytest.raises(UnsupportedServer, match=told):
+        with pytest.raises(UnsupportedServer, match=error):
             MysqlStore(url, 1)
     finally:
         administer(server, f"SET GLOBAL {variable} = {good}")

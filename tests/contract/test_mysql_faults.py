@@ -314,7 +314,7 @@ def test_acknowledged_writes_survive_server_crash_and_pool_reconnects(mortal: sq
 
 
 @pytest.mark.parametrize(
-    ("variable", "value", "good", "told"),
+    ("variable", "value", "good", "error"),
     [
         ("innodb_flush_log_at_trx_commit", "2", "1", "innodb_flush_log_at_trx_commit must be 1"),
         ("read_only", "1", "0", "read_only must be OFF"),
@@ -322,11 +322,11 @@ def test_acknowledged_writes_survive_server_crash_and_pool_reconnects(mortal: sq
     ],
 )
 def test_a_server_that_cannot_keep_the_promise_is_refused(
-    mortal: sql_server.SqlServer, variable: str, value: str, good: str, told: str
+    mortal: sql_server.SqlServer, variable: str, value: str, good: str, error: str
 ) -> None:
     connection = mortal.connect()
     connection.cursor().execute(f"SET GLOBAL {variable} = {value}")
-    with pytest.raises(UnsupportedServer, match=told):
+    with pytest.raises(UnsupportedServer, match=error):
         MysqlStore(mortal.url(), 1)
     connection.cursor().execute(f"SET GLOBAL {variable} = {good}")
     mysql.drop_connection(connection)
@@ -339,10 +339,10 @@ def test_unreachable_server_is_reported_immediately_without_password(tmp_path: P
         "mysql://user:hunter2@127.0.0.1:1/zapfs",
         sql_server.shared().url(user="user:hunter2"),
     ):
-        with pytest.raises(Unavailable) as told:
+        with pytest.raises(Unavailable) as error:
             MysqlStore(url, 1)
-        assert "hunter2" not in str(told.value)
-        assert "\n" not in str(told.value)
+        assert "hunter2" not in str(error.value)
+        assert "\n" not in str(error.value)
 
 
 class TestMigrations:
@@ -372,9 +372,9 @@ class TestMigrations:
 
     def test_a_migration_that_loses_its_connection_says_so(self, cursor: Any, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(run, "split_mysql", lambda _: ["KILL CONNECTION_ID()", "SELECT 1"])
-        with pytest.raises(pymysql.MySQLError) as told:
+        with pytest.raises(pymysql.MySQLError) as error:
             run.migrate_mysql(cursor)
-        assert told.value.__context__ is None  # no later one hides it
+        assert error.value.__context__ is None  # no later one hides it
 
     def test_a_migration_cut_short_is_finished_by_the_next(self, cursor: Any) -> None:
         run.migrate_mysql(cursor)

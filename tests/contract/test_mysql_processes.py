@@ -46,7 +46,7 @@ def together(work: Any, *args: Any) -> None:
     assert in_processes(work, *args, count=GATEWAYS) == [0] * GATEWAYS
 
 
-def race_creators(index: int, url: str, told: Path) -> None:
+def race_creators(index: int, url: str, results_path: Path) -> None:
     """Each gateway tries to create every key and every bucket; it leaves a file for each it won."""
     store = MysqlStore(url, GREENLETS)
 
@@ -54,12 +54,12 @@ def race_creators(index: int, url: str, told: Path) -> None:
         ask = inline(b"%d" % number, b"%d" % index)
         try:
             store.commit(Commit(ask.version, ask.content, absent))
-            (told / f"key-{number}-{index}").touch()
+            (results_path / f"key-{number}-{index}").touch()
         except S3Error:
             pass
         try:
             store.bucket_create(bucket(f"bucket-{number}", new_id(), f"owner-{index}"))
-            (told / f"bucket-{number}-{index}").touch()
+            (results_path / f"bucket-{number}-{index}").touch()
         except Conflict:
             pass
 
@@ -79,7 +79,7 @@ def test_of_rival_creators_of_keys_and_buckets_exactly_one_wins_each(
         assert store.bucket_get(f"bucket-{number}").owner == f"owner-{index}"
 
 
-def race_versioned(index: int, url: str, told: Path, rounds: int, barrier: Any) -> None:
+def race_versioned(index: int, url: str, results_path: Path, rounds: int, barrier: Any) -> None:
     store = MysqlStore(url, GREENLETS)
     won = 0
 
@@ -97,7 +97,7 @@ def race_versioned(index: int, url: str, told: Path, rounds: int, barrier: Any) 
         gevent.joinall(jobs, raise_error=True)
         won += sum(job.value for job in jobs)
     store.close()
-    (told / f"won-{index}").write_text(str(won))
+    (results_path / f"won-{index}").write_text(str(won))
 
 
 def barrier() -> Any:
@@ -111,7 +111,7 @@ def test_one_conditional_writer_of_absent_key_wins_each_round(url: str, store: M
     assert len(store.versions_scan(BUCKET, b"", None, None, 1_000)) == 20
 
 
-def delete_or_put(index: int, url: str, told: Path, rounds: int, barrier: Any) -> None:
+def delete_or_put(index: int, url: str, results_path: Path, rounds: int, barrier: Any) -> None:
     """One gateway deletes the bucket of each round, the others put into it and begin uploads."""
     store = MysqlStore(url, 4)
     for number in range(rounds):
@@ -125,7 +125,7 @@ def delete_or_put(index: int, url: str, told: Path, rounds: int, barrier: Any) -
             outcome = "done"
         except (Missing, Conflict) as refused:
             outcome = type(refused).__name__
-        (told / f"{number}-{index}").write_text(outcome)
+        (results_path / f"{number}-{index}").write_text(outcome)
     store.close()
 
 
@@ -225,12 +225,12 @@ def test_write_acknowledged_by_one_gateway_is_visible_to_another(url: str, store
     other.close()
 
 
-def hold_the_lease(index: int, url: str, told: Path, barrier: Any) -> None:
+def hold_the_lease(index: int, url: str, results_path: Path, barrier: Any) -> None:
     store = MysqlStore(url, 2)
     for number in range(30):
         barrier.wait(60)
         if store.lease_take(f"lease-{number}", f"holder-{index}", 100, 50):
-            (told / f"{number}-{index}").touch()
+            (results_path / f"{number}-{index}").touch()
     store.close()
 
 

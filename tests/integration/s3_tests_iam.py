@@ -55,10 +55,10 @@ def run(suite: Path, root: Path, select: str) -> Path:
         copy = translated(suite.resolve(), root, issuer)
         source = (suite / TEST).read_text()
         (copy / TEST).write_text(source.replace("arn:aws:iam:::", f"arn:aws:iam::{IAM_ACCOUNT}:"))
-        told = {"ZAPFS_IAM_SEED": str(root / "iam.toml")}
+        values = {"ZAPFS_IAM_SEED": str(root / "iam.toml")}
         options = ["--regions", "default", "--object-ownership", "ObjectWriter", "--block-public-access", "false"]
         # The suite uses what it made without giving other workers the second they are promised.
-        settings = {"dev": True, "workers": 1, "arguments": options, "environment": told}
+        settings = {"dev": True, "workers": 1, "arguments": options, "environment": values}
         with Server(root / "data", **settings) as server:
             (root / "s3tests.conf").write_text(configuration(server.s3_port, issuer))
             command = [str(environment(suite)), "-m", "pytest", "-q", "-p", "no:cacheprovider", TEST, "-k", select]

@@ -76,9 +76,9 @@ def configuration(port: int, issuer: Issuer) -> str:
     tags = {"principal_tags": {"Department": ["Engineering"]}}
     claims = {"azp": "app", "aud": "app", "exp": int(time.time()) + RUN_SECONDS_MAX}
     tagged = issuer.token(**claims, **{"https://aws.amazon.com/tags": tags})
-    told = {"token": issuer.token(**claims), "user_token": tagged, "thumbprint": "0" * 40}
-    told |= {"aud": "app", "sub": "ann", "azp": "app", "KC_REALM": REALM}
-    return text + "[webidentity]\n" + "".join(f"{name} = {value}\n" for name, value in told.items())
+    settings = {"token": issuer.token(**claims), "user_token": tagged, "thumbprint": "0" * 40}
+    settings |= {"aud": "app", "sub": "ann", "azp": "app", "KC_REALM": REALM}
+    return text + "[webidentity]\n" + "".join(f"{name} = {value}\n" for name, value in settings.items())
 
 
 def translated(suite: Path, root: Path, issuer: Issuer) -> Path:
@@ -103,9 +103,9 @@ def main() -> int:
         (root / "iam.toml").write_text(seed())
         (root / "iam.toml").chmod(0o600)
         suite = translated(options.suite.resolve(), root, issuer)
-        told = {"ZAPFS_IAM_SEED": str(root / "iam.toml")}
+        values = {"ZAPFS_IAM_SEED": str(root / "iam.toml")}
         # The suite uses what it made without giving other workers the second they are promised.
-        settings = {"dev": True, "workers": 1, "arguments": ["--regions", "default"], "environment": told}
+        settings = {"dev": True, "workers": 1, "arguments": ["--regions", "default"], "environment": values}
         with Server(root / "data", **settings) as server:
             (root / "s3tests.conf").write_text(configuration(server.s3_port, issuer))
             report = root / "report.xml"
@@ -116,10 +116,10 @@ def main() -> int:
             command += ["--timeout", "1000", "--tb", "short", f"--junitxml={report}"]
             with_its_own = clean_environment(S3TEST_CONF=str(root / "s3tests.conf"), S3_USE_SIGV4="1")
             subprocess.run(command, cwd=suite, env=with_its_own, timeout=RUN_SECONDS_MAX, check=False)
-        return told_of(report, suite)
+        return details(report, suite)
 
 
-def told_of(report: Path, suite: Path) -> int:
+def details(report: Path, suite: Path) -> int:
     """Print what passed; 1 when something did not that needs no Keycloak."""
     source = (suite / TEST).read_text()
     web = set(re.findall(rf"@pytest\.mark\.{WEB}\n(?:@.*\n)*def (\w+)", source))

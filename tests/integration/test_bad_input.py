@@ -235,7 +235,7 @@ CASES = [
 ]
 
 
-def workers_answer(server: Server, bucket: str) -> None:
+def workers_respond(server: Server, bucket: str) -> None:
     """Enough fresh connections that every worker takes some, each answered promptly."""
     raw = server.raw()
     for _ in range(8):
@@ -250,9 +250,9 @@ def nothing_stored(server: Server, bucket: str) -> None:
     assert b"<UploadId>" not in raw.call("GET", f"/{bucket}?uploads").body
 
 
-def follow_up(raw: RawClient, connection: Connection, bucket: str, answer: Answer) -> None:
+def follow_up(raw: RawClient, connection: Connection, bucket: str, response: Answer) -> None:
     """The connection is closed as announced, or serves a good request as if nothing had been."""
-    if answer.headers.get("connection", "").lower() == "close":
+    if response.headers.get("connection", "").lower() == "close":
         assert connection.ended(10), "the server said close and did not"
         return
     try:
@@ -267,12 +267,12 @@ def test_bad_input_gets_the_exact_error_and_harms_nothing(server: Server, bucket
     raw = server.raw()
     with raw.connect() as connection:
         case.send(raw, bucket, connection)
-        answer = connection.answer(case.method)
-        assert (answer.status, answer.code if case.code else "") == (case.status, case.code), answer.body
-        assert answer.status < 500 or answer.status == 501
-        follow_up(raw, connection, bucket, answer)
+        response = connection.answer(case.method)
+        assert (response.status, response.code if case.code else "") == (case.status, case.code), response.body
+        assert response.status < 500 or response.status == 501
+        follow_up(raw, connection, bucket, response)
     nothing_stored(server, bucket)
-    workers_answer(server, bucket)
+    workers_respond(server, bucket)
 
 
 MALFORMED_HEADS = {
@@ -301,13 +301,13 @@ def test_a_malformed_head_gets_a_refusal_and_the_connection_ends(server: Server,
     with server.raw().connect() as connection:
         connection.send_tolerant(MALFORMED_HEADS[name])
         try:
-            answer = connection.answer()
+            response = connection.answer()
         except Closed:
-            answer = None
-        if answer is not None:
-            assert answer.status in {400, 403, 414, 431, 505}, answer
-        assert connection.ended(10) or (answer is not None and answer.status == 403)
-    workers_answer(server, bucket)
+            response = None
+        if response is not None:
+            assert response.status in {400, 403, 414, 431, 505}, response
+        assert connection.ended(10) or (response is not None and response.status == 403)
+    workers_respond(server, bucket)
 
 
 def test_a_request_smuggled_behind_a_length_is_only_a_body(server: Server, bucket: str) -> None:
@@ -323,9 +323,9 @@ def test_an_unread_body_is_never_taken_for_the_next_request(server: Server, buck
     for size in (0, 500_000, 3_000_000):
         with raw.connect() as connection:
             put(raw, connection, f"/{bucket}/{KEY}", body=inner + b"x" * size, change={"authorization": None})
-            answer = connection.answer("PUT")
-            assert answer.status == 403
-            follow_up(raw, connection, bucket, answer)
+            response = connection.answer("PUT")
+            assert response.status == 403
+            follow_up(raw, connection, bucket, response)
 
 
 @pytest.mark.parametrize("sent", [0, 10, 100_000, 9_000_000])
@@ -340,7 +340,7 @@ def test_a_client_gone_in_the_middle_of_a_put_leaves_no_version(server: Server, 
     time.sleep(0.2)
     assert raw.call("GET", f"/{bucket}/old").body == b"old"
     assert raw.call("GET", f"/{bucket}/new").status == 404
-    workers_answer(server, bucket)
+    workers_respond(server, bucket)
 
 
 def test_half_closed_request_gets_incomplete_body_error(server: Server, bucket: str) -> None:
@@ -363,7 +363,7 @@ def test_a_client_gone_in_the_middle_of_a_get_leaves_the_worker_free(server: Ser
         with raw.connect() as connection:
             connection.send_head("GET", f"/{bucket}/big", raw.head("GET", f"/{bucket}/big", {}, EMPTY_SHA256))
             connection.sock.recv(1000)
-    workers_answer(server, bucket)
+    workers_respond(server, bucket)
     assert len(raw.call("GET", f"/{bucket}/big").body) == 20_000_000
 
 
@@ -374,7 +374,7 @@ def test_idle_connections_do_not_delay_other_clients(server: Server, bucket: str
         for connection in silent[:100]:
             connection.send(b"GET / HTTP/1.1\r\nHost: x\r\nX-Slow: ")
         started = time.monotonic()
-        workers_answer(server, bucket)
+        workers_respond(server, bucket)
         assert time.monotonic() - started < 5
     finally:
         for connection in silent:

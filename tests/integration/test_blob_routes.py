@@ -107,7 +107,7 @@ def test_a_request_that_proves_nothing_is_refused_in_one_line_and_stores_nothing
 def test_the_body_of_a_stranger_is_not_read(env: InProcessFileHost) -> None:
     head = request(put_target(env), BODY, key=b"x" * 32)[: -len(BODY)]
     assert b" 401 " in heard(env, head)  # the response comes although no byte of the body was sent
-    assert env.told[-1].bytes_in == 0
+    assert env.reports[-1].bytes_in == 0
 
 
 def test_a_target_signed_for_another_fragment_is_refused(env: InProcessFileHost) -> None:
@@ -201,8 +201,8 @@ def test_of_the_smuggling_corpus_nothing_is_ever_carried_out(env: InProcessFileH
             continue
         said = heard(env, data, finish=True)
         assert len(re.findall(rb"HTTP/1\.1 \d{3} ", said)) <= len(statuses) + 1, name
-    assert [told for told in env.told if told.status < 400] == []
-    assert [told for told in env.told if "smuggled" in told.target] == []
+    assert [record for record in env.reports if record.status < 400] == []
+    assert [record for record in env.reports if "smuggled" in record.target] == []
 
 
 def test_device_damage_is_reported_as_corruption(tmp_path: Path) -> None:

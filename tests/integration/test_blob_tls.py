@@ -123,7 +123,7 @@ def test_client_that_requires_tls_sends_nothing_to_a_host_without_it(tmp_path: P
     with hosting(tmp_path, settings=node("off")) as host:
         with pytest.raises(Unavailable, match=r"TLS handshake failed.*node_tls"):
             round_trip(host, FileHostClient(host.address, node_identity(node("require"), print)))
-        assert not host.told
+        assert not host.reports
 
 
 @pytest.mark.parametrize("mode", ["prefer", "require"])
@@ -131,7 +131,7 @@ def test_certificate_of_another_cluster_is_no_reason_to_use_plaintext(tmp_path: 
     with hosting(tmp_path, settings=node("prefer", (NEW, b""))) as host:
         with pytest.raises(Unavailable, match="different cluster secrets"):
             round_trip(host, FileHostClient(host.address, node_identity(node(mode), pytest.fail)))
-        assert {record.what for record in host.told} <= {"health"}
+        assert {record.what for record in host.reports} <= {"health"}
 
 
 def test_host_refuses_a_client_certificate_of_another_cluster(tmp_path: Path):
@@ -139,7 +139,7 @@ def test_host_refuses_a_client_certificate_of_another_cluster(tmp_path: Path):
     with hosting(tmp_path, settings=node("require")) as host:
         with pytest.raises(Unavailable):
             round_trip(host, FileHostClient(host.address, replace(node_identity(node("off"), print), tls=foreign)))
-        assert not host.told
+        assert not host.reports
 
 
 def test_refusal_of_a_large_upload_arrives_over_tls(tmp_path: Path):

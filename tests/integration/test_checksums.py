@@ -110,14 +110,14 @@ def test_upload_without_checksum_gets_crc64nvme(server: Server, s3: Any, bucket:
     data = noise(30_000, 8)
     expected = (value("CRC64NVME", data), "FULL_OBJECT")
 
-    def told(key: str) -> tuple[str, str]:
+    def checksum_of(key: str) -> tuple[str, str]:
         head = s3.head_object(Bucket=bucket, Key=key, ChecksumMode="ENABLED")
         return head["ChecksumCRC64NVME"], head["ChecksumType"]
 
     put = plain.put_object(Bucket=bucket, Key="put", Body=data)
-    assert (put["ChecksumCRC64NVME"], put["ChecksumType"]) == told("put") == expected
+    assert (put["ChecksumCRC64NVME"], put["ChecksumType"]) == checksum_of("put") == expected
     plain.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/put")
-    assert told("copy") == expected
+    assert checksum_of("copy") == expected
     for client in (plain, s3):  # the SDK sends a CRC32 with each part by default
         upload = {"Bucket": bucket, "Key": "m"}
         upload["UploadId"] = client.create_multipart_upload(**upload)["UploadId"]
@@ -126,7 +126,7 @@ def test_upload_without_checksum_gets_crc64nvme(server: Server, s3: Any, bucket:
         assert [each.keys() & {"ChecksumCRC32"} for each in client.list_parts(**upload)["Parts"]] == [set()]
         entry = {"PartNumber": 1, "ETag": part["ETag"]}
         done = client.complete_multipart_upload(**upload, MultipartUpload={"Parts": [entry]})
-        assert (done["ChecksumCRC64NVME"], done["ChecksumType"]) == told("m") == expected
+        assert (done["ChecksumCRC64NVME"], done["ChecksumType"]) == checksum_of("m") == expected
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)

@@ -19,9 +19,13 @@ def versioned(s3: Any, bucket: str) -> str:
 
 def test_not_modified_response_includes_cache_lifetime(server: Server, s3: Any, bucket: str) -> None:
     etag = s3.put_object(Bucket=bucket, Key="k", CacheControl="max-age=60", ContentType="text/plain")["ETag"]
-    answer = server.raw().call("GET", f"/{bucket}/k?response-expires=never", headers={"if-none-match": etag})
-    assert (answer.status, answer.headers["cache-control"], answer.headers["expires"]) == (304, "max-age=60", "never")
-    assert "content-type" not in answer.headers
+    response = server.raw().call("GET", f"/{bucket}/k?response-expires=never", headers={"if-none-match": etag})
+    assert (response.status, response.headers["cache-control"], response.headers["expires"]) == (
+        304,
+        "max-age=60",
+        "never",
+    )
+    assert "content-type" not in response.headers
 
 
 def test_future_date_condition_is_ignored(s3: Any, bucket: str) -> None:

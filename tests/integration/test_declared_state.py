@@ -91,9 +91,9 @@ def put(server: Server, state: dict[str, Any], keys: Credentials | None = None, 
     """Applies a declaration through the API; the subject and setting of each change."""
     keys = keys or server.credentials
     client = AdminClient(server.console, AdminCredentials(keys.access_key, keys.secret_key), "us-east-1")
-    answer = client.request("PUT", "/v1/declared-state", {"state": state, "dry_run": dry_run})
-    assert not answer["failure"]
-    return [f"{change['subject']} {change['setting']}".strip() for change in answer["changes"]]
+    response = client.request("PUT", "/v1/declared-state", {"state": state, "dry_run": dry_run})
+    assert not response["failure"]
+    return [f"{change['subject']} {change['setting']}".strip() for change in response["changes"]]
 
 
 def new_user(server: Server, name: str, policy: dict[str, Any]) -> Credentials:
@@ -109,8 +109,8 @@ def bucket_names(server: Server) -> set[str]:
 
 def anonymous_status(url: str) -> int:
     try:
-        with urllib.request.urlopen(url, timeout=30) as answer:
-            return int(answer.status)
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return int(response.status)
     except urllib.error.HTTPError as error:
         return error.code
 

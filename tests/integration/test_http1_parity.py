@@ -79,7 +79,7 @@ def workers(tmp_path_factory):
     stock.close()
 
 
-def told(worker, raw):
+def response_of(worker, raw):
     """What a client learns: statuses, the headers that matter, bodies; 100 Continue may come sooner or later."""
     last = raw.rfind(b" HTTP/1.")
     start = raw.rfind(b"\n", 0, last) + 1
@@ -88,26 +88,26 @@ def told(worker, raw):
     methods = ("GET", method) if count == 2 else (method,)
     with worker.connect() as client:
         client.sendall(raw)
-        answers = []
+        responses = []
         wanted = count
-        while len(answers) < count:
+        while len(responses) < count:
             heard = hear(client, methods=methods, answers=wanted)
-            answers += [answer for answer in heard.answers if answer.status != 100]
-            wanted = count - len(answers)
+            responses += [response for response in heard.answers if response.status != 100]
+            wanted = count - len(responses)
             if heard.closed:
                 break
     return [
         (
-            answer.status,
-            {name: answer.headers.get(name) for name in HEADERS_THAT_MATTER},
-            hashlib.sha256(answer.body).hexdigest() if len(answer.body) > 2000 else answer.body,
-            answer.whole,
+            response.status,
+            {name: response.headers.get(name) for name in HEADERS_THAT_MATTER},
+            hashlib.sha256(response.body).hexdigest() if len(response.body) > 2000 else response.body,
+            response.whole,
         )
-        for answer in answers
+        for response in responses
     ]
 
 
 @pytest.mark.parametrize("raw", [pytest.param(raw, id=name) for name, raw in CORPUS])
 def test_both_workers_give_same_response(workers, raw):
     lean, stock = workers
-    assert told(lean, raw) == told(stock, raw)
+    assert response_of(lean, raw) == response_of(stock, raw)

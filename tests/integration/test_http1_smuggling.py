@@ -41,7 +41,7 @@ def test_no_byte_of_a_body_is_ever_taken_for_a_request(gunicorn, statuses, raw):
             heard = hear(client)
             assert heard.closed
     assert heard.statuses == statuses
-    assert all(b"no such path" not in answer.body for answer in heard.answers)
+    assert all(b"no such path" not in response.body for response in heard.answers)
 
 
 @pytest.mark.parametrize("size", [1, 7])

@@ -38,8 +38,8 @@ def test_a_compliant_version_survives_every_deletion(s3: Any, locked: str) -> No
     assert code_of(s3.delete_object, **named) == (403, "AccessDenied")
     assert code_of(s3.delete_object, **named, BypassGovernanceRetention=True) == (403, "AccessDenied")
     wishes = {"Objects": [{"Key": "k", "VersionId": named["VersionId"]}]}
-    answer = s3.delete_objects(Bucket=locked, Delete=wishes, BypassGovernanceRetention=True)
-    assert [one["Code"] for one in answer["Errors"]] == ["AccessDenied"]
+    response = s3.delete_objects(Bucket=locked, Delete=wishes, BypassGovernanceRetention=True)
+    assert [one["Code"] for one in response["Errors"]] == ["AccessDenied"]
     s3.delete_object(Bucket=locked, Key="k")
     s3.put_object(Bucket=locked, Key="k", Body=b"newer")
     assert code_of(s3.delete_bucket, Bucket=locked) == (409, "BucketNotEmpty")

@@ -31,8 +31,8 @@ def test_attributes_chosen_at_put_come_back_on_get_and_head(s3: Any, bucket: str
         "Metadata": {"colour": "blue", "two-words": "a  b"},
     }
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **chosen)
-    for answer in (s3.get_object(Bucket=bucket, Key="k"), s3.head_object(Bucket=bucket, Key="k")):
-        assert {name: answer[name] for name in chosen} == chosen
+    for response in (s3.get_object(Bucket=bucket, Key="k"), s3.head_object(Bucket=bucket, Key="k")):
+        assert {name: response[name] for name in chosen} == chosen
 
 
 def test_response_overrides_apply_to_one_request_only(s3: Any, bucket: str) -> None:
@@ -193,5 +193,5 @@ def test_a_stream_of_unknown_length_uploads_through_the_transfer_manager(s3: Any
 
 
 def test_watching_without_minio_compatibility_is_refused_instead_of_listed(server, bucket):
-    answer = server.raw().call("GET", f"/{bucket}?events=s3%3AObjectCreated%3A%2A")
-    assert (answer.status, b"minio_compatibility" in answer.body) == (501, True)
+    response = server.raw().call("GET", f"/{bucket}?events=s3%3AObjectCreated%3A%2A")
+    assert (response.status, b"minio_compatibility" in response.body) == (501, True)

@@ -23,8 +23,8 @@ def stacked(s3: Any) -> str:
 
 
 def code_of(error: "pytest.ExceptionInfo[ClientError]") -> tuple[str, int]:
-    answer = error.value.response
-    return answer["Error"]["Code"], answer["ResponseMetadata"]["HTTPStatusCode"]
+    response = error.value.response
+    return response["Error"]["Code"], response["ResponseMetadata"]["HTTPStatusCode"]
 
 
 def test_versioning_is_off_then_enabled_then_suspended(s3: Any, bucket: str) -> None:
@@ -97,9 +97,9 @@ def test_many_versions_are_deleted_at_once_each_with_its_outcome(s3: Any, stacke
 
 def test_a_document_of_deletions_needs_a_digest(server: Server, stacked: str) -> None:
     body = b"<Delete><Object><Key>k</Key></Object></Delete>"
-    answer = server.raw().call("POST", f"/{stacked}?delete", body)
-    assert answer.status == 400
-    assert b"<Code>InvalidRequest</Code>" in answer.body
+    response = server.raw().call("POST", f"/{stacked}?delete", body)
+    assert response.status == 400
+    assert b"<Code>InvalidRequest</Code>" in response.body
 
 
 @pytest.mark.system

@@ -56,9 +56,9 @@ def test_every_aws_chunked_framing_stores_exactly_the_decoded_bytes(
     data, raw = noise(size), server.raw()
     frame = 8192 if size <= 100_000 else 65_536 * 3 + 1
     pieces = [data[at : at + frame] for at in range(0, size, frame)]
-    answer = send_framed(raw, f"/{bucket}/k", data, name, pieces)
-    assert answer.status == 200, answer.body
-    assert answer.headers["etag"] == f'"{hashlib.md5(data).hexdigest()}"'
+    response = send_framed(raw, f"/{bucket}/k", data, name, pieces)
+    assert response.status == 200, response.body
+    assert response.headers["etag"] == f'"{hashlib.md5(data).hexdigest()}"'
     got = raw.call("GET", f"/{bucket}/k", headers={"x-amz-checksum-mode": "ENABLED"})
     assert got.body == data
     assert "aws-chunked" not in got.headers.get("content-encoding", "")
@@ -221,10 +221,10 @@ def test_a_header_with_an_underscore_is_kept_as_it_is_or_refused(
 ) -> None:
     raw = own_server(workers=1, environment={"ZAPFS_WORKER_CLASS": worker_class}).raw()
     assert raw.call("PUT", "/underscores").status == 200
-    told = {"x-amz-meta-a_b": "1", "x-amz-meta-a-b": "2"}
-    assert raw.call("PUT", "/underscores/k", b"x", told).status == status
+    headers = {"x-amz-meta-a_b": "1", "x-amz-meta-a-b": "2"}
+    assert raw.call("PUT", "/underscores/k", b"x", headers).status == status
     kept = raw.call("HEAD", "/underscores/k").headers
-    assert {name: kept.get(name) for name in told} == (told if status == 200 else dict.fromkeys(told))
+    assert {name: kept.get(name) for name in headers} == (headers if status == 200 else dict.fromkeys(headers))
 
 
 def test_a_signature_for_any_region_is_good(server: Server, bucket: str) -> None:
@@ -234,11 +234,11 @@ def test_a_signature_for_any_region_is_good(server: Server, bucket: str) -> None
 
 def test_every_response_has_request_ids(server: Server, bucket: str) -> None:
     raw = server.raw()
-    answers = [raw.call("GET", target) for target in ("/", f"/{bucket}", f"/{bucket}/absent", "/no-such-bucket-here")]
-    ids = [answer.headers["x-amz-request-id"] for answer in answers]
+    responses = [raw.call("GET", target) for target in ("/", f"/{bucket}", f"/{bucket}/absent", "/no-such-bucket-here")]
+    ids = [response.headers["x-amz-request-id"] for response in responses]
     assert len(set(ids)) == len(ids)
-    assert all("x-amz-id-2" in answer.headers for answer in answers)
-    assert f"<RequestId>{ids[2]}</RequestId>".encode() in answers[2].body
+    assert all("x-amz-id-2" in response.headers for response in responses)
+    assert f"<RequestId>{ids[2]}</RequestId>".encode() in responses[2].body
 
 
 @pytest.mark.system

@@ -37,7 +37,7 @@ class Heard:
 
     @property
     def statuses(self) -> list[int]:
-        return [answer.status for answer in self.answers]
+        return [response.status for response in self.answers]
 
 
 class Gunicorn:
@@ -104,7 +104,7 @@ def hear(client: socket.socket, *, methods: tuple[str, ...] = (), answers: int |
     data, heard = b"", Heard()
     while True:
         heard.answers = parse(data, methods, closed=heard.closed)
-        enough = answers is not None and sum(answer.whole for answer in heard.answers) >= answers
+        enough = answers is not None and sum(response.whole for response in heard.answers) >= answers
         # A 100 Continue counts as a response; the one after it may have arrived in part.
         if heard.closed or (enough and (heard.statuses[:1] != [100] or heard.answers[-1].whole)):
             return heard
@@ -119,49 +119,49 @@ def hear(client: socket.socket, *, methods: tuple[str, ...] = (), answers: int |
 
 def parse(data: bytes, methods: tuple[str, ...] = (), *, closed: bool = False) -> list[Answer]:
     """The responses in `data`, the last perhaps not whole. `methods` of the requests determine which have no body."""
-    answers: list[Answer] = []
+    responses: list[Answer] = []
     while data:
         head, blank, rest = data.partition(b"\r\n\r\n")
         status = int(head.split(b" ", 2)[1]) if head.startswith(b"HTTP/1.") and head.count(b" ") >= 2 else 0
         lines = head.decode("latin-1").split("\r\n")[1:]
         headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
-        answer = Answer(status, headers, whole=bool(blank))
+        response = Answer(status, headers, whole=bool(blank))
         if status == 100:
             data = rest
-            answers.append(answer)
+            responses.append(response)
             continue
-        method = methods[len(answers)] if len(answers) < len(methods) else "GET"
-        data = _take_body(answer, method, rest, closed=closed)
-        answers.append(answer)
-    return answers
+        method = methods[len(responses)] if len(responses) < len(methods) else "GET"
+        data = _take_body(response, method, rest, closed=closed)
+        responses.append(response)
+    return responses
 
 
-def _take_body(answer: Answer, method: str, rest: bytes, *, closed: bool) -> bytes:
+def _take_body(response: Answer, method: str, rest: bytes, *, closed: bool) -> bytes:
     """Fill in the body; what follows it is returned."""
-    if method == "HEAD" or answer.status in (204, 304):
+    if method == "HEAD" or response.status in (204, 304):
         return rest
-    if "chunked" in answer.headers.get("transfer-encoding", ""):
-        return _take_chunks(answer, rest)
-    if "content-length" in answer.headers:
-        length = int(answer.headers["content-length"])
-        answer.body, answer.whole = rest[:length], answer.whole and len(rest) >= length
+    if "chunked" in response.headers.get("transfer-encoding", ""):
+        return _take_chunks(response, rest)
+    if "content-length" in response.headers:
+        length = int(response.headers["content-length"])
+        response.body, response.whole = rest[:length], response.whole and len(rest) >= length
         return rest[length:]
-    answer.body, answer.whole = rest, closed
+    response.body, response.whole = rest, closed
     return b""
 
 
-def _take_chunks(answer: Answer, rest: bytes) -> bytes:
+def _take_chunks(response: Answer, rest: bytes) -> bytes:
     while True:
         line, found, rest = rest.partition(b"\r\n")
         if not found:
-            answer.whole = False
+            response.whole = False
             return b""
         size = int(line, 16)
         if len(rest) < size + 2:
-            answer.body += rest[:size]
-            answer.whole = False
+            response.body += rest[:size]
+            response.whole = False
             return b""
-        answer.body += rest[:size]
+        response.body += rest[:size]
         rest = rest[size + 2 :]
         if size == 0:
             return rest

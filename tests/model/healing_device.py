@@ -17,7 +17,7 @@ class WorldDevice:
         self.clock = clock
         self.device_id = f"{number:032x}"
         self.held_by_id = {}  # fragment id -> (name, bytes, sound)
-        self.mended_s = {}  # fragment id -> when a sound one was put where a damaged one had been
+        self.repaired_s = {}  # fragment id -> when a sound one was put where a damaged one had been
         self.rotten = set()
         self._before = before
 
@@ -28,7 +28,7 @@ class WorldDevice:
         self.held_by_id[name.blob_id] = name, bytes(data), True
         if name.blob_id in self.rotten:
             self.rotten.discard(name.blob_id)
-            self.mended_s[name.blob_id] = self.clock()
+            self.repaired_s[name.blob_id] = self.clock()
 
     def read_fragment(self, fragment_id):
         self._before("whole", self, fragment_id)

@@ -58,7 +58,7 @@ class Member:
         self.node_id = node_id
         self.up = True
         self.cut_off = False  # from the managers
-        self.told_s = 0.0
+        self.reported_s = 0.0
         self.off_ms = 0  # how wrong its date is set
         self.placement = world.truth
         self.health = {}
@@ -73,7 +73,7 @@ class Member:
                 lambda: self.placement,
                 lambda: frozenset(n for n, d in world.truth.devices.items() if d.node_id == self.node_id),
                 lambda: self.health,
-                lambda: world.now_s - self.told_s <= CONFIRMED_S,
+                lambda: world.now_s - self.reported_s <= CONFIRMED_S,
                 lambda command: world.submit(self, command),
                 self.suspects,
             ),
@@ -86,7 +86,7 @@ class Member:
 
     def hear(self):
         if self.up and not self.cut_off:
-            self.placement, self.told_s = self.world.truth, self.world.now_s
+            self.placement, self.reported_s = self.world.truth, self.world.now_s
             self.health = {
                 node_id: NodeHealth(node_id, member.up and not member.cut_off, self.world.now_ms())
                 for node_id, member in self.world.members.items()

@@ -105,7 +105,7 @@ class World:
     def tick(self, seconds):
         self.now_s += seconds
         for member in self.members.values():
-            if self.now_s - member.told_s > 5 or self.random.random() < 0.5:
+            if self.now_s - member.reported_s > 5 or self.random.random() < 0.5:
                 member.hear()
 
     def submit(self, member, command):
@@ -182,7 +182,7 @@ class World:
         self.healing_deletes += 1
         if blob_id_of(fragment) not in self.live or not device.is_sound(fragment):
             return
-        if self.now_s - device.mended_s.get(fragment, 0) < 1:
+        if self.now_s - device.repaired_s.get(fragment, 0) < 1:
             # Two nodes replace the same damaged fragment at once: the second takes out what the first put, with the
             # same bytes in hand. Never less is left than there was before either began.
             self.races += 1

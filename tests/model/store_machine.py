@@ -227,7 +227,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     # --- what must hold after every rule
     @invariant()
-    def listings_and_lookups_tell_the_model(self) -> None:
+    def listings_and_lookups_match_the_model(self) -> None:
         StoreMachine.steps += 1
         everything = self.model.everything()
         assert self.store.versions_scan(BUCKET, b"", None, None, 1_000) == [one.version for one in everything]

@@ -65,7 +65,7 @@ MUTANTS = {
     "sync_nothing": (log.Journal, "sync", _sync_nothing),
     "cut_always": (raft.Replication, "_append_entries", _cut_always),
     "commit_unverified": (raft.Replication, "on_append", _commit_unverified),
-    "read_at_once": (raft.ReadIndex, "_try_answer", _read_at_once),
+    "read_at_once": (raft.ReadIndex, "_try_respond", _read_at_once),
     "apply_twice": (raft.Raft, "apply_committed", _apply_twice),
     "believe_rot": (log, "_is_torn_write", _believe_rot),
 }

@@ -128,10 +128,10 @@ def _serve(node, machine):
     for line in sys.stdin:
         method, *arguments = json.loads(line)
         try:
-            answer = ["ok", methods[method](*arguments)]
+            response = ["ok", methods[method](*arguments)]
         except RaftError as error:
-            answer = [type(error).__name__, str(error)]
-        print(json.dumps(answer), flush=True)
+            response = [type(error).__name__, str(error)]
+        print(json.dumps(response), flush=True)
 
 
 if __name__ == "__main__":

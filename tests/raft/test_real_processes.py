@@ -24,8 +24,8 @@ def members(tmp_path):
 
 def proposed(leader, texts):
     """What the leader acknowledged: text -> position."""
-    answers = {text: leader.ask("propose", text) for text in texts}
-    return {text: answer[1] for text, answer in answers.items() if answer[0] == "ok"}
+    responses = {text: leader.ask("propose", text) for text in texts}
+    return {text: response[1] for text, response in responses.items() if response[0] == "ok"}
 
 
 def wait_until_met(leader, *others):

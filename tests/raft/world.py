@@ -136,7 +136,7 @@ class Node:
 
     def _received(self, source, data):
         self.core.received(pysyncobj_adapter.Peer(source), log.decode_message(data))
-        self.core.send_durable_answers()
+        self.core.send_durable_responses()
         self.core.reads.tick()
 
     def _schedule(self, life):

@@ -72,8 +72,8 @@ def missing_routes(server, expected):
 def metrics(server):
     request = urllib.request.Request(f"http://127.0.0.1:{server.admin_port}/metrics")
     request.add_header("Authorization", f"Bearer {METRICS_TOKEN}")
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        return answer.read().decode()
+    with urllib.request.urlopen(request, timeout=30) as response:
+        return response.read().decode()
 
 
 def test_every_object_reads_back(server, stored):

@@ -31,9 +31,9 @@ def interface(release):
 def test_every_command_of_a_release_takes_its_options(release):
     today = commands(command.build_parser())
     missing = []
-    for name, told in interface(release)["cli"].items():
+    for name, expected in interface(release)["cli"].items():
         options = today[name]._option_string_actions if name in today else {}
-        missing += [f"{name} {option}" for option in told["options"] if option not in options]
+        missing += [f"{name} {option}" for option in expected["options"] if option not in options]
         if name not in today:
             missing.append(name)
     assert missing == []

@@ -90,5 +90,5 @@ def wait_until_synced(host: Host) -> None:
 def ask(host: Host, command: str) -> Mapping[str, Any]:
     """The response to `zapfs admin cluster`, as root on a manager gets it."""
     settings = "ZAPFS_CONFIG=/etc/zapfs/manager.toml ZAPFS_IAM_MASTER_KEY_FILE=/etc/zapfs/credentials/iam_master_key"
-    answer: Mapping[str, Any] = json.loads(host.ssh(f"{settings} zapfs admin cluster {command} --json"))
-    return answer
+    response: Mapping[str, Any] = json.loads(host.ssh(f"{settings} zapfs admin cluster {command} --json"))
+    return response

@@ -17,8 +17,8 @@ def ask(server: Server, method: str, path: str, content: bytes = b"", token: str
     connection = http.client.HTTPConnection(host, timeout=30)
     try:
         connection.request(method, path, content, {"authorization": f"Bearer {token}"} if token else signed)
-        answer = connection.getresponse()
-        body = answer.read()
-        return answer.status, json.loads(body) if body else None
+        response = connection.getresponse()
+        body = response.read()
+        return response.status, json.loads(body) if body else None
     finally:
         connection.close()

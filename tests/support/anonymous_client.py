@@ -25,8 +25,8 @@ def browse(
     connection = http.client.HTTPConnection("127.0.0.1", server.s3_port, timeout=20)
     try:
         connection.request(method, path, body, dict(headers or {}))
-        answer = connection.getresponse()
-        return Seen(answer.status, {k.lower(): v for k, v in answer.getheaders()}, answer.read())
+        response = connection.getresponse()
+        return Seen(response.status, {k.lower(): v for k, v in response.getheaders()}, response.read())
     finally:
         connection.close()
 

@@ -14,8 +14,8 @@ from flask import Flask
 from app.adapters.cluster.local import StateFileWriter
 from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
-from app.api.admin.console.site import Doors, add_console
-from app.api.admin.console.visit import ConsoleParts, SessionKey
+from app.api.admin.console.context import ConsoleParts, SessionKey
+from app.api.admin.console.site import Authenticators, add_console
 from app.api.admin.probes import Probes
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
 from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
@@ -64,17 +64,17 @@ class ConsoleCluster:
     def __init__(self, directory: Path, hosts: int, disks: int, zones: int = 1) -> None:
         self.writer = StateFileWriter(directory, create=True)
         self.nodes: dict[str, NodeHealth] = {}
-        self.seats = ["manager-1", "manager-2", "manager-10"]
+        self.manager_ids = ["manager-1", "manager-2", "manager-10"]
         root = Account("000000000001", "a" * 64, "root", "", 1, (AccessKey(ACCESS, b"sealed"),), root=True)
         for command in (PutRoot("root", root), FoundCluster("found", "c" * 32, 64)):
             assert self.writer.submit(command) == Outcome()
-        for name in self.seats:
+        for name in self.manager_ids:
             assert self.writer.submit(PutManagerAddress(name, name, f"{name}:8050")) == Outcome()
         numbers = itertools.count()
         sources = ClockAndIds(now_ms, lambda: next(numbers).to_bytes(16, "big"))
         submitter = credentials.command_submitter(self.writer, sources)
         self.changes = ClusterChanges(submitter, self)
-        self.status = ClusterStatus(self.writer, self, now_ms, lambda: dict.fromkeys(self.seats, RELEASE))
+        self.status = ClusterStatus(self.writer, self, now_ms, lambda: dict.fromkeys(self.manager_ids, RELEASE))
         for number in range(1, hosts + 1):
             name = f"file-{number}"
             devices = {os.urandom(16).hex(): 16 * TIB for _ in range(disks)}
@@ -117,20 +117,20 @@ class ConsoleCluster:
             for n, device in placement.devices.items()
             if device.node_id == name
         )
-        told = {str(number): ledger or RedundancyCounts(full=41_000) for number in placement.profiles}
+        reported = {str(number): ledger or RedundancyCounts(full=41_000) for number in placement.profiles}
         waiting = 0 if ledger is None else ledger.reduced
         work = (HealingProgress("repair", 9, waiting, 50 << 20), HealingProgress("scrub", 5, 8, 8 << 20))
-        self.send_heartbeat(NodeReport(name, "file", 1, placement.current.epoch, "", devices, told, work))
+        self.send_heartbeat(NodeReport(name, "file", 1, placement.current.epoch, "", devices, reported, work))
 
     def gateway(self, replicas: int, unready: str = "", observed: DatabaseReport | None = None) -> None:
         """A heartbeat of the only gateway."""
-        told = {
+        reported = {
             "unready": unready,
             "database": "db:3306/zapfs",
             "database_replicas": replicas,
             "database_report": observed,
         }
-        self.send_heartbeat(NodeReport("gateway-1", "metadata", 1, address="10.0.2.1:8082", **told))
+        self.send_heartbeat(NodeReport("gateway-1", "metadata", 1, address="10.0.2.1:8082", **reported))
 
     def silence(self, name: str) -> None:
         self.nodes[name] = NodeHealth(name, False, now_ms() - 60_000, self.nodes[name].report, RELEASE)
@@ -138,11 +138,11 @@ class ConsoleCluster:
     # --- managers
 
     def managers(self) -> QuorumStatus:
-        seats = tuple(ManagerNode(name, f"{name}:8050", f"{name}:8051") for name in self.seats)
-        return QuorumStatus(self.seats[0], self.seats[0], 1, 1, 0, seats, "c" * 32)
+        nodes = tuple(ManagerNode(name, f"{name}:8050", f"{name}:8051") for name in self.manager_ids)
+        return QuorumStatus(self.manager_ids[0], self.manager_ids[0], 1, 1, 0, nodes, "c" * 32)
 
     def remove_manager(self, node_id: str) -> QuorumStatus:
-        self.seats.remove(node_id)
+        self.manager_ids.remove(node_id)
         return self.managers()
 
     # --- the console
@@ -174,7 +174,7 @@ class ConsoleCluster:
             region="us-east-1",
             cluster=True,
         )
-        add_console(flask, parts, Doors(Cookies(), lambda *_: caller, None), _raise)
+        add_console(flask, parts, Authenticators(Cookies(), lambda *_: caller, None), _raise)
         return flask
 
 

@@ -42,24 +42,24 @@ class Desk:
     """app.ports.storage.RepairQueue that remembers."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[BlobId, str]] = []
+        self.reports: list[tuple[BlobId, str]] = []
 
     def report(self, blob_ids: Sequence[BlobId], why: str) -> None:
-        self.told += [(blob_id, why) for blob_id in blob_ids]
+        self.reports += [(blob_id, why) for blob_id in blob_ids]
 
 
 class InProcessFileHost:
-    """One host. `told`: what its application observed. `bugs`: what it could not explain."""
+    """One host. `reports`: what its application observed. `bugs`: what it could not explain."""
 
     def __init__(self, devices: Mapping[str, Any], offload: ThreadPool, settings: Settings = PLAIN) -> None:
         self.devices = dict(devices)
         self.desk = Desk()
-        self.told: list[BlobRequestRecord] = []
+        self.reports: list[BlobRequestRecord] = []
         self.bugs: list[BaseException] = []
         self.unready = ""
         self.buffers = BufferPool(limits.HOST_BUFFER_BYTES)
         fragments = BlobHandlers(self.devices, self.desk, self.buffers, offload)
-        self.door = BlobApplication(
+        self.application = BlobApplication(
             fragments.handlers(),
             PeerAuthentication(
                 signing_key(settings.cluster_secret),
@@ -68,11 +68,11 @@ class InProcessFileHost:
                 settings.node_tls,
             ),
             lambda: self.unready,
-            self.told.append,
+            self.reports.append,
             lambda what, error: self.bugs.append(error),
         )
         bounds = WireLimits()
-        zapfs = WorkerState(self.door, bounds, _SILENT, lambda: None, 100)
+        zapfs = WorkerState(self.application, bounds, _SILENT, lambda: None, 100)
         raw = monkey.get_original("socket", "socket")()
         raw.bind(("127.0.0.1", 0))
         raw.listen(64)
@@ -87,7 +87,7 @@ class InProcessFileHost:
             else:
                 TlsSession(zapfs, TlsConnection(client, bounds, context, optional=True), dict(prepared)).run()
 
-        self.listener = Listener(raw, serve, _SILENT, seats=100, siblings=False)
+        self.listener = Listener(raw, serve, _SILENT, slots=100, siblings=False)
 
     @property
     def address(self) -> str:

@@ -38,11 +38,11 @@ class OwnLog:
         if self.leader != self.node_id:
             raise NotLeader(self.leader)
         with self._turn:
-            answer = self._book.apply(entry)
+            response = self._book.apply(entry)
         if self.lost:
             self.lost -= 1
             raise OutcomeUnknown("the answer was lost")
-        return answer
+        return response
 
     def read_barrier(self, timeout_s: float) -> None:
         if self.leader != self.node_id:

@@ -42,9 +42,11 @@ def running(
             process_group=0,
         )
     try:
-        told = lambda: (root.parent / "out").read_bytes()[start:].decode()  # noqa: E731
-        assert eventually(lambda: "is ready after" in told() or process.poll() is not None, READY_SECONDS_MAX), told()
-        assert process.poll() is None, told()
+        output = lambda: (root.parent / "out").read_bytes()[start:].decode()  # noqa: E731
+        assert eventually(lambda: "is ready after" in output() or process.poll() is not None, READY_SECONDS_MAX), (
+            output()
+        )
+        assert process.poll() is None, output()
         yield process
     finally:
         process.kill()

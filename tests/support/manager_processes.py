@@ -92,8 +92,8 @@ class Manager:
         connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=15)
         try:
             connection.request("GET", path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
+            response = connection.getresponse()
+            return response.status, response.read().decode()
         except OSError:
             return 0, ""
         finally:
@@ -197,8 +197,8 @@ class Managers:
 
     def _expect(self, what: Callable[[], bool], name: str) -> None:
         if not eventually(what):
-            told = "\n".join(one.log_path.read_text()[-3000:] for one in self.all.values() if one.log_path.exists())
-            raise AssertionError(f"the managers were not {name} in time\n{told}")
+            output = "\n".join(one.log_path.read_text()[-3000:] for one in self.all.values() if one.log_path.exists())
+            raise AssertionError(f"the managers were not {name} in time\n{output}")
 
 
 @contextlib.contextmanager

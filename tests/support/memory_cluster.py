@@ -30,10 +30,10 @@ class Reported:
     """app.ports.storage.RepairQueue that remembers."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[BlobId, str]] = []
+        self.reports: list[tuple[BlobId, str]] = []
 
     def report(self, blob_ids: Sequence[BlobId], why: str) -> None:
-        self.told += [(blob_id, why) for blob_id in blob_ids]
+        self.reports += [(blob_id, why) for blob_id in blob_ids]
 
 
 class FaultyDevice:

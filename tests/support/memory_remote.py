@@ -43,8 +43,8 @@ class MemoryRemote:
         error = self.errors[operation](**parameters) if operation in self.errors else None
         if error is not None:
             raise error
-        answer: dict[str, Any] = getattr(self, f"_{operation}")(**parameters)
-        return answer
+        response: dict[str, Any] = getattr(self, f"_{operation}")(**parameters)
+        return response
 
     def open(self, **parameters: str) -> dict[str, Any]:
         return self.call("get_object", **parameters)

@@ -106,15 +106,15 @@ class OtherStore:
             start, end = int(first), int(last) + 1
         elif "PartNumber" in given and found.parts:
             end = found.parts[given["PartNumber"] - 1]
-        answer = {"ResponseMetadata": {"HTTPHeaders": self._headers(found)}, "ContentLength": end - start}
-        return answer | ({"Body": io.BytesIO((found.data or b"")[start:end])} if operation == "get_object" else {})
+        response = {"ResponseMetadata": {"HTTPHeaders": self._headers(found)}, "ContentLength": end - start}
+        return response | ({"Body": io.BytesIO((found.data or b"")[start:end])} if operation == "get_object" else {})
 
     def _headers(self, found: Stored) -> dict[str, str]:
-        told = {"etag": f'"{found.etag}"', "last-modified": http_date(found.modified_ms), **found.headers}
-        told |= {"x-amz-version-id": found.version} if found.version else {}
+        headers = {"etag": f'"{found.etag}"', "last-modified": http_date(found.modified_ms), **found.headers}
+        headers |= {"x-amz-version-id": found.version} if found.version else {}
         if found.tags and "get_object_tagging" not in self.denied:
-            told["x-amz-tagging-count"] = str(len(found.tags))
-        return told if "get_object_retention" in self.denied else {**told, **found.lock}
+            headers["x-amz-tagging-count"] = str(len(found.tags))
+        return headers if "get_object_retention" in self.denied else {**headers, **found.lock}
 
     def _setting(self, operation: str) -> dict[str, Any]:
         if operation == "get_bucket_versioning":

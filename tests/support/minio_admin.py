@@ -22,7 +22,7 @@ from app.core.cluster.state import build_state
 from app.operations.node import credentials
 from app.services.auth.authentication import Authenticator, CredentialStore, SessionTokenReader
 from app.services.cluster.availability import Availability, Drive
-from app.services.context import NOBODY, RequestContext, RequestTrace
+from app.services.context import ANONYMOUS_CALLER, RequestContext, RequestTrace
 from app.services.iam.iam import Accounts, DryRunCluster, Iam
 from app.services.iam.identity_import import Sealing
 from app.services.iam.sts import SecurityTokenService, SessionIssuer
@@ -112,7 +112,7 @@ class InProcessAdmin:
             signer = sigv4.Credentials(key, secret, "", "s3")
             headers = sigv4.sign(signer, method, target, headers, self.server.now_ms / 1000, sha256(body).hexdigest())
         request = Request(method, target, headers, BufferedBody(memoryview(body)), "", False)
-        context = RequestContext(NOBODY, "request", self.server.now_ms, RequestTrace())
+        context = RequestContext(ANONYMOUS_CALLER, "request", self.server.now_ms, RequestTrace())
         response = self._api.answer(request, context, self.outcomes.append)
         content = b"".join(response.pieces)
         if ("Content-Type", "application/octet-stream") in response.headers:

@@ -133,8 +133,8 @@ class Issuer:
 
     def claims(self, **changes):
         now = int(time.time())
-        told = {"iss": self.url, "sub": "ann", "aud": "app", "iat": now, "exp": now + 300} | changes
-        return {name: value for name, value in told.items() if value is not None}
+        all_claims = {"iss": self.url, "sub": "ann", "aud": "app", "iat": now, "exp": now + 300} | changes
+        return {name: value for name, value in all_claims.items() if value is not None}
 
     def token(self, key=None, algorithm="RS256", key_id="one", **changes):
         return jwt.encode(

@@ -15,5 +15,5 @@ def noise(size: int, seed: int = 1) -> bytes:
 
 def code_of(error: pytest.ExceptionInfo[ClientError]) -> tuple[str, int]:
     """S3 error code and HTTP status of a refused call."""
-    answer = error.value.response
-    return answer["Error"]["Code"], answer["ResponseMetadata"]["HTTPStatusCode"]
+    response = error.value.response
+    return response["Error"]["Code"], response["ResponseMetadata"]["HTTPStatusCode"]

@@ -58,5 +58,5 @@ class World:
     def simulating(self, store=True):
         return PolicySimulator(self, ClockAndIds(lambda: NOW_MS, lambda: bytes(16)), self if store else None)
 
-    def foretold(self, principal, action, resource="arn:aws:s3:::bucket/key", within="", **more):
+    def simulated(self, principal, action, resource="arn:aws:s3:::bucket/key", within="", **more):
         return self.simulating().simulate(SimulationRequest(principal, action, resource, **more), within)

@@ -62,12 +62,12 @@ class Cluster:
 
     def kept(self, key: bytes) -> set[int]:
         """The profiles of an object's chunks, as ids and names show them; 0 for what is stored inline."""
-        told = set()
+        reported = set()
         for each in self.entries(key):
             if isinstance(each, ChunkEntry):
                 assert fragment_index(each.blob_id) == 0
                 assert each.chunk_id[31] == profile_number_of(each.blob_id)
-                told.add(profile_number_of(each.blob_id))
+                reported.add(profile_number_of(each.blob_id))
             else:
-                told.add(0)
-        return told
+                reported.add(0)
+        return reported

@@ -162,8 +162,8 @@ class Server:
 
     def log_tail(self, lines: int = 60) -> str:
         """The end of the log, without its lines on single requests."""
-        told = self.log_path.read_text(errors="replace").splitlines()
-        return "\n".join([line for line in told if '"event":"request"' not in line][-lines:])
+        phrases = self.log_path.read_text(errors="replace").splitlines()
+        return "\n".join([line for line in phrases if '"event":"request"' not in line][-lines:])
 
     def pids(self) -> list[int]:
         """Every process of the server."""
@@ -183,8 +183,8 @@ class Server:
         connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=10)
         try:
             connection.request("GET", path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
+            response = connection.getresponse()
+            return response.status, response.read().decode()
         finally:
             connection.close()
 

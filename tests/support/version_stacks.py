@@ -47,7 +47,7 @@ def refuse(_: Version | None) -> None:
     raise S3Error("AccessDenied")
 
 
-def told(name: bytes) -> Callable[[Version], dict[str, list[Task]]]:
+def announcer(name: bytes) -> Callable[[Version], dict[str, list[Task]]]:
     return lambda one: {EVENT_QUEUE: [Task(name + one.key, 1, one.version_id)]}
 
 

@@ -68,10 +68,10 @@ class BlobHost:
         self.device_ids = tuple(prepared.known[str(root)] for root in self.roots)
         with socket.create_server(("127.0.0.1", self.port), backlog=64) as listener:
             self.port = listener.getsockname()[1]
-            told = InheritedConfig(
+            settings = InheritedConfig(
                 inherited_config.FILE_HOST, self.settings, (), listener.fileno(), os.getpid(), self.port, 0
             )
-            fd = inherited_config.write(told)
+            fd = inherited_config.write(settings)
             environment = clean_environment(PROMETHEUS_MULTIPROC_DIR=str(directory.metrics))
             self.process = subprocess.Popen(
                 [sys.executable, *GUNICORN],

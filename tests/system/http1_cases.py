@@ -15,8 +15,8 @@ from tests.integration.wire import hear, request
 PIPELINED = 50
 
 
-def echoed(answer):
-    return json.loads(answer.body)
+def echoed(response):
+    return json.loads(response.body)
 
 
 def put(target="/echo", size=0, *, headers=b"", body=b""):
@@ -26,8 +26,8 @@ def put(target="/echo", size=0, *, headers=b"", body=b""):
 class KeepAliveCases:
     def test_pipelined_requests_get_responses_in_order(self, gunicorn):
         raw = b"".join(request(f"/echo?n={number}") for number in range(50))
-        answers = gunicorn.ask(raw, answers=50).answers
-        assert [echoed(answer)["QUERY_STRING"] for answer in answers] == [f"n={number}" for number in range(50)]
+        responses = gunicorn.ask(raw, answers=50).answers
+        assert [echoed(response)["QUERY_STRING"] for response in responses] == [f"n={number}" for number in range(50)]
 
     def test_a_pipelining_client_does_not_keep_others_waiting(self, gunicorn):
         with gunicorn.connect() as one, gunicorn.connect() as two:
@@ -40,7 +40,7 @@ class KeepAliveCases:
                     client.sendall(request("/turn") * PIPELINED)
             finally:
                 os.kill(worker, signal.SIGCONT)
-            turns = [[int(answer.body) for answer in hear(each, answers=PIPELINED).answers] for each in (one, two)]
+            turns = [[int(response.body) for response in hear(each, answers=PIPELINED).answers] for each in (one, two)]
         assert [len(own) for own in turns] == [PIPELINED, PIPELINED]
         assert max(own[0] for own in turns) < min(own[-1] for own in turns), "one client was served to the end first"
 
@@ -77,13 +77,13 @@ class BodiesCases:
             raw = request(target, "PUT", b"Transfer-Encoding: chunked\r\n", framed)
         else:
             raw = put(target, len(body), body=body)
-        answer = gunicorn.ask(raw, answers=1).answers[0]
-        assert echoed(answer)["body"] == [len(body), hashlib.sha256(body).hexdigest()]
+        response = gunicorn.ask(raw, answers=1).answers[0]
+        assert echoed(response)["body"] == [len(body), hashlib.sha256(body).hexdigest()]
 
     def test_the_input_file_reads_lines(self, gunicorn):
         body = b"one\ntwo\nthree"
-        answer = gunicorn.ask(put("/lines", len(body), body=body), answers=1).answers[0]
-        assert json.loads(answer.body) == ["one\n", "two\n", "three"]
+        response = gunicorn.ask(put("/lines", len(body), body=body), answers=1).answers[0]
+        assert json.loads(response.body) == ["one\n", "two\n", "three"]
 
     def test_100_continue_is_sent_when_body_is_read(self, gunicorn):
         with gunicorn.connect() as client:
@@ -185,16 +185,16 @@ class SlowClientsCases:
             time.sleep(2)
             heard = hear(client)
         assert heard.reset
-        assert not any(answer.whole for answer in heard.answers)
+        assert not any(response.whole for response in heard.answers)
         assert gunicorn.ask(request("/ignore"), answers=1).statuses == [200]
 
 
-class AnswersCases:
+class ResponseCases:
     @pytest.mark.parametrize("target", ["/span", "/span-first"])
     def test_spans_of_a_file_arrive_whole(self, gunicorn, target):
-        answer = gunicorn.ask(request(target), answers=1).answers[0]
+        response = gunicorn.ask(request(target), answers=1).answers[0]
         content = gunicorn.span.read_bytes()
-        assert answer.body == (b"head:" + content if target == "/span" else content)
+        assert response.body == (b"head:" + content if target == "/span" else content)
 
     def test_response_without_length_is_chunked_or_ends_with_connection(self, gunicorn):
         expected = b"".join(b"piece %d\n" % number for number in range(5))
@@ -213,16 +213,16 @@ class AnswersCases:
     def test_interrupted_response_never_appears_complete(self, gunicorn, target):
         heard = gunicorn.ask(request(target))
         assert heard.closed
-        assert not any(answer.whole for answer in heard.answers)
+        assert not any(response.whole for response in heard.answers)
 
     def test_more_than_the_promised_length_is_never_sent(self, gunicorn):
         heard = gunicorn.ask(request("/long"))
         assert heard.closed
-        assert [answer.body for answer in heard.answers] in ([b"four"], [])
+        assert [response.body for response in heard.answers] in ([b"four"], [])
 
     def test_failing_close_does_not_affect_complete_response(self, gunicorn):
         heard = gunicorn.ask(request("/fail-close"))
-        assert [answer.body for answer in heard.answers] == [b"fine"]
+        assert [response.body for response in heard.answers] == [b"fine"]
         assert (gunicorn.directory / "close-failed").exists()
 
     def test_close_is_called_when_the_client_is_gone(self, gunicorn):

@@ -27,8 +27,8 @@ def admin_request(
         if credentials is not None:
             head = Signer(credentials, service=service).sign(method, path, head, EMPTY_SHA256)
         connection.send_head(method, path, head)
-        answer = connection.answer(method)
-        return answer.status, json.loads(answer.body) if answer.body.startswith(b"{") else answer.body.decode()
+        response = connection.answer(method)
+        return response.status, json.loads(response.body) if response.body.startswith(b"{") else response.body.decode()
 
 
 def test_a_new_account_works_in_every_worker_within_a_second_and_a_deleted_one_does_not(own_server):
@@ -93,25 +93,25 @@ def test_strangers_and_ordinary_accounts_see_only_health_and_readiness(own_serve
 @pytest.mark.parametrize("path", ["/v1/accounts", "/v1/gc"])
 def test_a_request_captured_on_its_way_to_s3_administers_nothing(server, path):
     assert admin_request(server, "GET", path, server.credentials)[0] == 200
-    status, told = admin_request(server, "GET", path, server.credentials, service="s3")
-    assert (status, told["error"]) == (400, "AuthorizationHeaderMalformed")
+    status, document = admin_request(server, "GET", path, server.credentials, service="s3")
+    assert (status, document["error"]) == (400, "AuthorizationHeaderMalformed")
 
 
 @pytest.mark.parametrize("token", ["none", "zapfs.AAAA", "é" * 5000])
 def test_invalid_bearer_token_gets_rfc_challenge(server, token):
     connection = http.client.HTTPConnection("127.0.0.1", server.admin_port, timeout=10)
     connection.request("GET", "/v1/accounts", headers={"Authorization": f"Bearer {token}".encode("latin-1")})
-    answer = connection.getresponse()
-    assert (answer.status, json.loads(answer.read())["error"]) == (401, "InvalidBearerToken")
-    assert answer.headers["WWW-Authenticate"] == 'Bearer error="invalid_token"'
+    response = connection.getresponse()
+    assert (response.status, json.loads(response.read())["error"]) == (401, "InvalidBearerToken")
+    assert response.headers["WWW-Authenticate"] == 'Bearer error="invalid_token"'
 
 
 @pytest.mark.parametrize(
     "path", ["/v1//accounts", "//v1/accounts", "/v1/accounts/", "/v1/./accounts", "/v1/%2Faccounts"]
 )
 def test_a_path_that_is_spelled_otherwise_is_another_path(server, path):
-    status, told = admin_request(server, "GET", path, server.credentials)
-    assert (status, told["error"]) == (404, "NoSuchPath")
+    status, document = admin_request(server, "GET", path, server.credentials)
+    assert (status, document["error"]) == (404, "NoSuchPath")
 
 
 def test_a_presigned_url_administers_nothing(server):
@@ -146,13 +146,13 @@ def test_a_scraper_reads_the_metrics_by_its_token_and_workers_are_summed(own_ser
     assert "zapfs_disk_free_bytes" in scraped()
     assert 'status="4xx"' not in scraped(), "the server's own probes were counted as a client's errors"
     assert '"status":403' not in server.log_path.read_text(), "the server's own probes were logged"
-    answer = subprocess.run(
+    response = subprocess.run(
         ["curl", "-s", "-H", "Authorization: Bearer wrong", f"http://127.0.0.1:{server.admin_port}/metrics"],
         capture_output=True,
         text=True,
         check=True,
     )
-    assert "InvalidBearerToken" in answer.stdout
+    assert "InvalidBearerToken" in response.stdout
 
 
 def test_curl_administers_with_its_own_signature(server):
@@ -185,11 +185,11 @@ def test_server_with_unresponsive_s3_workers_is_healthy_but_not_ready(own_server
 def test_each_request_leaves_one_line_of_json_that_names_it(own_server):
     server = own_server()
     server.client().create_bucket(Bucket="logged")
-    answer = server.raw().call("PUT", "/logged/key", b"body")
+    response = server.raw().call("PUT", "/logged/key", b"body")
 
     def line() -> list[dict[str, Any]]:
         lines = [json.loads(one) for one in server.log_path.read_text().splitlines() if one.startswith("{")]
-        return [one for one in lines if one.get("request_id") == answer.headers["x-amz-request-id"]]
+        return [one for one in lines if one.get("request_id") == response.headers["x-amz-request-id"]]
 
     assert eventually(lambda: len(line()) == 1)
     [record] = line()

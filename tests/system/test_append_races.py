@@ -19,12 +19,12 @@ def append(raw: RawClient, who: int, acknowledged: list[bytes]) -> None:
         size = 0
         for number in range(APPENDS):
             line = b"%d/%d\n" % (who, number)
-            answer = raw.on(connection, "PUT", "/log/now", line, {_OFFSET: str(size)})
-            if answer.status == 200:
+            response = raw.on(connection, "PUT", "/log/now", line, {_OFFSET: str(size)})
+            if response.status == 200:
                 acknowledged.append(line)
                 size += len(line)
             else:
-                assert answer.status in (400, 503), answer.body
+                assert response.status in (400, 503), response.body
                 there = raw.on(connection, "HEAD", "/log/now")
                 size = int(there.headers["content-length"]) if there.status == 200 else 0
 
@@ -33,8 +33,8 @@ def rename(raw: RawClient) -> None:
     with raw.connect(60) as connection:
         for number in range(RENAMES):
             where = {"x-amz-rename-source": "/log/now"}
-            answer = raw.on(connection, "PUT", f"/log/kept-{number}?renameObject", b"", where)
-            assert answer.status in (200, 404, 503), answer.body
+            response = raw.on(connection, "PUT", f"/log/kept-{number}?renameObject", b"", where)
+            assert response.status in (200, 404, 503), response.body
 
 
 def test_append_during_rename_is_never_lost(own_server: Callable[..., Server]) -> None:

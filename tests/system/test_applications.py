@@ -244,9 +244,9 @@ def test_the_docker_registry_takes_an_image_in_pieces_and_gives_it_back(registry
     """A layer is read at a URL which the registry presigns."""
 
     def call(method: str, url: str, **options: Any) -> requests.Response:
-        answer = requests.request(method, url if "//" in url else registry + url, timeout=20, **options)
-        answer.raise_for_status()
-        return answer
+        response = requests.request(method, url if "//" in url else registry + url, timeout=20, **options)
+        response.raise_for_status()
+        return response
 
     def push(data: bytes) -> dict[str, Any]:
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"

@@ -21,9 +21,9 @@ def rotated(root: Path) -> Credentials:
     keys = Credentials(kept["access_key"], kept["secret_key"])
     for words in (["create", "root"], ["delete", "root", kept["access_key"]]):
         environment = clean_environment(ZAPFS_ACCESS_KEY=keys.access_key, ZAPFS_SECRET_KEY=keys.secret_key)
-        told = subprocess.run([*admin, *words, *where], cwd=ROOT, env=environment, capture_output=True, check=True)
+        result = subprocess.run([*admin, *words, *where], cwd=ROOT, env=environment, capture_output=True, check=True)
         if words[0] == "create":
-            made = json.loads(told.stdout)
+            made = json.loads(result.stdout)
             keys = Credentials(made["access_key"], made["secret_key"])
     return keys
 

@@ -49,8 +49,8 @@ class Operator:
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def get(self, key: str) -> tuple[int, bytes]:
-        answer = client(self._root).call("GET", f"/kept/{key}")
-        return answer.status, answer.body
+        response = client(self._root).call("GET", f"/kept/{key}")
+        return response.status, response.body
 
     def dump(self) -> list[str]:
         return damage.dump(self._database)

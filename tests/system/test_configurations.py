@@ -164,8 +164,8 @@ def test_each_version_has_tags_of_its_own(client: Any, public_bucket: str) -> No
 
 def test_an_emptied_tag_set_is_none(client: Any, public_bucket: str) -> None:
     for tags in ([{"Key": "a", "Value": "b"}], []):
-        answer = client.put_bucket_tagging(Bucket=public_bucket, Tagging={"TagSet": tags})
-        assert answer["ResponseMetadata"]["HTTPStatusCode"] == 204
+        response = client.put_bucket_tagging(Bucket=public_bucket, Tagging={"TagSet": tags})
+        assert response["ResponseMetadata"]["HTTPStatusCode"] == 204
     with pytest.raises(ClientError) as caught:
         client.get_bucket_tagging(Bucket=public_bucket)
     assert code_of(caught) == "NoSuchTagSet"
@@ -234,7 +234,7 @@ def test_preflight_needs_no_signature_and_reveals_nothing_to_other_origins(
 # --- websites
 
 
-def visit(server: Server, public_bucket: str, path: str, method: str = "GET", **headers: str) -> Seen:
+def fetch_page(server: Server, public_bucket: str, path: str, method: str = "GET", **headers: str) -> Seen:
     return browse(server, method, path, {"Host": f"{public_bucket}.site.test"} | headers)
 
 
@@ -266,41 +266,41 @@ def site(client: Any, public_bucket: str) -> str:
 
 def test_a_site_shows_pages_folders_and_redirects(client: Any, public: Server, site: str) -> None:
     client.put_object(Bucket=site, Key="moved", Body=b"", WebsiteRedirectLocation="/page")
-    assert visit(public, site, "/").body == b"index.html"
-    assert visit(public, site, "/page?acl").body == b"page"
-    assert visit(public, site, "/folder/").body == b"folder/index.html"
-    assert visit(public, site, "/page", "HEAD").headers["content-length"] == "4"
-    folder = visit(public, site, "/folder")
+    assert fetch_page(public, site, "/").body == b"index.html"
+    assert fetch_page(public, site, "/page?acl").body == b"page"
+    assert fetch_page(public, site, "/folder/").body == b"folder/index.html"
+    assert fetch_page(public, site, "/page", "HEAD").headers["content-length"] == "4"
+    folder = fetch_page(public, site, "/folder")
     assert (folder.status, folder.headers["location"]) == (302, "/folder/")
-    old = visit(public, site, "/old/a%20b")
+    old = fetch_page(public, site, "/old/a%20b")
     assert (old.status, old.headers["location"]) == (301, f"http://{site}.site.test/new/a%20b")
-    lost = visit(public, site, "/lost/a")
+    lost = fetch_page(public, site, "/lost/a")
     assert (lost.status, lost.headers["location"]) == (302, "https://other.test/found?x=1")
-    moved = visit(public, site, "/moved")
+    moved = fetch_page(public, site, "/moved")
     assert (moved.status, moved.headers["location"], moved.body) == (301, "/page", b"")
-    etag = visit(public, site, "/page").headers["etag"]
-    assert visit(public, site, "/page", **{"If-None-Match": etag}).status == 304
+    etag = fetch_page(public, site, "/page").headers["etag"]
+    assert fetch_page(public, site, "/page", **{"If-None-Match": etag}).status == 304
 
 
 def test_a_site_shows_errors_as_pages_and_its_own_document_first(client: Any, public: Server, site: str) -> None:
-    page = visit(public, site, "/<b>none")
+    page = fetch_page(public, site, "/<b>none")
     assert (page.status, page.headers["x-amz-error-code"]) == (404, "NoSuchKey")
     assert page.headers["content-type"].startswith("text/html")
     assert b"<li>Code: NoSuchKey</li>" in page.body
     assert b"<b>" not in page.body
     client.put_object(Bucket=site, Key="error.html", Body=b"sorry", ContentType="text/plain")
-    own = visit(public, site, "/none", **{"If-Match": '"x"', "Range": "bytes=0-1"})
+    own = fetch_page(public, site, "/none", **{"If-Match": '"x"', "Range": "bytes=0-1"})
     assert (own.status, own.body, own.headers["content-type"]) == (404, b"sorry", "text/plain")
-    assert visit(public, site, "/", "DELETE").status == 405
-    assert visit(public, "no-such-bucket-here", "/").headers["x-amz-error-code"] == "NoSuchBucket"
+    assert fetch_page(public, site, "/", "DELETE").status == 405
+    assert fetch_page(public, "no-such-bucket-here", "/").headers["x-amz-error-code"] == "NoSuchBucket"
     client.delete_bucket_website(Bucket=site)
-    assert visit(public, site, "/").headers["x-amz-error-code"] == "NoSuchWebsiteConfiguration"
+    assert fetch_page(public, site, "/").headers["x-amz-error-code"] == "NoSuchWebsiteConfiguration"
 
 
 def test_a_site_may_send_every_visitor_elsewhere(client: Any, public: Server, public_bucket: str) -> None:
     everything = {"RedirectAllRequestsTo": {"HostName": "other.test", "Protocol": "https"}}
     client.put_bucket_website(Bucket=public_bucket, WebsiteConfiguration=everything)
-    seen = visit(public, public_bucket, "/a/b")
+    seen = fetch_page(public, public_bucket, "/a/b")
     assert (seen.status, seen.headers["location"]) == (301, "https://other.test/a/b")
 
 
@@ -308,4 +308,4 @@ def test_a_site_shows_nothing_the_public_may_not_read(client: Any, public: Serve
     client.create_bucket(Bucket="private-site")
     client.put_bucket_website(Bucket="private-site", WebsiteConfiguration={"IndexDocument": {"Suffix": "i"}})
     client.put_object(Bucket="private-site", Key="i", Body=b"secret")
-    assert visit(public, "private-site", "/").status == 403
+    assert fetch_page(public, "private-site", "/").status == 403

@@ -33,15 +33,15 @@ def ask(server: Server, method: str, path: str, body: bytes = b"") -> tuple[int,
     connection = http.client.HTTPConnection(host, timeout=30)
     try:
         connection.request(method, path, body, head)
-        answer = connection.getresponse()
-        content = answer.read()
-        told = json.loads(content) if answer.headers.get_content_type() == "application/json" else content
-        return answer.status, told
+        response = connection.getresponse()
+        content = response.read()
+        document = json.loads(content) if response.headers.get_content_type() == "application/json" else content
+        return response.status, document
     finally:
         connection.close()
 
 
-def answered_before_its_body(server: Server, path: str, length: int) -> bytes:
+def response_before_body(server: Server, path: str, length: int) -> bytes:
     """What a stranger who announces so many bytes, and sends none, is answered."""
     with socket.create_connection(("127.0.0.1", server.admin_port), timeout=10) as connection:
         connection.sendall(f"POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n".encode())
@@ -69,9 +69,9 @@ class Load:
 
     def _run(self) -> None:
         while not self._stop.is_set():
-            answer = self._raw.call("GET", "/kept/kms")
-            if answer.status != 200:
-                self.failures.append((answer.status, answer.body[:300]))
+            response = self._raw.call("GET", "/kept/kms")
+            if response.status != 200:
+                self.failures.append((response.status, response.body[:300]))
             self.count += 1
 
     def passes(self, count: int = 20) -> None:
@@ -109,8 +109,8 @@ def ground(tmp_path_factory: pytest.TempPathFactory) -> Any:
 
 def known_keys(server: Server) -> list[str]:
     """Ids of the master keys the administering process opens with, that which seals first."""
-    _, told = ask(server, "GET", "/v1/master-key")
-    return [one["key_id"] for one in told["keys"] if one["known"]]
+    _, document = ask(server, "GET", "/v1/master-key")
+    return [one["key_id"] for one in document["keys"] if one["known"]]
 
 
 def test_a_new_master_key_takes_over_while_every_request_is_served(ground: Any) -> None:
@@ -120,8 +120,8 @@ def test_a_new_master_key_takes_over_while_every_request_is_served(ground: Any) 
         write_keys(root / "master.keys", *keys)
         assert eventually(lambda: known_keys(server) == [key_id_of(one) for one in keys])  # noqa: B023
         load.passes()
-    told = ask(server, "GET", "/v1/master-key")[1]["keys"]
-    assert [(one["seals"], one["secrets"], one["materials"]) for one in told] == [(True, 0, 0), (False, 2, 2)]
+    document = ask(server, "GET", "/v1/master-key")[1]["keys"]
+    assert [(one["seals"], one["secrets"], one["materials"]) for one in document] == [(True, 0, 0), (False, 2, 2)]
     assert ask(server, "POST", "/v1/master-key/reseal") == (200, {"secrets": 2, "materials": 2, "left": 0})
     load.passes()
     assert ask(server, "POST", "/v1/master-key/reseal") == (200, {"secrets": 0, "materials": 0, "left": 0})
@@ -172,8 +172,8 @@ def test_a_lost_control_state_begins_again_with_its_backup_and_old_keys_read_old
     status, document = ask(server, "POST", "/v1/backup")
     assert status == 200
     assert alice.secret_key.encode() not in document
-    status, told = ask(server, "POST", "/v1/restore", document)
-    assert (status, told["error"]) == (409, "NotEmpty")
+    status, reported = ask(server, "POST", "/v1/restore", document)
+    assert (status, reported["error"]) == (409, "NotEmpty")
     (root / "control.backup").write_bytes(document)
     server.stop()
     shutil.rmtree(server.data_dir / "cluster")
@@ -191,15 +191,15 @@ def test_a_backup_is_restored_into_an_empty_server_and_nothing_else_is(ground: A
         middle = len(document) // 2
         altered = document[:middle] + bytes([document[middle] ^ 1]) + document[middle + 1 :]
         for wrong, said in ((altered, "changed"), (document[:-9], "incomplete"), (b"?", "not a backup")):
-            status, told = ask(fresh, "POST", "/v1/restore", wrong)
-            assert (status, told["error"]) == (400, "InvalidInput"), told
-            assert said in told["message"]
-        assert answered_before_its_body(fresh, "/v1/restore", 64 << 20).startswith(b"HTTP/1.1 403")
+            status, reported = ask(fresh, "POST", "/v1/restore", wrong)
+            assert (status, reported["error"]) == (400, "InvalidInput"), reported
+            assert said in reported["message"]
+        assert response_before_body(fresh, "/v1/restore", 64 << 20).startswith(b"HTTP/1.1 403")
         fresh.client().create_bucket(Bucket="in-use")
-        status, told = ask(fresh, "POST", "/v1/restore", document)
-        assert (status, told["message"].rpartition(": ")[2]) == (409, "root owns buckets.")
+        status, reported = ask(fresh, "POST", "/v1/restore", document)
+        assert (status, reported["message"].rpartition(": ")[2]) == (409, "root owns buckets.")
         fresh.client().delete_bucket(Bucket="in-use")
-        status, told = ask(fresh, "POST", "/v1/restore", document)
-        assert (status, told["accounts"], told["access_keys"], told["kms_keys"]) == (200, 2, 2, 2)
+        status, reported = ask(fresh, "POST", "/v1/restore", document)
+        assert (status, reported["accounts"], reported["access_keys"], reported["kms_keys"]) == (200, 2, 2, 2)
         assert eventually(lambda: fresh.raw(alice).call("GET", "/").status == 200)
         assert ask(fresh, "POST", "/v1/restore", document)[0] == 409

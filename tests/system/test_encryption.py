@@ -41,11 +41,11 @@ def own_key(options: dict[str, str]) -> dict[str, str]:
 def test_a_scheme_holds_through_puts_ranges_parts_and_copies(server: Server, scheme: str) -> None:
     client, options = server.client(), SCHEMES[scheme]
     data, own = noise(9 * MIB + 11), own_key(options)
-    told = client.put_object(Bucket="sealed", Key="one", Body=data, **options)
+    document = client.put_object(Bucket="sealed", Key="one", Body=data, **options)
     read = client.get_object(Bucket="sealed", Key="one", **own)
     assert read["Body"].read() == data
     for name in ("ServerSideEncryption", "SSEKMSKeyId", "SSECustomerKeyMD5"):
-        assert told.get(name) == read.get(name)
+        assert document.get(name) == read.get(name)
     ranged = client.get_object(Bucket="sealed", Key="one", Range=f"bytes={7 * MIB - 3}-{7 * MIB + 3}", **own)
     assert ranged["Body"].read() == data[7 * MIB - 3 : 7 * MIB + 4]
     upload = client.create_multipart_upload(Bucket="sealed", Key="two", **options)["UploadId"]

@@ -79,8 +79,8 @@ class AuditedServer:
             head = Signer(credentials, service="zapfs").sign(method, path, head, sha256(content).hexdigest())
             connection.send_head(method, path, head)
             connection.send(content)
-            answer = connection.answer(method)
-            return answer.status, json.loads(answer.body) if answer.body else {}
+            response = connection.answer(method)
+            return response.status, json.loads(response.body) if response.body else {}
 
     def trace(self, request_id, credentials=OPERATOR):
         """What is known of a request, once it is written."""
@@ -159,10 +159,10 @@ def test_trace_records_caller_operation_decision_and_duration(env, bucket, reade
 
 
 def test_trace_and_response_of_denial_name_policy_kind(env, bucket, reader):
-    answer = refused(env.server.client(reader).delete_object, Bucket="explained", Key="a/key")
+    response = refused(env.server.client(reader).delete_object, Bucket="explained", Key="a/key")
     because = "because no identity-based policy allows the s3:DeleteObject action"
-    assert answer["Error"]["Message"].endswith(because)
-    _, trace = env.trace(answer["ResponseMetadata"]["RequestId"])
+    assert response["Error"]["Message"].endswith(because)
+    _, trace = env.trace(response["ResponseMetadata"]["RequestId"])
     assert (trace["decision"], trace["code"]) == ("implicit deny", "AccessDenied")
     assert trace["why"] == "implicit deny: no identity-based policy allows it"
 
@@ -170,9 +170,9 @@ def test_trace_and_response_of_denial_name_policy_kind(env, bucket, reader):
 def test_a_trace_is_for_the_operators_account_and_its_own(env, bucket, reader):
     alice = account(env, "alice")
     wait_until(lambda: all(env.server.raw(alice).call("GET", "/").status == 200 for _ in range(6)))
-    answer = refused(env.server.client(alice).get_object, Bucket="explained", Key="a/key")
-    assert answer["Error"]["Message"] == "Access Denied"
-    hers = answer["ResponseMetadata"]["RequestId"]
+    response = refused(env.server.client(alice).get_object, Bucket="explained", Key="a/key")
+    assert response["Error"]["Message"] == "Access Denied"
+    hers = response["ResponseMetadata"]["RequestId"]
     assert env.trace(hers, alice)[0] == 200
     others = env.server.client().list_buckets()["ResponseMetadata"]["RequestId"]
     assert env.trace(others)[0] == 200
@@ -184,10 +184,10 @@ def test_a_trace_is_for_the_operators_account_and_its_own(env, bucket, reader):
 def test_simulated_decision_matches_real_request(env, bucket, reader):
     user = arn(env, "reader")
     question = {"principal": user, "action": "s3:GetObject", "resource": "arn:aws:s3:::explained/a/key"}
-    status, told = env.ask("POST", "/v1/iam/simulate", question)
-    assert (status, told["decision"], told["kind"], told["policy"]) == (200, "allowed", "inline", "p")
-    assert (told["statement"], told["resource_policy"]) == ("Its", "none")
-    assert told["considered"] == [{"kind": "inline", "name": "p"}]
+    status, document = env.ask("POST", "/v1/iam/simulate", question)
+    assert (status, document["decision"], document["kind"], document["policy"]) == (200, "allowed", "inline", "p")
+    assert (document["statement"], document["resource_policy"]) == ("Its", "none")
+    assert document["considered"] == [{"kind": "inline", "name": "p"}]
     deletion = env.ask("POST", "/v1/iam/simulate", question | {"action": "s3:DeleteObject"})[1]
     assert (deletion["decision"], deletion["missing"]) == ("implicitDeny", "identity")
     served = refused(env.server.client(reader).delete_object, Bucket="explained", Key="a/key")
@@ -204,8 +204,8 @@ def test_simulation_reveals_only_decision_for_other_accounts(env, bucket):
     root = {one["name"]: one["account_id"] for one in env.ask("GET", "/v1/accounts")[1]["accounts"]}
     question = {"action": "s3:GetObject", "resource": "arn:aws:s3:::explained/a/key"}
     mine = question | {"principal": f"arn:aws:iam::{root['bob']}:root"}
-    told = env.ask("POST", "/v1/iam/simulate", mine, bob)[1]
-    assert (told["decision"], told["message"], told["considered"]) == ("implicitDeny", "Access Denied", [])
+    document = env.ask("POST", "/v1/iam/simulate", mine, bob)[1]
+    assert (document["decision"], document["message"], document["considered"]) == ("implicitDeny", "Access Denied", [])
     theirs = question | {"principal": arn(env, "reader")}
     assert env.ask("POST", "/v1/iam/simulate", theirs, bob)[0] == 404
 
@@ -294,12 +294,12 @@ def test_a_webhook_that_hangs_stalls_no_request(env, bucket):
     assert raw.call("GET", "/").status == 200
     assert env.hook.asked.wait(20)
     begun = time.monotonic()
-    answers = [raw.call("GET", "/") for _ in range(20)]
+    responses = [raw.call("GET", "/") for _ in range(20)]
     spent = time.monotonic() - begun
     env.hook.free.set()
-    assert [answer.status for answer in answers] == [200] * 20
+    assert [response.status for response in responses] == [200] * 20
     assert spent < 5.0
-    last = answers[-1].headers["x-amz-request-id"]
+    last = responses[-1].headers["x-amz-request-id"]
     assert eventually(lambda: any(line["request_id"] == last for line in env.hook.lines))
 
 

@@ -430,16 +430,16 @@ def test_the_settings_that_the_chart_refuses_exist() -> None:
 def test_the_page_has_every_value_with_its_default() -> None:
     defaults = yaml.safe_load((helm.CHART / "values.yaml").read_text())
     roles = ["server", "managers", "fileHosts", "gateways", "database"]
-    told: dict[str, str] = {}
+    documented: dict[str, str] = {}
     for names, default in re.findall(r"^\| (`[^|]*`) \| ([^|]*) \|", PAGE.partition("\n## Values\n")[2], re.MULTILINE):
         for name in re.findall(r"`([^`]+)`", names):
             rest = name.removeprefix("ROLE.")
             found = [name] if rest == name else [f"{role}.{rest}" for role in roles if has(defaults[role], rest)]
             assert found, name
-            assert not told.keys() & set(found)
-            told |= dict.fromkeys(found, default.strip("`"))
-    assert told.keys() == set(leaves(defaults, told, ""))
-    for name, default in told.items():
+            assert not documented.keys() & set(found)
+            documented |= dict.fromkeys(found, default.strip("`"))
+    assert documented.keys() == set(leaves(defaults, documented, ""))
+    for name, default in documented.items():
         value = defaults
         for part in name.split("."):
             value = value[part]
@@ -451,11 +451,11 @@ def has(values: Any, path: str) -> bool:
     return first in values and (not rest or has(values[first], rest))
 
 
-def leaves(values: dict[str, Any], told: dict[str, str], above: str) -> Iterator[str]:
+def leaves(values: dict[str, Any], documented: dict[str, str], above: str) -> Iterator[str]:
     """Paths of the values; the page decides which maps it explains as a whole."""
     for name, value in values.items():
-        if isinstance(value, dict) and value and above + name not in told:
-            yield from leaves(value, told, f"{above}{name}.")
+        if isinstance(value, dict) and value and above + name not in documented:
+            yield from leaves(value, documented, f"{above}{name}.")
         else:
             yield above + name
 

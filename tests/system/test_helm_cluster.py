@@ -239,7 +239,7 @@ def managers(made: Namespace) -> str:
 def admin(made: Namespace, *words: str) -> str:
     """The output of `zapfs admin cluster`, sent to the address of the admin Service."""
     keys = {"ZAPFS_ACCESS_KEY": "root_access_key", "ZAPFS_SECRET_KEY": "root_secret_key"}
-    told = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "app.cli", "admin", "cluster", *words],
         cwd=ROOT,
         env=clean_environment(
@@ -250,7 +250,7 @@ def admin(made: Namespace, *words: str) -> str:
         text=True,
         check=False,
     )
-    return told.stdout
+    return result.stdout
 
 
 def test_the_pods_make_a_cluster_and_a_manager_without_its_volume_comes_back(namespace: Namespace) -> None:

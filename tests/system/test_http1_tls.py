@@ -8,7 +8,7 @@ import pytest
 
 from tests.integration.wire import IMPATIENT, PATIENT, Gunicorn, hear, request
 from tests.support.certificates import Authority
-from tests.system.http1_cases import AnswersCases, BodiesCases, KeepAliveCases, SlowClientsCases, put
+from tests.system.http1_cases import BodiesCases, KeepAliveCases, ResponseCases, SlowClientsCases, put
 
 
 class _Client(ssl.SSLSocket):
@@ -63,7 +63,7 @@ class TestSlowClients(SlowClientsCases):
     pass
 
 
-class TestAnswers(AnswersCases):
+class TestResponses(ResponseCases):
     def test_client_address_comes_from_socket_and_ignores_headers(self, gunicorn):
         spoofed = request("/address", headers=b"X-Forwarded-For: 10.1.1.1\r\nX-Forwarded-Proto: http\r\n")
         assert gunicorn.ask(spoofed, answers=1).answers[0].body == b"127.0.0.1 https"

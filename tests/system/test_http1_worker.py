@@ -9,7 +9,7 @@ import time
 import pytest
 
 from tests.integration.wire import IMPATIENT, PATIENT, Gunicorn, hear, request
-from tests.system.http1_cases import AnswersCases, BodiesCases, KeepAliveCases, SlowClientsCases, put
+from tests.system.http1_cases import BodiesCases, KeepAliveCases, ResponseCases, SlowClientsCases, put
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ class TestSlowClients(SlowClientsCases):
     pass
 
 
-class TestAnswers(AnswersCases):
+class TestResponses(ResponseCases):
     pass
 
 
@@ -87,17 +87,17 @@ class TestTheEnd:
                 time.sleep(0.2)
                 gunicorn.terminate()
                 assert gunicorn.process.wait(8) == 0
-                assert not any(answer.status == 200 for answer in hear(client).answers)
+                assert not any(response.status == 200 for response in hear(client).answers)
         finally:
             gunicorn.close()
 
     def test_a_worker_is_replaced_after_its_last_request(self, tmp_path):
         gunicorn = Gunicorn(tmp_path, PATIENT, "--max-requests", "3")
         try:
-            answers = [gunicorn.ask(request("/pid"), answers=1).answers[0] for _ in range(3)]
-            assert len({answer.body for answer in answers}) == 1
-            assert answers[2].headers["connection"] == "close"
-            assert gunicorn.ask(request("/pid"), answers=1).answers[0].body != answers[0].body
+            responses = [gunicorn.ask(request("/pid"), answers=1).answers[0] for _ in range(3)]
+            assert len({response.body for response in responses}) == 1
+            assert responses[2].headers["connection"] == "close"
+            assert gunicorn.ask(request("/pid"), answers=1).answers[0].body != responses[0].body
         finally:
             gunicorn.close()
 

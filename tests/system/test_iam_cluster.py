@@ -158,8 +158,8 @@ def test_gateways_without_managers_serve_cached_state_and_report_its_age(cluster
 def ready(cluster: Cluster, gateway: str) -> tuple[int, str]:
     """What a gateway says of itself on its operations port."""
     try:
-        with urllib.request.urlopen(cluster.address(f"{gateway}.ops_bind") + "/ready", timeout=5) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(cluster.address(f"{gateway}.ops_bind") + "/ready", timeout=5) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
             return error.code, error.read().decode()

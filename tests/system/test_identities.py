@@ -132,8 +132,8 @@ def test_request_with_missing_field_removes_nothing(served, what):
     signed = Signer(served.credentials, service="zapfs").sign("PUT", path, head, EMPTY_SHA256)
     with Server(served.data_dir, s3_port=served.admin_port).raw().connect() as connection:
         connection.send_head("PUT", path, signed)
-        answer = connection.answer("PUT")
-    assert (answer.status, json.loads(answer.body)["error"]) == (400, "InvalidRequest")
+        response = connection.answer("PUT")
+    assert (response.status, json.loads(response.body)["error"]) == (400, "InvalidRequest")
 
 
 def test_a_managed_policy_has_versions_and_stays_while_it_is_attached(served, tmp_path):
@@ -185,7 +185,7 @@ def test_version_two_in_the_header_is_spoken(served):
 
 
 def test_secrets_are_in_no_listing_in_no_log_and_in_no_file(served):
-    told = "".join(
+    output = "".join(
         served.admin(*words, "--json")
         for words in (
             ["account", "list"],
@@ -196,7 +196,7 @@ def test_secrets_are_in_no_listing_in_no_log_and_in_no_file(served):
     ) + served.admin("key", "list", "mia", "--account", "team", "--json")
     files = [path.read_bytes() for path in (served.data_dir / "cluster").iterdir() if path.is_file()]
     for form in (KEYS.secret_key, base64.b64encode(KEYS.secret_key.encode()).decode()):
-        assert form not in told
+        assert form not in output
         assert form not in served.log_path.read_text()
         assert all(form.encode() not in content for content in files)
 

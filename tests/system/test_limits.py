@@ -53,9 +53,9 @@ def admin(
     connection = HTTPConnection("127.0.0.1", server.admin_port, timeout=20)
     try:
         connection.request(method, path, content, head)
-        answer = connection.getresponse()
-        text = answer.read()
-        return answer.status, json.loads(text) if text else None
+        response = connection.getresponse()
+        text = response.read()
+        return response.status, json.loads(text) if text else None
     finally:
         connection.close()
 
@@ -128,8 +128,8 @@ def test_parts_count_toward_usage_until_upload_is_aborted(served: Server, client
     upload = client.create_multipart_upload(Bucket=bucket, Key="large")["UploadId"]
     of_upload = {"Bucket": bucket, "Key": "large", "UploadId": upload}
     parts = [client.upload_part(**of_upload, PartNumber=number, Body=bytes(5 << 20)) for number in (1, 2)]
-    told = admin(served, "GET", f"/v1/buckets/{bucket}")[1]
-    assert (told["objects"], told["bytes"], told["part_bytes"]) == (0, 0, 10 << 20)
+    document = admin(served, "GET", f"/v1/buckets/{bucket}")[1]
+    assert (document["objects"], document["bytes"], document["part_bytes"]) == (0, 0, 10 << 20)
     limit(served, "bucket", bucket, {"bytes": 11 << 20})
     until_refused(lambda _: client.upload_part(**of_upload, PartNumber=3, Body=bytes(2 << 20)), "QuotaExceeded")
     other = client.create_multipart_upload(Bucket=bucket, Key="other")["UploadId"]
@@ -153,8 +153,8 @@ def test_every_version_counts_and_a_refused_condition_does_not(served: Server, c
         client.put_object(Bucket=bucket, Key="key", Body=bytes(300))
     assert refused(client.put_object, Bucket=bucket, Key="key", Body=bytes(300), IfNoneMatch="*")[0] == 412
     client.delete_object(Bucket=bucket, Key="key")
-    status, told = admin(served, "GET", f"/v1/buckets/{bucket}")
-    assert (status, told["objects"], told["bytes"], told["owner"]) == (200, 4, 900, "tenant")
+    status, document = admin(served, "GET", f"/v1/buckets/{bucket}")
+    assert (status, document["objects"], document["bytes"], document["owner"]) == (200, 4, 900, "tenant")
     upload = client.create_multipart_upload(Bucket=bucket, Key="part")["UploadId"]
     part = {"Bucket": bucket, "Key": "part", "UploadId": upload, "PartNumber": 1, "Body": bytes(200)}
     limit(served, "bucket", bucket, FULL)
@@ -168,10 +168,10 @@ def test_every_version_counts_and_a_refused_condition_does_not(served: Server, c
 def test_rate_limited_request_gets_retry_after(served: Server, tenant: Credentials, client: Any, bucket: str) -> None:
     limit(served, "bucket", bucket, {"requests_per_s": 1})
     until_refused(lambda _: client.list_objects_v2(Bucket=bucket), "SlowDown")
-    answers = [served.raw(tenant).call("GET", f"/{bucket}") for _ in range(20)]
-    refusals = [answer for answer in answers if answer.status == 503]
+    responses = [served.raw(tenant).call("GET", f"/{bucket}") for _ in range(20)]
+    refusals = [response for response in responses if response.status == 503]
     assert refusals
-    assert {answer.headers["retry-after"] for answer in refusals} == {"1"}
+    assert {response.headers["retry-after"] for response in refusals} == {"1"}
     client.list_buckets()  # of no bucket
 
 

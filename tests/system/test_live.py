@@ -135,9 +135,9 @@ def test_background_work_is_shown_with_its_backlog(served):
     ],
 )
 def test_a_wrong_parameter_is_named(served, path, query):
-    status, answer = get(served, path, **query)
-    assert (status, answer["error"]) == (400, "InvalidRequest")
-    assert next(iter(query)) in answer["message"] or "repeat the search" in answer["message"]
+    status, response = get(served, path, **query)
+    assert (status, response["error"]) == (400, "InvalidRequest")
+    assert next(iter(query)) in response["message"] or "repeat the search" in response["message"]
 
 
 def test_the_commands_print_tables_that_a_terminal_can_show(served):

@@ -140,10 +140,10 @@ def test_a_manager_with_another_secret_is_refused_and_says_so_in_one_line(three:
     stranger = Manager(tmp_path, "stranger", secret=bytes(32)).start(join=three.all["manager-1"].address)
     assert stranger.process is not None
     assert stranger.process.wait(20) == 1
-    told = stranger.log_path.read_text().splitlines()
-    assert len(told) == 1
-    assert told[0].startswith("zapfs: join_manager: ")
-    assert "cluster_secret differs" in told[0]
+    lines = stranger.log_path.read_text().splitlines()
+    assert len(lines) == 1
+    assert lines[0].startswith("zapfs: join_manager: ")
+    assert "cluster_secret differs" in lines[0]
 
 
 def test_new_root_credentials_count_at_a_manager_that_follows(three: Managers):

@@ -71,10 +71,10 @@ class Side:
     programs: Path
     variables: dict[str, str] = field(default_factory=dict)
 
-    def remember(self, answer: Any) -> None:
+    def remember(self, response: Any) -> None:
         """Keep what later lines name."""
-        if isinstance(answer, dict) and "secret_key" in answer and "name" not in answer:
-            self.variables["KEY"] = answer["access_key"]
+        if isinstance(response, dict) and "secret_key" in response and "name" not in response:
+            self.variables["KEY"] = response["access_key"]
 
     def command(self, line: str) -> Any:
         """The response to a `zapfs admin` line, in this process: a new one for each would take a minute."""
@@ -87,18 +87,18 @@ class Side:
 
     def curl(self, line: str) -> Any:
         """The response to a curl line."""
-        answer = self.shell(line.replace("curl ", "curl -sS --fail-with-body ", 1))
-        return json.loads(answer) if answer else None
+        response = self.shell(line.replace("curl ", "curl -sS --fail-with-body ", 1))
+        return json.loads(response) if response else None
 
     def shell(self, line: str) -> str:
         """What any other line prints. A variable that it sets is there for later lines."""
         assigned = ASSIGNMENT.match(line)
         script = f'{line}\nprintf %s "${assigned[1]}"' if assigned else line
-        answer = run(script, self.directory, self.programs, self.variables)
+        response = run(script, self.directory, self.programs, self.variables)
         if assigned:
-            assert answer, line
-            self.variables[assigned[1]] = answer
-        return answer
+            assert response, line
+            self.variables[assigned[1]] = response
+        return response
 
 
 def run(script: str, directory: Path, programs: Path, variables: Mapping[str, str]) -> str:
@@ -117,12 +117,12 @@ def run(script: str, directory: Path, programs: Path, variables: Mapping[str, st
     return done.stdout
 
 
-def alike(answer: Any) -> Any:
+def alike(response: Any) -> Any:
     """A response without what is another one each time."""
-    if isinstance(answer, dict):
-        return {name: type(value).__name__ if VARIES.search(name) else alike(value) for name, value in answer.items()}
+    if isinstance(response, dict):
+        return {name: type(value).__name__ if VARIES.search(name) else alike(value) for name, value in response.items()}
     # By what is left of them: what was sorted by random names stands in another order each time.
-    return sorted((alike(one) for one in answer), key=json.dumps) if isinstance(answer, list) else answer
+    return sorted((alike(one) for one in response), key=json.dumps) if isinstance(response, list) else response
 
 
 def prepared(root: Path, name: str, s3: str, keys: Credentials = OPERATOR) -> Side:
@@ -200,15 +200,15 @@ def test_every_line_on_administration_does_the_same_by_the_command_and_by_curl(s
             by_command.shell(line)
             by_curl.shell(line)
             continue
-        answers = by_command.command(line), by_curl.curl(twin)
+        responses = by_command.command(line), by_curl.curl(twin)
         # Periodic tasks change what reports say, and the servers run them at different moments.
         deadline = time.monotonic() + AGREE_SECONDS_MAX
-        while not WRITES.search(twin) and alike(answers[0]) != alike(answers[1]) and time.monotonic() < deadline:
+        while not WRITES.search(twin) and alike(responses[0]) != alike(responses[1]) and time.monotonic() < deadline:
             time.sleep(0.2)
-            answers = by_command.command(line), by_curl.curl(twin)
-        for side, answer in zip(sides, answers, strict=True):
-            side.remember(answer)
-        assert alike(answers[0]) == alike(answers[1]), f"{line}\n{twin}"
+            responses = by_command.command(line), by_curl.curl(twin)
+        for side, response in zip(sides, responses, strict=True):
+            side.remember(response)
+        assert alike(responses[0]) == alike(responses[1]), f"{line}\n{twin}"
 
 
 def test_every_line_for_a_cluster_does_the_same_by_the_command_and_by_curl(root, monkeypatch):
@@ -223,8 +223,8 @@ def test_every_line_for_a_cluster_does_the_same_by_the_command_and_by_curl(root,
             if not twin:
                 side.shell(line)
                 continue
-            answers = side.command(line), side.curl(twin)
-            shapes = [sorted(answer) if isinstance(answer, dict) else answer for answer in answers]
+            responses = side.command(line), side.curl(twin)
+            shapes = [sorted(response) if isinstance(response, dict) else response for response in responses]
             assert shapes[0] == shapes[1], f"{line}\n{twin}"
 
 

@@ -38,9 +38,9 @@ def add_remote(target: Server, name: str, url: str, access_key: str, secret_key:
 
 def is_copied(target: Server, name: str) -> bool:
     """Whether every bucket has been passed over, with nothing left."""
-    told = target.admin_get("/metrics")[1]
+    output = target.admin_get("/metrics")[1]
     wanted = (f'zapfs_migration_{what}{{migration="{name}"}} 0.0' for what in ("buckets_waiting", "failed_keys"))
-    return all(line in told for line in wanted)
+    return all(line in output for line in wanted)
 
 
 def finish(target: Server, name: str) -> None:

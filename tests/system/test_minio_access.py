@@ -161,10 +161,10 @@ def send(client: RawClient, connection: Connection, request: Request, *, signed:
     return connection.answer(request.method)
 
 
-def is_allowed(answer: Answer) -> bool:
+def is_allowed(response: Answer) -> bool:
     """DeleteObjects reports a refusal in a response with status 200."""
-    assert answer.status < 500, answer
-    return answer.status != 403 and not (answer.status == 200 and b"<Error>" in answer.body)
+    assert response.status < 500, response
+    return response.status != 403 and not (response.status == 200 and b"<Error>" in response.body)
 
 
 def keys_of(name: str) -> Credentials:
@@ -174,7 +174,7 @@ def keys_of(name: str) -> Credentials:
 def allowed_requests(port: int, root: Credentials, s3) -> set[tuple[str, str]]:
     """(caller, request) of all that the server allows."""
     upload_ids = {each: s3.create_multipart_upload(Bucket=each[:3], Key=f"{each[4:]}/upload") for each in FOLDERS}
-    matrix = list(requests({folder: answer["UploadId"] for folder, answer in upload_ids.items()}))
+    matrix = list(requests({folder: response["UploadId"] for folder, response in upload_ids.items()}))
     found = set()
     for caller in (*USERS, *SERVICE_ACCOUNTS, ANONYMOUS, ROOT):
         client = RawClient("127.0.0.1", port, root if caller == ROOT else keys_of(caller))

@@ -25,8 +25,8 @@ Exposed = dict[str, set[str]]
 
 def scrape(port: int, token: str = "") -> str:
     request = urllib.request.Request(f"http://127.0.0.1:{port}/metrics", headers={"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request, timeout=20) as answer:
-        return str(answer.read().decode())
+    with urllib.request.urlopen(request, timeout=20) as response:
+        return str(response.read().decode())
 
 
 def exposed(text: str) -> Exposed:

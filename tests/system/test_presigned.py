@@ -28,8 +28,8 @@ def use(raw: RawClient, method: str, target: str, body: bytes = b"", signed: dic
 def put(url: str, body: bytes) -> int:
     """Upload with no header but those every client sends, not even a type."""
     request = Request(url, body, {"Content-Type": ""}, method="PUT")
-    with urlopen(request) as answer:
-        return int(answer.status)
+    with urlopen(request) as response:
+        return int(response.status)
 
 
 def test_a_url_of_the_javascript_sdk_takes_any_content(server: Server, s3: Any, bucket: str) -> None:
@@ -90,10 +90,10 @@ def test_anonymous_links_accept_any_query_except_response_overrides(
 ) -> None:
     client.put_object(Bucket=public_bucket, Key="img.png", Body=b"image")
     for query in ("1418795063", "download", "v=2&w", "list-type=2&_=1"):
-        with urlopen(f"{public.endpoint}/{public_bucket}/img.png?{query}") as answer:
-            assert answer.read() == b"image", query
-    with urlopen(f"{public.endpoint}/{public_bucket}?no-such-thing") as answer:
-        assert b"<Key>img.png</Key>" in answer.read()
+        with urlopen(f"{public.endpoint}/{public_bucket}/img.png?{query}") as response:
+            assert response.read() == b"image", query
+    with urlopen(f"{public.endpoint}/{public_bucket}?no-such-thing") as response:
+        assert b"<Key>img.png</Key>" in response.read()
     for query, code in (("response-content-type=text/html", b"InvalidRequest"), ("policy", b"NotImplemented")):
         with pytest.raises(HTTPError) as caught:
             urlopen(f"{public.endpoint}/{public_bucket}/img.png?{query}")

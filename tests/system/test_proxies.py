@@ -80,8 +80,8 @@ def test_keys_arrive_as_they_are(s3, bucket, proxy, key):
     assert {name.lower(): value for name, value in found["Metadata"].items()} == {"under_score": "kept"}
     assert key in [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket, Prefix=key)["Contents"]]
     url = s3.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": key})
-    with urllib.request.urlopen(url, context=proxy.authority.context()) as answer:
-        assert answer.read() == body
+    with urllib.request.urlopen(url, context=proxy.authority.context()) as response:
+        assert response.read() == body
     s3.delete_object(Bucket=bucket, Key=key)
 
 
@@ -124,8 +124,8 @@ def test_signed_chunks_arrive_whole(raw, bucket, kind):
     with raw.connect() as connection:
         connection.send_head("PUT", target, head | {"content-length": str(len(body))})
         connection.send(body)
-        answer = connection.answer("PUT")
-    assert answer.status == 200, answer.body
+        response = connection.answer("PUT")
+    assert response.status == 200, response.body
     assert raw.call("GET", target).body == data
 
 
@@ -139,9 +139,9 @@ def test_a_client_that_waits_for_100_continue_gets_it(raw, bucket):
 
 
 def test_the_client_s_address_and_its_use_of_tls_are_known(raw, bucket, server):
-    answer = raw.call("PUT", f"/{bucket}/sealed", b"secret", customer_key())
-    assert answer.status == 200, answer.body
-    text = server.admin("request", answer.headers["x-amz-request-id"], "--json")
+    response = raw.call("PUT", f"/{bucket}/sealed", b"secret", customer_key())
+    assert response.status == 200, response.body
+    text = server.admin("request", response.headers["x-amz-request-id"], "--json")
     assert json.loads(text)["remote"] == CLIENT
 
 

@@ -29,9 +29,9 @@ def test_minio_py_seals_parts_lists_versions_and_removes_them(server: Server) ->
     client.set_bucket_versioning(bucket_name="minio-py", config=VersioningConfig(ENABLED))
     sealed = SseKMS("alias/aws/s3", {"purpose": "test"})
     client.put_object(**named, data=io.BytesIO(data), length=len(data), part_size=5 * MIB, tags=tags, sse=sealed)
-    answer = client.get_object(**named)
-    assert answer.read() == data
-    answer.close()
+    response = client.get_object(**named)
+    assert response.read() == data
+    response.close()
     assert client.get_object_tags(**named) == tags
     client.remove_object(**named)
     versions = list(client.list_objects(bucket_name="minio-py", recursive=True, include_version=True))

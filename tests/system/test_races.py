@@ -64,8 +64,8 @@ def _overwrite(raw: RawClient, key: str, bodies: list[bytes], rounds: int) -> No
     """Write the bodies in turn to one key."""
     with raw.connect(60) as connection:
         for number in range(rounds):
-            answer = raw.on(connection, "PUT", key, bodies[number % len(bodies)])
-            assert answer.status == 200, answer.body
+            response = raw.on(connection, "PUT", key, bodies[number % len(bodies)])
+            assert response.status == 200, response.body
 
 
 def test_readers_see_one_whole_body_while_writers_overwrite(four_workers: Server) -> None:
@@ -83,10 +83,10 @@ def test_readers_see_one_whole_body_while_writers_overwrite(four_workers: Server
     reads = 0
     with raw.connect(60) as connection:
         while any(writer.is_alive() for writer in writers):
-            answer = raw.on(connection, "GET", "/torn/k")
-            assert answer.status == 200, answer.body
-            digest = hashlib.md5(answer.body).hexdigest()
-            assert answer.headers["etag"] == f'"{digest}"'
+            response = raw.on(connection, "GET", "/torn/k")
+            assert response.status == 200, response.body
+            digest = hashlib.md5(response.body).hexdigest()
+            assert response.headers["etag"] == f'"{digest}"'
             assert digest in digests
             reads += 1
     for writer in writers:

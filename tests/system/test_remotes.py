@@ -54,11 +54,11 @@ def test_bodies_go_both_ways_as_streams_with_signed_headers(remote: RemoteClient
     data = os.urandom(3_000_000)
     headers = {"x-amz-meta-origin": "here", "x-amz-tagging": "a=b"}
     remote.call("put_object", headers, Bucket=bucket, Key=KEY, Body=OnceReadable(data), ContentLength=len(data))
-    answer = remote.call("get_object", Bucket=bucket, Key=KEY)
-    pieces = iter(lambda: answer["Body"].read(65_536), b"")
+    response = remote.call("get_object", Bucket=bucket, Key=KEY)
+    pieces = iter(lambda: response["Body"].read(65_536), b"")
     assert b"".join(pieces) == data
-    answer["Body"].close()
-    assert (answer["Metadata"], answer["TagCount"]) == ({"origin": "here"}, 1)
+    response["Body"].close()
+    assert (response["Metadata"], response["TagCount"]) == ({"origin": "here"}, 1)
     (listed,) = remote.call("list_object_versions", Bucket=bucket)["Versions"]
     assert listed["Key"] == KEY
 

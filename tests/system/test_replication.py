@@ -40,10 +40,10 @@ class Plain(http.server.BaseHTTPRequestHandler):
         for name, value in self.headers.items():
             upstream.putheader(name, value)
         upstream.endheaders(body)
-        answer = upstream.getresponse()
-        data = answer.read()
-        self.send_response_only(answer.status)
-        for name, value in answer.getheaders():
+        response = upstream.getresponse()
+        data = response.read()
+        self.send_response_only(response.status)
+        for name, value in response.getheaders():
             if name.lower() not in ("x-amz-zapfs-replicas", "transfer-encoding"):
                 self.send_header(name, value)
         self.end_headers()
@@ -92,11 +92,11 @@ def versions(s3: Any, bucket: str) -> list[Any]:
         for one in page.get("Versions", []):
             named = {"Bucket": bucket, "Key": one["Key"], "VersionId": one["VersionId"]}
             head = s3.head_object(**named, ChecksumMode="ENABLED")
-            told = {
+            reported = {
                 name: value for name, value in head.items() if name not in ("ResponseMetadata", "ReplicationStatus")
             }
             tags = sorted((tag["Key"], tag["Value"]) for tag in s3.get_object_tagging(**named)["TagSet"])
-            found.append((one["Key"], one["VersionId"], one["IsLatest"], one["Owner"]["ID"], told, tags))
+            found.append((one["Key"], one["VersionId"], one["IsLatest"], one["Owner"]["ID"], reported, tags))
         found += [
             (one["Key"], one["VersionId"], one["IsLatest"], "marker", one["LastModified"])
             for one in page.get("DeleteMarkers", [])
@@ -153,17 +153,17 @@ def test_two_zapfs_hold_the_same_versions(s3: Any, new_bucket: Callable[..., str
 def test_a_lost_site_is_filled_from_the_other(
     server: Server, s3: Any, new_bucket: Callable[..., str], remotes: set[str]
 ) -> None:
-    here, lost, anew = new_bucket(), new_bucket(), new_bucket()
+    here, lost, recreated = new_bucket(), new_bucket(), new_bucket()
     s3.put_bucket_replication(Bucket=lost, ReplicationConfiguration=rules(f"arn:aws:s3:mirror::{here}"))
     version = s3.put_object(Bucket=lost, Key="theirs", Body=b"data", Tagging="a=b")["VersionId"]
     assert settled(s3, lost, "theirs", version) == "COMPLETED"
     s3.delete_object(Bucket=lost, Key="theirs")
     s3.put_object(Bucket=here, Key="ours", Body=b"data")
-    s3.put_bucket_replication(Bucket=here, ReplicationConfiguration=rules(f"arn:aws:s3:mirror::{anew}"))
+    s3.put_bucket_replication(Bucket=here, ReplicationConfiguration=rules(f"arn:aws:s3:mirror::{recreated}"))
     wait_until(lambda: s3.list_object_versions(Bucket=here).get("DeleteMarkers"))
     server.admin("replication", "resync", here)
-    wait_until(lambda: versions(s3, here) == versions(s3, anew))
-    assert len(versions(s3, anew)) == 3
+    wait_until(lambda: versions(s3, here) == versions(s3, recreated))
+    assert len(versions(s3, recreated)) == 3
 
 
 def test_another_s3_server_gets_plain_requests(s3: Any, new_bucket: Callable[..., str], remotes: set[str]) -> None:

@@ -169,8 +169,8 @@ def test_responses_name_the_region_and_the_arn_of_a_bucket(server, s3):
         assert server.raw().call("GET", f"/with-arn{query}").headers["x-amz-bucket-region"] == "us-east-1"
     with server.raw().connect() as connection:
         connection.send_head("HEAD", "/with-arn", {"host": connection.authority})
-        answer = connection.answer("HEAD")
-    assert (answer.status, answer.headers["x-amz-bucket-region"]) == (403, "us-east-1")
+        response = connection.answer("HEAD")
+    assert (response.status, response.headers["x-amz-bucket-region"]) == (403, "us-east-1")
 
 
 def test_creating_an_existing_bucket_promises_no_lock(s3, bucket, locked):

@@ -11,7 +11,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.support.server import Server, temporary_directory
 
-GO_ON_SECONDS_MAX = 60
+FAILOVER_SECONDS_MAX = 60
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def second() -> Iterator[Path]:
 
 def put(client, key: str) -> None:
     """Store a small object, as a client that repeats what was not responded."""
-    deadline = time.monotonic() + GO_ON_SECONDS_MAX
+    deadline = time.monotonic() + FAILOVER_SECONDS_MAX
     while True:
         try:
             client.put_object(Bucket="first", Key=key, Body=key.encode())
@@ -46,7 +46,7 @@ def test_a_server_fails_over_when_the_disk_of_its_database_is_lost(second: Path)
                 put(client, f"before-{number}")
             (home / "data").rename(home / "lost")
             put(client, "after-0")  # perhaps before the server notices
-            deadline = time.monotonic() + GO_ON_SECONDS_MAX
+            deadline = time.monotonic() + FAILOVER_SECONDS_MAX
             while f"failing over to the standby in {second}/b/server" not in server.log_path.read_text():
                 assert time.monotonic() < deadline
                 time.sleep(0.1)

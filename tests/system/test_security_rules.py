@@ -123,9 +123,9 @@ def test_headers_of_other_stores_insides_are_refused_or_mean_nothing(server: Ser
         "x-forwarded-user": "root",
     }
     for name, value in inner.items():
-        answer = raw.call("PUT", f"/{bucket}/k", b"x", {name: value})
-        assert answer.status in (200, 400, 403, 501), (name, answer)
-        if answer.status == 200:
+        response = raw.call("PUT", f"/{bucket}/k", b"x", {name: value})
+        assert response.status in (200, 400, 403, 501), (name, response)
+        if response.status == 200:
             head = raw.call("HEAD", f"/{bucket}/k")
             assert head.headers["etag"] == '"9dd4e461268c8034f5c8564e155c67a6"'
             assert name not in head.headers
@@ -231,8 +231,8 @@ def test_a_forwarded_address_is_not_believed(server: Server, bucket: str) -> Non
     """client address for conditions comes from the socket, or from a configured trusted proxy; nothing from
     X-Forwarded-For otherwise"""
     raw = server.raw()
-    told = {"x-forwarded-for": "203.0.113.9", "x-real-ip": "203.0.113.9", "forwarded": "for=203.0.113.9"}
-    assert raw.call("PUT", f"/{bucket}/k", b"x", told).status == 200
+    headers = {"x-forwarded-for": "203.0.113.9", "x-real-ip": "203.0.113.9", "forwarded": "for=203.0.113.9"}
+    assert raw.call("PUT", f"/{bucket}/k", b"x", headers).status == 200
     time.sleep(1)
     assert "203.0.113.9" not in server.log_path.read_text(errors="replace")
 
@@ -256,13 +256,13 @@ def test_logs_and_responses_contain_no_secret_or_signature(server: Server, bucke
     keys = server.create_account("whisperer")
     target = raw.signer.presign("GET", f"/{bucket}/k", {"host": f"{raw.host}:{raw.port}"})
     signature = target.rpartition("X-Amz-Signature=")[2]
-    answers: list[Answer] = []
+    responses: list[Answer] = []
     with raw.connect() as connection:
         connection.send_head("GET", target, {"host": connection.authority})
-        answers.append(connection.answer())
+        responses.append(connection.answer())
     with raw.connect() as connection:
         put(raw, connection, f"/{bucket}/k", signer=FORGED)
-        answers.append(connection.answer("PUT"))
+        responses.append(connection.answer("PUT"))
     listed = server.admin("account", "list")
     time.sleep(1)
     shown = server.log_path.read_text(errors="replace").split("is ready", 1)[1]
@@ -270,7 +270,7 @@ def test_logs_and_responses_contain_no_secret_or_signature(server: Server, bucke
     for secret in secrets:
         assert secret not in shown
         assert secret not in listed
-        assert not any(secret.encode() in answer.body for answer in answers)
+        assert not any(secret.encode() in response.body for response in responses)
     assert [path for path, data in read_tree(server.data_dir).items() if keys.secret_key.encode() in data] == []
 
 
@@ -278,11 +278,11 @@ def test_bucket_existence_is_hidden_from_invalid_credentials(server: Server, buc
     """authentication comes before any response that reveals whether a bucket exists"""
     raw = server.raw()
 
-    def without_instance(answer: Answer, name: str) -> tuple[int, bytes]:
+    def without_instance(response: Answer, name: str) -> tuple[int, bytes]:
         body = re.sub(
-            rb"<(RequestId|HostId|StringToSign\w*|CanonicalRequest\w*|SignatureProvided)>[^<]*", b"", answer.body
+            rb"<(RequestId|HostId|StringToSign\w*|CanonicalRequest\w*|SignatureProvided)>[^<]*", b"", response.body
         )
-        return answer.status, body.replace(name.encode(), b"")
+        return response.status, body.replace(name.encode(), b"")
 
     for method in ("GET", "PUT", "HEAD", "DELETE", "POST"):
         seen = set()

@@ -30,7 +30,7 @@ def stranger(server: Server) -> Credentials:
 
 
 @pytest.fixture
-def nobody(server: Server) -> Any:
+def anonymous(server: Server) -> Any:
     """A client that signs nothing."""
     return server.client(config=Config(signature_version=UNSIGNED, retries={"max_attempts": 0}))
 
@@ -62,8 +62,8 @@ def test_a_body_that_ends_early_ends_the_request(server: Server, bucket: str) ->
     """a truncated or malformed body ends the parser at EOF with an error; no loop without progress"""
     raw = server.raw()
     for body in (b"<Delete><Object><Key>k</Key>", b"", b"<"):
-        answer = raw.call("PUT", f"/{bucket}?versioning", body)
-        assert (answer.status, answer.code) == (400, "MalformedXML")
+        response = raw.call("PUT", f"/{bucket}?versioning", body)
+        assert (response.status, response.code) == (400, "MalformedXML")
     with raw.connect() as connection:
         connection.send_head("PUT", f"/{bucket}/k", raw.head("PUT", f"/{bucket}/k", {"content-length": "100"}))
         connection.send(b"short")
@@ -105,8 +105,8 @@ def test_a_trusted_proxy_is_believed(own_server: Callable[..., Server]) -> None:
     s3.put_object(Bucket="proxied", Key="k", Body=b"x")
     condition = {"IpAddress": {"aws:SourceIp": "203.0.113.0/24"}, "Bool": {"aws:SecureTransport": "true"}}
     s3.put_bucket_policy(Bucket="proxied", Policy=policy("proxied", "Allow", "s3:GetObject", Condition=condition))
-    told = {"x-forwarded-for": "198.51.100.1, 203.0.113.9", "x-forwarded-proto": "https"}
-    for headers, status in ((told, 200), ({"x-forwarded-for": "203.0.113.9, 198.51.100.1"}, 403), ({}, 403)):
+    sent_headers = {"x-forwarded-for": "198.51.100.1, 203.0.113.9", "x-forwarded-proto": "https"}
+    for headers, status in ((sent_headers, 200), ({"x-forwarded-for": "203.0.113.9, 198.51.100.1"}, 403), ({}, 403)):
         with server.raw().connect() as connection:
             connection.send_head("GET", "/proxied/k", {"host": connection.authority} | headers)
             assert connection.answer().status == status
@@ -128,8 +128,8 @@ UNKNOWN = {
 def test_unparsable_configuration_is_rejected(server: Server, lists: str, kind: str) -> None:
     """unparsable policy, lock or lifecycle = deny / keep; unknown elements are refused when the configuration is put"""
     for document in (UNKNOWN[kind], b"junk", b"\xff\xfe", b"{" * 1000, b"<a>" * 1000):
-        answer = server.raw().call("PUT", f"/{lists}?{kind}", document)
-        assert 400 <= answer.status < 500, (document[:40], answer)
+        response = server.raw().call("PUT", f"/{lists}?{kind}", document)
+        assert 400 <= response.status < 500, (document[:40], response)
 
 
 @pytest.mark.parametrize("kind", ["acl", "ownershipControls", "publicAccessBlock", "versioning", "tagging"])
@@ -137,9 +137,9 @@ def test_no_document_brings_entities(server: Server, lists: str, kind: str) -> N
     """XML: no DTD, no entities, bounded size and depth"""
     bomb = b'<!DOCTYPE x [<!ENTITY a "aaaa"><!ENTITY b "&a;&a;">]><AccessControlPolicy>&b;</AccessControlPolicy>'
     for document in (bomb, b'<!DOCTYPE x SYSTEM "file:///etc/passwd"><a/>', b"<a>" * 100_000):
-        answer = server.raw().call("PUT", f"/{lists}?{kind}", document)
-        assert answer.status == 400
-        assert b"root:" not in answer.body
+        response = server.raw().call("PUT", f"/{lists}?{kind}", document)
+        assert response.status == 400
+        assert b"root:" not in response.body
 
 
 def form(fields: dict[str, str], data: bytes = b"body") -> bytes:
@@ -266,31 +266,31 @@ def test_unauthorized_caller_learns_neither_object_nor_its_absence(
     assert server.raw().call("GET", f"/{lists}/k").body == b"x"
 
 
-def test_anonymous_caller_cannot_create_or_list_buckets(server: Server, nobody: Any) -> None:
+def test_anonymous_caller_cannot_create_or_list_buckets(server: Server, anonymous: Any) -> None:
     """`Expect: 100-continue` is answered only after authentication and authorisation"""
-    assert refusal(nobody.list_buckets) == "AccessDenied"
+    assert refusal(anonymous.list_buckets) == "AccessDenied"
     with server.raw().connect() as connection, contextlib.suppress(Closed):
         head = {"host": connection.authority, "expect": "100-continue", "content-length": "50"}
         connection.send_head("PUT", "/a-bucket-of-nobody", head)
         assert connection.interim() == 403
 
 
-def test_anonymous_access_is_granted_only_by_acls_and_policies(s3: Any, nobody: Any, lists: str) -> None:
+def test_anonymous_access_is_granted_only_by_acls_and_policies(s3: Any, anonymous: Any, lists: str) -> None:
     """authentication comes before any response that reveals whether a bucket exists"""
-    assert refusal(lambda: nobody.get_object(Bucket=lists, Key="k")) == "AccessDenied"
-    assert refusal(lambda: nobody.get_object(Bucket=lists, Key="no")) == "AccessDenied"
+    assert refusal(lambda: anonymous.get_object(Bucket=lists, Key="k")) == "AccessDenied"
+    assert refusal(lambda: anonymous.get_object(Bucket=lists, Key="no")) == "AccessDenied"
     s3.put_object_acl(Bucket=lists, Key="k", ACL="public-read")
-    assert nobody.get_object(Bucket=lists, Key="k")["Body"].read() == b"x"
+    assert anonymous.get_object(Bucket=lists, Key="k")["Body"].read() == b"x"
     s3.put_bucket_acl(Bucket=lists, ACL="public-read")
-    assert refusal(lambda: nobody.get_object(Bucket=lists, Key="no")) == "NoSuchKey"
+    assert refusal(lambda: anonymous.get_object(Bucket=lists, Key="no")) == "NoSuchKey"
     blocked = OPEN | {"IgnorePublicAcls": True}
     s3.put_public_access_block(Bucket=lists, PublicAccessBlockConfiguration=blocked)
-    assert refusal(lambda: nobody.get_object(Bucket=lists, Key="k")) == "AccessDenied"
+    assert refusal(lambda: anonymous.get_object(Bucket=lists, Key="k")) == "AccessDenied"
     s3.put_bucket_policy(Bucket=lists, Policy=policy(lists, "Allow", "s3:GetObject"))
-    assert nobody.get_object(Bucket=lists, Key="k")["Body"].read() == b"x"
+    assert anonymous.get_object(Bucket=lists, Key="k")["Body"].read() == b"x"
     s3.put_public_access_block(Bucket=lists, PublicAccessBlockConfiguration=OPEN | {"RestrictPublicBuckets": True})
     s3.put_object_acl(Bucket=lists, Key="k", ACL="private")
-    assert refusal(lambda: nobody.get_object(Bucket=lists, Key="k")) == "AccessDenied"
+    assert refusal(lambda: anonymous.get_object(Bucket=lists, Key="k")) == "AccessDenied"
 
 
 def test_a_new_bucket_takes_neither_lists_nor_public_policies(s3: Any, bucket: str) -> None:
@@ -341,7 +341,7 @@ def test_append_to_object_of_another_account_is_denied(
     assert theirs.get_object(Bucket=lists, Key="own")["Body"].read() == b"ab"
 
 
-def test_policy_for_anonymous_callers_counts_as_public(s3: Any, bucket: str, nobody: Any) -> None:
+def test_policy_for_anonymous_callers_counts_as_public(s3: Any, bucket: str, anonymous: Any) -> None:
     """a public access block keeps everybody out, by whatever name a policy calls them"""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     condition = {"StringEquals": {"aws:userid": "anonymous"}}
@@ -349,7 +349,7 @@ def test_policy_for_anonymous_callers_counts_as_public(s3: Any, bucket: str, nob
     assert refusal(lambda: s3.put_bucket_policy(Bucket=bucket, Policy=document)) == "AccessDenied"
     s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=OPEN | {"RestrictPublicBuckets": True})
     s3.put_bucket_policy(Bucket=bucket, Policy=document)
-    assert refusal(lambda: nobody.get_object(Bucket=bucket, Key="k")) == "AccessDenied"
+    assert refusal(lambda: anonymous.get_object(Bucket=bucket, Key="k")) == "AccessDenied"
 
 
 def test_bucket_can_require_precondition_on_every_object_write(server: Server, s3: Any, bucket: str) -> None:

@@ -31,7 +31,7 @@ from tests.support.waiting import wait_until
 from tests.support.wire.connection import Answer, RawClient
 from tests.support.wire.signer import Credentials, Signer
 
-SEAT = {"node_id": "manager-9", "grpc_address": "127.0.0.1:1", "raft_address": "127.0.0.1:2"}
+NEW_MANAGER = {"node_id": "manager-9", "grpc_address": "127.0.0.1:1", "raft_address": "127.0.0.1:2"}
 
 WORTHLESS = frozenset({"zapfs.json"})
 """Files that say nothing but what they belong to."""
@@ -95,7 +95,7 @@ ADMIN = [
     ("manager-1.admin_bind", "POST", "/v1/cluster/remove", {"devices": [1], "lost": True}),
     ("manager-1.admin_bind", "PUT", "/v1/cluster/profiles/STANDARD", {"copies": 1}),
     ("manager-1.admin_bind", "POST", "/v1/cluster/repair", {"paused": True}),
-    ("manager-1.admin_bind", "POST", "/v1/cluster/managers/add", SEAT),
+    ("manager-1.admin_bind", "POST", "/v1/cluster/managers/add", NEW_MANAGER),
     ("manager-1.admin_bind", "POST", "/v1/cluster/managers/remove", {"node_id": "manager-1"}),
     ("manager-1.admin_bind", "GET", "/metrics", None),
     ("gateway-1.ops_bind", "GET", "/metrics", None),
@@ -114,7 +114,7 @@ def test_cluster_administration_requires_root(
     body = b"" if content is None else json.dumps(content).encode()
     host = {"host": f"127.0.0.1:{faces.port(port)}"}
     root = Signer(faces.root_user, service="zapfs")
-    for what, answer in {
+    for what, response in {
         "unsigned": faces.ask(port, method, target, {}, body),
         "forged": faces.signed(
             port, method, target, body, Signer(replace(faces.root_user, secret_key="x" * 40), service="zapfs")
@@ -125,17 +125,17 @@ def test_cluster_administration_requires_root(
         "signed an hour ago": faces.ask(port, method, target, root.sign(method, target, host, now_s=1e9), body),
     }.items():
         # A file host has no keys to check a signature with, and says so.
-        assert answer.status in ((400, 403, 503) if port.startswith("file") else (400, 403)), (what, answer)
+        assert response.status in ((400, 403, 503) if port.startswith("file") else (400, 403)), (what, response)
 
 
 @pytest.mark.parametrize(
     "wrong", [{"raft_address": "nonsense"}, {"grpc_address": "a\ud800:1"}, {"node_id": "\ud800"}, {"node_id": "x" * 99}]
 )
 def test_a_manager_whose_name_or_address_is_none_is_refused_at_once(faces: Faces, wrong: dict[str, str]) -> None:
-    body = json.dumps(SEAT | wrong).encode()
+    body = json.dumps(NEW_MANAGER | wrong).encode()
     signer = Signer(faces.root_user, service="zapfs")
-    answer = faces.signed("manager-1.admin_bind", "POST", "/v1/cluster/managers/add", body, signer)
-    assert (answer.status, json.loads(answer.body)["error"]) == (400, "InvalidRequest"), answer
+    response = faces.signed("manager-1.admin_bind", "POST", "/v1/cluster/managers/add", body, signer)
+    assert (response.status, json.loads(response.body)["error"]) == (400, "InvalidRequest"), response
 
 
 def test_blob_port_serves_only_requests_signed_by_members(faces: Faces) -> None:

@@ -232,14 +232,14 @@ def test_generated_root_credentials_are_printed_once_on_a_terminal_and_never_sto
         os.set_blocking(terminal, False)
         text = bytearray()
 
-        def told(terminal=terminal, text=text) -> bool:
+        def reported(terminal=terminal, text=text) -> bool:
             with contextlib.suppress(BlockingIOError):
                 text.extend(os.read(terminal, 1 << 16))
             return b"s3 ls" in text
 
         start = FirstStart(data, out, tmp_path / f"{turn}.err")
         try:
-            assert eventually(told, 40), (tmp_path / f"{turn}.err").read_text()
+            assert eventually(reported, 40), (tmp_path / f"{turn}.err").read_text()
             printed[turn] = text.decode()
             start.server.credentials = credentials_in(printed["first"])
             start.server.client().create_bucket(Bucket=f"bucket-{turn}")
@@ -278,8 +278,8 @@ def test_development_credentials_stop_working_when_the_server_starts_without_dev
     server.dev, server.credentials = False, Credentials("AKIAROOTROOTROOTROOT", "a-secret-of-the-operator")
     server.start()
     assert server.client().list_buckets()["Buckets"] == []
-    answer = Server(server.data_dir, s3_port=server.s3_port).raw().call("GET", "/")
-    assert (answer.status, answer.code) == (403, "InvalidAccessKeyId")
+    response = Server(server.data_dir, s3_port=server.s3_port).raw().call("GET", "/")
+    assert (response.status, response.code) == (403, "InvalidAccessKeyId")
 
 
 # --- processes

@@ -85,7 +85,7 @@ def served(tmp_path_factory):
     seed.chmod(0o600)
     people = {ANN: ({"uid": ["ann"]}, "ann's password"), SERVICE: ({}, "service password")}
     with Directory(people, {}) as people_here:
-        told = {
+        reported = {
             "ZAPFS_IAM_SEED": str(seed),
             "ZAPFS_LDAP_URL": people_here.url,
             "ZAPFS_LDAP_TLS": "none",
@@ -94,7 +94,7 @@ def served(tmp_path_factory):
             "ZAPFS_LDAP_USER_BASE": BASE,
             "ZAPFS_LDAP_ROLE_OF": f"{ANN} arn:aws:iam::{TEAM}:role/person",
         }
-        with Server(directory / "data", dev=True, workers=2, environment=told) as server:
+        with Server(directory / "data", dev=True, workers=2, environment=reported) as server:
             server.client(MIA).create_bucket(Bucket="team-bucket")
             server.client(MIA).put_object(Bucket="team-bucket", Key="k", Body=b"of the team")
             yield server
@@ -112,9 +112,9 @@ def client(server, service, keys, token=None, **options):
     )
 
 
-def of(server, service, answer, **options):
+def of(server, service, response, **options):
     """A client with credentials that were issued."""
-    made = answer["Credentials"]
+    made = response["Credentials"]
     keys = Credentials(made["AccessKeyId"], made["SecretAccessKey"])
     return client(server, service, keys, made["SessionToken"], **options)
 
@@ -130,11 +130,11 @@ def assumed(server, **more):
 
 
 def test_any_caller_can_get_caller_identity(served):
-    told = client(served, "sts", MIA).get_caller_identity()
-    assert (told["Account"], told["Arn"]) == (TEAM, f"arn:aws:iam::{TEAM}:user/mia")
-    answer = assumed(served)
-    who = of(served, "sts", answer).get_caller_identity()["Arn"]
-    assert who == answer["AssumedRoleUser"]["Arn"] == f"arn:aws:sts::{TEAM}:assumed-role/reader/now"
+    reported = client(served, "sts", MIA).get_caller_identity()
+    assert (reported["Account"], reported["Arn"]) == (TEAM, f"arn:aws:iam::{TEAM}:user/mia")
+    response = assumed(served)
+    who = of(served, "sts", response).get_caller_identity()["Arn"]
+    assert who == response["AssumedRoleUser"]["Arn"] == f"arn:aws:sts::{TEAM}:assumed-role/reader/now"
     unknown = client(served, "sts", replace(MIA, access_key="AKIANOBODY0000000000"))
     wrong = client(served, "sts", replace(MIA, secret_key="x" * 40))
     assert code(unknown.get_caller_identity) == "InvalidClientTokenId"
@@ -143,8 +143,8 @@ def test_any_caller_can_get_caller_identity(served):
 
 def test_presigned_url_allows_only_get_caller_identity(served):
     sts = of(served, "sts", assumed(served))
-    with urllib.request.urlopen(sts.generate_presigned_url("get_caller_identity", HttpMethod="GET")) as answer:
-        assert b"assumed-role/reader/now" in answer.read()
+    with urllib.request.urlopen(sts.generate_presigned_url("get_caller_identity", HttpMethod="GET")) as response:
+        assert b"assumed-role/reader/now" in response.read()
     url = client(served, "sts", MIA).generate_presigned_url(
         "assume_role", Params={"RoleArn": ROLE, "RoleSessionName": "now"}, HttpMethod="GET"
     )
@@ -159,8 +159,8 @@ def test_a_session_reads_writes_and_presigns_in_both_signature_versions(served, 
     s3.put_object(Bucket="team-bucket", Key=f"by-{signature}", Body=b"x" * 100_000)
     assert s3.get_object(Bucket="team-bucket", Key=f"by-{signature}")["ContentLength"] == 100_000
     url = s3.generate_presigned_url("get_object", {"Bucket": "team-bucket", "Key": f"by-{signature}"})
-    with urllib.request.urlopen(url) as answer:
-        assert len(answer.read()) == 100_000
+    with urllib.request.urlopen(url) as response:
+        assert len(response.read()) == 100_000
     for changed in (url.replace("ecurity-Token=", "ecurity-Token=A"), url.replace("ecurity-token=", "ecurity-token=A")):
         if changed != url:
             with pytest.raises(urllib.error.HTTPError) as caught:
@@ -202,8 +202,8 @@ def test_a_session_policy_narrows(served):
 
 def test_untrusted_caller_is_denied_and_trusted_account_assumes_role(served):
     assert code(client(served, "sts", TOM).assume_role, RoleArn=ROLE, RoleSessionName="now") == "AccessDenied"
-    answer = client(served, "sts", ZOE).assume_role(RoleArn=ROLE, RoleSessionName="zoe")
-    read = of(served, "s3", answer).get_object(Bucket="team-bucket", Key="k")
+    response = client(served, "sts", ZOE).assume_role(RoleArn=ROLE, RoleSessionName="zoe")
+    read = of(served, "s3", response).get_object(Bucket="team-bucket", Key="k")
     assert read["Body"].read() == b"of the team"
 
 
@@ -230,8 +230,8 @@ def ldap(server, **parameters):
     form = {"Action": "AssumeRoleWithLDAPIdentity", "Version": "2011-06-15", **parameters}
     body = urllib.parse.urlencode(form).encode()
     try:
-        with urllib.request.urlopen(server.endpoint, body) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(server.endpoint, body) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as refused:
         return refused.code, refused.read().decode()
 
@@ -273,15 +273,15 @@ def administer(server, method, path, **body):
     host = f"127.0.0.1:{server.admin_port}"
     signed = Signer(DEVELOPMENT, service="zapfs").sign(method, path, {"host": host}, sha256(content).hexdigest())
     asked = urllib.request.Request(f"http://{host}{path}", content, signed, method=method)
-    with urllib.request.urlopen(asked) as answer:
-        return json.loads(answer.read() or b"{}")
+    with urllib.request.urlopen(asked) as response:
+        return json.loads(response.read() or b"{}")
 
 
-def within_a_second(told):
+def within_a_second(reported):
     """Whether it becomes so at every worker as fast as a change has to be in force."""
     deadline = time.monotonic() + 2.0  # a second, and what a loaded machine takes
     while time.monotonic() < deadline:
-        if all(told() for _ in range(6)):
+        if all(reported() for _ in range(6)):
             return True
         time.sleep(0.05)
     return False
@@ -306,12 +306,12 @@ def test_the_bearer_of_an_issuer_s_token_gets_the_role_that_trusts_it(served):
             return True
 
         assert within_a_second(answered)
-        answer = stranger.assume_role_with_web_identity(WebIdentityToken=issuer.token(), **asked)
-        assert (answer["Provider"], answer["Audience"]) == (issuer.url, "app")
-        assert answer["SubjectFromWebIdentityToken"] == "ann"
-        read = of(served, "s3", answer).get_object(Bucket="team-bucket", Key="k")
+        response = stranger.assume_role_with_web_identity(WebIdentityToken=issuer.token(), **asked)
+        assert (response["Provider"], response["Audience"]) == (issuer.url, "app")
+        assert response["SubjectFromWebIdentityToken"] == "ann"
+        read = of(served, "s3", response).get_object(Bucket="team-bucket", Key="k")
         assert read["Body"].read() == b"of the team"
-        assert code(of(served, "s3", answer).list_objects_v2, Bucket="team-bucket") == "AccessDenied"
+        assert code(of(served, "s3", response).list_objects_v2, Bucket="team-bucket") == "AccessDenied"
         for wrong in (issuer.token(sub="eve"), issuer.token(aud="other"), issuer.token(exp=1), issuer.token() + "A"):
             with pytest.raises(ClientError):
                 stranger.assume_role_with_web_identity(WebIdentityToken=wrong, **asked)
@@ -324,8 +324,8 @@ def test_a_session_is_dead_a_second_after_the_key_it_began_with(served):
     keys = Credentials(made["access_key"], made["secret_key"])
     raw = served.raw(keys)
     assert within_a_second(lambda: raw.call("GET", "/").status == 200)
-    answer = client(served, "sts", keys).assume_role(RoleArn=ROLE, RoleSessionName="now")
-    session = of(served, "s3", answer)
+    response = client(served, "sts", keys).assume_role(RoleArn=ROLE, RoleSessionName="now")
+    session = of(served, "s3", response)
     assert session.list_buckets()["Buckets"]
     administer(served, "PATCH", f"{path}/{keys.access_key}?account=team", active=False)
 
@@ -336,4 +336,4 @@ def test_a_session_is_dead_a_second_after_the_key_it_began_with(served):
             return refused.response["Error"]["Code"] == "InvalidToken"
 
     assert within_a_second(dead)
-    assert code(of(served, "sts", answer).get_caller_identity) == "InvalidClientTokenId"
+    assert code(of(served, "sts", response).get_caller_identity) == "InvalidClientTokenId"

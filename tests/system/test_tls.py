@@ -52,8 +52,8 @@ class TlsServer(Server):
             return connection.answer()
 
     def admin_get(self, path):
-        answer = self.ask(self.admin_port, path, authorization=f"Bearer {METRICS_TOKEN}")
-        return answer.status, answer.body.decode()
+        response = self.ask(self.admin_port, path, authorization=f"Bearer {METRICS_TOKEN}")
+        return response.status, response.body.decode()
 
     def expiries(self):
         """File name of each certificate -> its end, from the metrics."""
@@ -75,8 +75,8 @@ def server():
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.parametrize("port", ["s3_port", "admin_port"])
 def test_every_address_has_a_certificate_for_each_name_and_keeps_browsers_on_https(server, port, name):
-    answer = server.ask(getattr(server, port), "/", name)
-    assert answer.headers["strict-transport-security"] == "max-age=3600"
+    response = server.ask(getattr(server, port), "/", name)
+    assert response.headers["strict-transport-security"] == "max-age=3600"
 
 
 def test_a_certificate_is_replaced_during_a_download(server):

@@ -80,11 +80,11 @@ def page() -> str:
     """The whole page."""
     rows = [f"| {name} | {': '.join(filter(None, (state(name), NOTES.get(name))))} |" for name in sorted(NAMES)]
     counts = Counter(state(name).partition(",")[0] for name in NAMES)
-    told = f"{counts['**supported**']} of {len(NAMES)} are supported, {counts['stored only']} are stored only"
+    description = f"{counts['**supported**']} of {len(NAMES)} are supported, {counts['stored only']} are stored only"
     return (
         HEAD
         + "\n".join(rows)
-        + f"\n\n{told}, and {counts['rejected']} are rejected.\n"
+        + f"\n\n{description}, and {counts['rejected']} are rejected.\n"
         + f"{CONTROL}{', '.join(sorted(table.CONTROL_OPERATIONS))}.\n"
         + parameter_section()
     )

@@ -39,7 +39,7 @@ from app.core.limits import (
     RAFT_SNAPSHOT_BYTES_MAX,
 )
 from app.ports.cluster import BackupFile
-from app.ports.nodes import HttpAnswer, NodeAddress, Readable
+from app.ports.nodes import HttpResponse, NodeAddress, Readable
 from app.runtime.durable_files import write_durably
 
 PURPOSE: Final = "backup"
@@ -205,7 +205,7 @@ class _SingleUseConnections:
 
     def send(
         self, address: NodeAddress, method: str, target: str, headers: Mapping[str, str], body: bytes | Readable = b""
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """See NodeHttp."""
         import urllib3
 

@@ -547,9 +547,9 @@ class RemoteCluster:
             return None
         return control.release_value(reply.header)
 
-    def add_manager(self, seat: ManagerNode) -> QuorumStatus:
+    def add_manager(self, node: ManagerNode) -> QuorumStatus:
         """Add a manager. Raises Conflict, and Unavailable; then repeat the call."""
-        member = pb.Member(node_id=seat.node_id, grpc_address=seat.grpc_address, raft_address=seat.raft_address)
+        member = pb.Member(node_id=node.node_id, grpc_address=node.grpc_address, raft_address=node.raft_address)
         return self._change(pb.ChangeRequest(add=member))
 
     def remove_manager(self, node_id: str) -> QuorumStatus:
@@ -563,5 +563,5 @@ class RemoteCluster:
 
 def _quorum_status(reply: pb.StatusReply) -> QuorumStatus:
     managers = tuple(ManagerNode(member.node_id, member.grpc_address, member.raft_address) for member in reply.members)
-    answered_by, cluster_id = reply.header.node_id, reply.header.cluster_id
-    return QuorumStatus(answered_by, reply.leader, reply.version, reply.term, reply.behind, managers, cluster_id)
+    responder, cluster_id = reply.header.node_id, reply.header.cluster_id
+    return QuorumStatus(responder, reply.leader, reply.version, reply.term, reply.behind, managers, cluster_id)

@@ -12,7 +12,7 @@ from app.adapters.client_tls import client_context
 from app.core import limits
 from app.core.errors import Unavailable
 
-_ANSWER_BYTES_MAX: Final = 65_536  # a connection is reused only if the whole response was read
+_RESPONSE_BYTES_MAX: Final = 65_536  # a connection is reused only if the whole response was read
 
 
 class WebhookAddress(Protocol):
@@ -58,7 +58,7 @@ class WebhookClient:
                 preload_content=False,
                 timeout=limits.DELIVERY_SECONDS_MAX,
             )
-            remaining = _ANSWER_BYTES_MAX
+            remaining = _RESPONSE_BYTES_MAX
             while remaining > 0 and (data := response.read(remaining, decode_content=False)):
                 remaining -= len(data)
             response.close()  # a connection whose response was read completely is back in the pool already

@@ -52,11 +52,11 @@ class AwsKms:
         headers = {"Content-Type": "application/x-amz-json-1.1", "X-Amz-Target": f"TrentService.{operation}"}
         request = AWSRequest("POST", f"{self._address.url}/", headers, json.dumps(about).encode())
         SigV4Auth(self._credentials(), "kms", self._address.place).add_auth(request)
-        status, answer = self._http.send("/", request.data, dict(request.headers.items()))
+        status, response = self._http.send("/", request.data, dict(request.headers.items()))
         if status == 200:
-            return answer
-        code = str(answer.get("__type", "")).rpartition("#")[2]
-        reason = f"{operation}: {status} {code} {answer.get('message') or answer.get('Message') or ''}".strip()
+            return response
+        code = str(response.get("__type", "")).rpartition("#")[2]
+        reason = f"{operation}: {status} {code} {response.get('message') or response.get('Message') or ''}".strip()
         if 400 <= status < 500 and code not in _BUSY:
             raise CredentialsRefused(reason) if code in _WRONG_CREDENTIALS else KeyRefused(reason)
         raise Unavailable(f"{self._address.url}: {reason}")

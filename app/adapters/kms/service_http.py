@@ -30,7 +30,7 @@ class ServiceHttp:
             if self._pool is None:
                 context = context_with(decode_text(Path(self._ca).read_bytes())) if self._ca else client_context()
                 self._pool = urllib3.PoolManager(ssl_context=context, maxsize=4)
-            answer = self._pool.urlopen(
+            response = self._pool.urlopen(
                 "GET" if body is None else "POST",
                 self._url + path,
                 body=body,
@@ -40,12 +40,12 @@ class ServiceHttp:
                 retries=urllib3.Retry(1, redirect=0, status=0, allowed_methods=None),
                 timeout=limits.KEY_SERVICE_SECONDS_MAX,
             )
-            found = json.loads(answer.data or b"{}")
+            found = json.loads(response.data or b"{}")
         except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
             raise Unavailable(f"{self._url}: {getattr(error, 'reason', error)}") from error
         if not isinstance(found, dict):
             raise Unavailable(f"{self._url} did not return a valid key service response")
-        return answer.status, found
+        return response.status, found
 
 
 def read_secret(path: str) -> str:

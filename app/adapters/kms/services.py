@@ -60,25 +60,25 @@ class ConfiguredKeyServices:
 
     def open(self, held: HeldMaterial, *, writing: bool) -> bytes:
         """See KeyServices."""
-        answer = self._answer(held)
-        age = self._monotonic() - answer.at
+        response = self._answer(held)
+        age = self._monotonic() - response.at
         if age >= limits.KEY_FRESH_SECONDS:
             if writing or age >= limits.KEY_KEPT_SECONDS:
-                self._ask(held, answer)
-            elif not answer.asking.locked():
-                gevent.spawn(self._ask_quietly, held, answer)
-        return answer.secret
+                self._ask(held, response)
+            elif not response.asking.locked():
+                gevent.spawn(self._ask_quietly, held, response)
+        return response.secret
 
     def renew(self, wanted: Iterable[HeldMaterial]) -> None:
         """Have responses for all of these, none older than KEY_RENEWED_SECONDS while the service responds; forget those
         that are too old for use. Called every minute, as each worker has to know what any client may read next."""
         for held in islice(wanted, limits.KEYS_RENEWED_MAX):
-            answer = self._answer(held)
-            if self._monotonic() - answer.at >= limits.KEY_RENEWED_SECONDS:
-                self._ask_quietly(held, answer)
+            response = self._answer(held)
+            if self._monotonic() - response.at >= limits.KEY_RENEWED_SECONDS:
+                self._ask_quietly(held, response)
         oldest = self._monotonic() - limits.KEY_KEPT_SECONDS
-        for held, answer in list(self._answers.items()):
-            if answer.at < oldest and not answer.asking.locked():
+        for held, response in list(self._answers.items()):
+            if response.at < oldest and not response.asking.locked():
                 del self._answers[held]
 
     def keep_access(self) -> None:
@@ -104,26 +104,26 @@ class ConfiguredKeyServices:
         return {name: max(0.0, expiry - self._monotonic()) for name, expiry in self._expiry.items()}
 
     def _answer(self, held: HeldMaterial) -> _Answer:
-        answer = self._answers.get(held)
-        if answer is None:
-            answer = self._answers[held] = _Answer()
+        response = self._answers.get(held)
+        if response is None:
+            response = self._answers[held] = _Answer()
             while len(self._answers) > limits.SECRETS_OPEN_MAX:
                 self._answers.popitem(last=False)
-        return answer
+        return response
 
-    def _ask(self, held: HeldMaterial, answer: _Answer) -> None:
+    def _ask(self, held: HeldMaterial, response: _Answer) -> None:
         """Have a fresh response. Requests that need the same one wait for the first of them."""
-        with answer.asking:
+        with response.asking:
             now = self._monotonic()
-            if now - answer.at < limits.KEY_FRESH_SECONDS:
+            if now - response.at < limits.KEY_FRESH_SECONDS:
                 return
             at, reason = self._silent.get(held.service, (_NEVER, ""))
             if now - at < limits.KEY_RETRY_SECONDS:
                 raise Unavailable(reason)
             try:
-                answer.secret = self._decrypt(held)
+                response.secret = self._decrypt(held)
             except KeyRefused as error:
-                answer.secret, answer.at = b"", _NEVER
+                response.secret, response.at = b"", _NEVER
                 if held not in self._refused:
                     self._refused.add(held)
                     self._report(REFUSED, f"{held.service}: {error}")
@@ -133,7 +133,7 @@ class ConfiguredKeyServices:
                     self._report(UNANSWERED, f"{held.service}: {error}")
                 self._silent[held.service] = self._monotonic(), str(error)
                 raise
-            answer.at = now
+            response.at = now
             self._refused.discard(held)
             if self._silent.pop(held.service, None):
                 self._report("key service answers again", held.service)
@@ -145,9 +145,9 @@ class ConfiguredKeyServices:
         except CredentialsRefused as error:
             raise Unavailable(str(error)) from error
 
-    def _ask_quietly(self, held: HeldMaterial, answer: _Answer) -> None:
+    def _ask_quietly(self, held: HeldMaterial, response: _Answer) -> None:
         try:
-            self._ask(held, answer)
+            self._ask(held, response)
         except (KeyRefused, Unavailable):
             return  # whoever needs the response asks again, and gets the reason
 

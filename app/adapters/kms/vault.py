@@ -48,8 +48,8 @@ class VaultTransit:
         return float(seconds) if isinstance(seconds, int) and seconds else None
 
     def _call(self, operation: str, key: str, about: Mapping[str, Any]) -> dict[str, Any]:
-        answer = self._send(f"{self._address.place}/{operation}/{quote(key, safe='')}", about)
-        found = answer.get("data")
+        response = self._send(f"{self._address.place}/{operation}/{quote(key, safe='')}", about)
+        found = response.get("data")
         if not isinstance(found, dict):
             raise Unavailable(f"{self._address.url} did not return a valid Vault response")
         return found
@@ -58,12 +58,14 @@ class VaultTransit:
         headers = {"X-Vault-Token": read_secret(self._token_file), "X-Vault-Request": "true"}
         if namespace := self._address.options.get("namespace"):
             headers["X-Vault-Namespace"] = namespace
-        status, answer = self._http.send(f"/v1/{path}", None if about is None else json.dumps(about).encode(), headers)
+        status, response = self._http.send(
+            f"/v1/{path}", None if about is None else json.dumps(about).encode(), headers
+        )
         if status == 200:
-            return answer
-        reason = " ".join(f"{status} {' '.join(map(str, answer.get('errors') or ()))}".split())
+            return response
+        reason = " ".join(f"{status} {' '.join(map(str, response.get('errors') or ()))}".split())
         # OpenBao and older versions of Vault do not say "invalid token", but begin a policy's denial with a count.
-        if status == 403 and ("invalid token" in reason or answer.get("errors") == ["permission denied"]):
+        if status == 403 and ("invalid token" in reason or response.get("errors") == ["permission denied"]):
             raise CredentialsRefused(f"{path}: {reason}; put a new token into {self._token_file}")
         if 400 <= status < 500 and status != 429:
             raise KeyRefused(f"{path}: {reason}")

@@ -43,11 +43,11 @@ from app.core.limits import (
     BUCKETS_REMEMBERED_MAX,
     BUCKETS_REMEMBERED_SECONDS,
     CLOCK_DIFFERENCE_MS_MAX,
-    SQL_ANSWER_SECONDS_MAX,
     SQL_KEY_SLOTS,
     SQL_MIGRATION_SECONDS_MAX,
     SQL_PIPELINE_CHARS_MAX,
     SQL_READ_ONLY_RETRY_SECONDS,
+    SQL_RESPONSE_SECONDS_MAX,
     SQL_RETRY_SECONDS_MAX,
     SQL_SWITCHOVER_SECONDS_MAX,
     SQL_TRIES_MAX,
@@ -303,9 +303,9 @@ def _caller_error(error: Exception, committing: bool) -> Exception:
     return _RetryableError(outcome) if is_read_only(error) or is_retryable(error) else outcome
 
 
-def connect(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX) -> Connection:
+def connect(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS_MAX) -> Connection:
     """Open one connection to the writer, outside the pool. Raises as WriterLocator.connect."""
-    locator = WriterLocator(address, lambda server: connect_server(server, answer_s))
+    locator = WriterLocator(address, lambda server: connect_server(server, response_s))
     deadline = monotonic() + (SQL_SWITCHOVER_SECONDS_MAX if address.others else 0)
     while True:
         try:

@@ -26,10 +26,10 @@ from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import (
     MIB,
     SQL_ABANDONED_SECONDS,
-    SQL_ANSWER_SECONDS_MAX,
     SQL_CONNECT_SECONDS_MAX,
     SQL_LOCK_SECONDS_MAX,
     SQL_PACKET_BYTES_MIN,
+    SQL_RESPONSE_SECONDS_MAX,
 )
 
 
@@ -90,7 +90,7 @@ _MARIADB_MIN: Final = (10, 6)  # the first with SKIP LOCKED
 _MYSQL_MIN: Final = (8, 0)
 
 
-def connect_server(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX) -> Connection:
+def connect_server(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS_MAX) -> Connection:
     """Connect to the first server in autocommit mode and check its configuration. Blocks only the calling greenlet.
 
     With `address.ca` the connection uses TLS, and the server's certificate and name are verified. Without it, TCP
@@ -108,8 +108,8 @@ def connect_server(address: MysqlAddress, answer_s: int = SQL_ANSWER_SECONDS_MAX
             charset="utf8mb4",
             autocommit=None,
             client_flag=CLIENT.MULTI_STATEMENTS,
-            read_timeout=answer_s,
-            write_timeout=answer_s,
+            read_timeout=response_s,
+            write_timeout=response_s,
             defer_connect=True,
             ssl_disabled=True,
         )

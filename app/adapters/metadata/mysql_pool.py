@@ -53,7 +53,7 @@ class ConnectionPool:
         self._to_primary: set[Connection] = set()  # free and in use
         self._checked_at = 0.0  # when a connection was last opened to find the primary
         self._reachable = True  # whether that succeeded
-        self._answered_at = 0.0  # when a working connection was last returned
+        self._responded_at = 0.0  # when a working connection was last returned
         self._read_only: ReadOnlyServer | None = None  # the last refusal, until a primary is found
         self._read_only_at = self._read_only_since = 0.0
 
@@ -68,8 +68,8 @@ class ConnectionPool:
         Raises ReadOnlyServer without a primary, Unavailable when no connection becomes free in time or can be opened.
         """
         if not self._slots.acquire(timeout=SQL_POOL_SECONDS_MAX):
-            answers = self._reachable and monotonic() - self._answered_at < SQL_POOL_SECONDS_MAX
-            raise (Overloaded if answers else Unavailable)(
+            responses = self._reachable and monotonic() - self._responded_at < SQL_POOL_SECONDS_MAX
+            raise (Overloaded if responses else Unavailable)(
                 f"no database connection became available within {SQL_POOL_SECONDS_MAX:g} s"
             )
         try:
@@ -90,7 +90,7 @@ class ConnectionPool:
         """Return a connection. It is dropped unless it is `sound` (no open transaction) and leads to the primary."""
         self._in_use.pop(connection, None)
         if sound and connection in self._to_primary:
-            self._answered_at = monotonic()
+            self._responded_at = monotonic()
             self._free.append((connection, monotonic()))
         else:
             self._drop(connection)
@@ -128,7 +128,7 @@ class ConnectionPool:
                     interrupt_connection(connection)
 
     def _is_responding(self) -> bool:
-        return monotonic() - self._answered_at < SQL_OVERDUE_SECONDS
+        return monotonic() - self._responded_at < SQL_OVERDUE_SECONDS
 
     def _drop_free(self) -> None:
         while self._free:

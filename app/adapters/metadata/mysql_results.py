@@ -41,12 +41,12 @@ def run_statements(connection: Any, text: str, statements: Sequence[str]) -> lis
     Raises pymysql.MySQLError: the first statement's that failed; later ones were not executed.
     """
     _send(connection, text.encode())
-    answer = Answer(connection)
+    response = Answer(connection)
     try:
-        outcomes = [answer.outcome(statement) for statement in statements]
+        outcomes = [response.outcome(statement) for statement in statements]
     except (ValueError, LookupError) as error:
         raise pymysql.OperationalError(CR.CR_MALFORMED_PACKET, f"the response cannot be parsed: {error!r}") from error
-    answer.end()
+    response.end()
     return outcomes
 
 

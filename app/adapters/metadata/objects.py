@@ -270,7 +270,7 @@ _OFF = Versioning.OFF.value
 _ENABLED = Versioning.ENABLED.value
 
 _MARKS = ", ?" * (VALUE_COLUMNS.count(",") + 1)
-_LOOK = (
+_STACK_QUERY = (
     f"SELECT b.versioning, b.epoch, b.newest_snapshot, h.born, h.seq, {_HEAD_VALUES} FROM bucket b "
     f"LEFT JOIN obj_head h ON h.bucket_id = b.bucket_id AND h.key = ? WHERE b.bucket_id = ?{FOR_SHARE}"
 )
@@ -341,7 +341,7 @@ def read_stack(db: SqlSession, bucket_id: BucketId, key: bytes) -> VersionStack:
 
 def stack_query(db: SqlSession, bucket_id: BucketId, key: bytes) -> Result:
     """The query of `read_stack`. Issued for several keys before the first result is read, it takes one round trip."""
-    return db.execute(_LOOK, (key, bucket_id))
+    return db.execute(_STACK_QUERY, (key, bucket_id))
 
 
 def stack_from_result(bucket_id: BucketId, key: bytes, result: Result) -> VersionStack:
@@ -612,9 +612,9 @@ def version_amend(
     Raises Missing when there is none or it is a delete marker.
     """
     db.lock_keys(bucket_id, key)
-    look = stack_query(db, bucket_id, key)
+    stack_rows = stack_query(db, bucket_id, key)
     named = None if place is None else version_at(db, bucket_id, key, place)
-    stack = stack_from_result(bucket_id, key, look)
+    stack = stack_from_result(bucket_id, key, stack_rows)
     version = named or stack.head
     if version is None:
         raise Missing("no current version")
@@ -634,9 +634,9 @@ def replication_amend(
 ) -> None:
     """Change the replication state of a version or delete marker. Raises Missing."""
     db.lock_keys(version.bucket_id, version.key)
-    look = stack_query(db, version.bucket_id, version.key)
+    stack_rows = stack_query(db, version.bucket_id, version.key)
     found = version_at(db, version.bucket_id, version.key, VersionRef(version.seq, version.version_id))
-    stack = stack_from_result(version.bucket_id, version.key, look)
+    stack = stack_from_result(version.bucket_id, version.key, stack_rows)
     if found.seq != version.seq:
         raise Missing("the null version was replaced")
     amended = found._replace(attributes=replace(found.attributes, replication=amend(found.attributes.replication)))

@@ -88,7 +88,7 @@ class Raft(PySyncObjAdapter):
         self._erasures, self._erased = options.erasures, 0
         self._queue: deque[tuple[str, Any, Waiter]] = deque()
         self._waiting: dict[int, tuple[int, Waiter]] = {}
-        self._unsent_answers: list[tuple[Any, Message]] = []
+        self._unsent_responses: list[tuple[Any, Message]] = []
         conf = configuration(options.election_s)
         conf.onStateChanged = self._role_changed
         self.reads = ReadIndex(self)
@@ -132,21 +132,21 @@ class Raft(PySyncObjAdapter):
         self.log.sync()
         self.campaign.tick()
         self._onTick(wait_s)
-        self.send_durable_answers()
+        self.send_durable_responses()
         self.reads.tick()
         self.membership.tick()
 
-    def send_durable_answers(self) -> None:
+    def send_durable_responses(self) -> None:
         """Make the log durable, then send the responses that depend on it. One sync serves all of them."""
-        if self._unsent_answers:
+        if self._unsent_responses:
             self.log.sync()
-            answers, self._unsent_answers = self._unsent_answers, []
-            for peer, message in answers:
+            responses, self._unsent_responses = self._unsent_responses, []
+            for peer, message in responses:
                 self.network.send(peer, message)
 
-    def answer_when_durable(self, peer: Any, message: Message) -> None:
+    def respond_when_durable(self, peer: Any, message: Message) -> None:
         """Send this response at the end of the tick, after the log is durable."""
-        self._unsent_answers.append((peer, message))
+        self._unsent_responses.append((peer, message))
 
     def received(self, peer: Any, message: Message) -> None:
         """Handle a message. `log.decode_message` has checked its type and fields."""
@@ -606,7 +606,7 @@ class ReadIndex:
         if core.role != LEADER:
             self.fail()
             return
-        self._rounds = [read_round for read_round in self._rounds if not self._try_answer(read_round)]
+        self._rounds = [read_round for read_round in self._rounds if not self._try_respond(read_round)]
         # A new leader knows the commit index only when an entry of its own term is committed.
         if not self._new or core.commit < core.no_op_index:
             return
@@ -614,16 +614,16 @@ class ReadIndex:
         numbers = {peer: core.replication.sent(peer) + 1 for peer in core.others}
         core.replicate()
         read_round = _ReadRound(core.term, core.commit, numbers, waiters)
-        if not self._try_answer(read_round):
+        if not self._try_respond(read_round):
             self._rounds.append(read_round)
 
-    def _try_answer(self, read_round: _ReadRound) -> bool:
+    def _try_respond(self, read_round: _ReadRound) -> bool:
         core = self._core
         if core.term != read_round.term:
             return False
         numbers = read_round.numbers
-        answers = 1 + sum(core.replication.answered(peer) >= numbers.get(peer, 1 << 62) for peer in core.others)
-        if 2 * answers <= len(core.others) + 1 or core.applied < read_round.index:
+        responses = 1 + sum(core.replication.answered(peer) >= numbers.get(peer, 1 << 62) for peer in core.others)
+        if 2 * responses <= len(core.others) + 1 or core.applied < read_round.index:
             return False
         for waiter in read_round.waiters:
             if not waiter.done():
@@ -721,7 +721,7 @@ class Replication:
             core.step_down(message["term"])
         if core.role != LEADER or message["term"] != core.term or peer not in core.match_index:
             return
-        self.note_answer(peer, message["seq"])
+        self.note_response(peer, message["seq"])
         match = core.match_index[peer]
         if message["ok"]:
             core.match_index[peer] = max(match, min(message["index"], core.log.last))
@@ -731,7 +731,7 @@ class Replication:
             core.next_index[peer] = max(match + 1, min(core.next_index[peer], message["index"]))
             self._rewound[peer] = self.sent(peer) + 1
 
-    def note_answer(self, peer: Any, seq: int) -> None:
+    def note_response(self, peer: Any, seq: int) -> None:
         """Record that a peer has responded in this term."""
         core = self._core
         core.answered[peer] = now()
@@ -796,7 +796,7 @@ class Replication:
 
     def _send_ack(self, peer: Any, message: Message, ok: bool, index: int) -> None:
         core = self._core
-        core.answer_when_durable(
+        core.respond_when_durable(
             peer, {"type": "ack", "term": core.term, "seq": message["seq"], "ok": ok, "index": index}
         )
 
@@ -877,7 +877,7 @@ class SnapshotTransfer:
         core = self._core
         if core.role != LEADER or message["term"] != core.term or peer not in core.match_index:
             return
-        core.replication.note_answer(peer, message["seq"])
+        core.replication.note_response(peer, message["seq"])
         out = self._outgoing.get(peer)
         if out is None or message["seq"] != out.seq or message["index"] != out.index:
             return
@@ -908,8 +908,8 @@ class SnapshotTransfer:
         if len(self._incoming) >= message["total"] and self._install(index):
             self._installed(peer, message)
             return
-        answer = {"term": core.term, "seq": message["seq"], "index": index, "offset": len(self._incoming)}
-        core.answer_when_durable(peer, {"type": "snapshot_ack", **answer})
+        response = {"term": core.term, "seq": message["seq"], "index": index, "offset": len(self._incoming)}
+        core.respond_when_durable(peer, {"type": "snapshot_ack", **response})
 
     def _install(self, index: int) -> bool:
         core = self._core
@@ -927,8 +927,8 @@ class SnapshotTransfer:
 
     def _installed(self, peer: Any, message: Message) -> None:
         core = self._core
-        answer = {"term": core.term, "seq": message["seq"], "ok": True, "index": message["index"]}
-        core.answer_when_durable(peer, {"type": "ack", **answer})
+        response = {"term": core.term, "seq": message["seq"], "ok": True, "index": message["index"]}
+        core.respond_when_durable(peer, {"type": "ack", **response})
 
     def reset_log(self, snapshot: Snapshot) -> None:
         """Make the log begin where a durable snapshot ends."""

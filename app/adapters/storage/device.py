@@ -2,8 +2,8 @@
 
 - Each device has its own native threads, and every call returns within DEVICE_CALL_SECONDS_MAX.
 - After DEVICE_ERRORS_MAX errors within DEVICE_ERRORS_SECONDS, calls are refused for DEVICE_RETRY_SECONDS.
-- The owner calls `check_health` every DEVICE_LOOK_SECONDS: it opens the device, checks that the same directory is still
-  mounted, and takes the device back into use after a pause.
+- The owner calls `check_health` every DEVICE_CHECK_SECONDS: it opens the device, checks that the same directory is
+  still mounted, and takes the device back into use after a pause.
 
 Manual: docs/internals/storage.md.
 """
@@ -126,7 +126,7 @@ class SegmentDevice:
     def watch_index(self, clock: Callable[[], float]) -> None:
         """Raises IndexDamaged, and releases the directory then; see IndexWatch.look."""
         try:
-            self._store.watch.look(clock)
+            self._store.watch.poll(clock)
         except IndexDamaged:
             self._store.abandon()
             raise
@@ -300,20 +300,20 @@ class IsolatedDevice:
 
         Raises DeviceTimeout, and whatever `work` raises.
         """
-        answer = run_beside(_result_or_error, work)
+        response = run_beside(_result_or_error, work)
         try:
-            answer.wait(limits.DEVICE_CALL_SECONDS_MAX)
+            response.wait(limits.DEVICE_CALL_SECONDS_MAX)
         except BaseException:
-            answer.wait(limits.DEVICE_CALL_SECONDS_MAX)  # native threads may be reading the caller's buffer
+            response.wait(limits.DEVICE_CALL_SECONDS_MAX)  # native threads may be reading the caller's buffer
             raise
-        if not answer.ready():
-            self._hung.add(answer)
-            answer.rawlink(self._hung.discard)
+        if not response.ready():
+            self._hung.add(response)
+            response.rawlink(self._hung.discard)
             self._set_down(DEVICE_DOWN, f"a call did not return within {limits.DEVICE_CALL_SECONDS_MAX:g} s")
             raise DeviceTimeout(
-                f"device {self.device_id}: {self._health.why}", lambda then: answer.rawlink(lambda _: then())
+                f"device {self.device_id}: {self._health.why}", lambda then: response.rawlink(lambda _: then())
             )
-        result: T = self._result_or_raise(*answer.value)
+        result: T = self._result_or_raise(*response.value)
         return result
 
     def _call_device(self, work: Callable[[SegmentDevice], T]) -> T:
@@ -335,7 +335,7 @@ class IsolatedDevice:
 
     def _check_and_open(self) -> None:
         """Raises OSError, StoreError."""
-        marker, identity = self._offload.call(_look, self._device, self._owner[0], self._opened is not None)
+        marker, identity = self._offload.call(_inspect, self._device, self._owner[0], self._opened is not None)
         self.found_id = "" if marker is None else marker.device_id
         if marker is None or marker.device_id != self.device_id:
             present = f"device {marker.device_id}" if marker else "no device"
@@ -425,7 +425,9 @@ def _result_or_error(work: Callable[[], Any]) -> tuple[Any, BaseException | None
         return None, error
 
 
-def _look(device: DeviceFiles, cluster_id: str, was_opened: bool) -> tuple[DeviceMarker | None, tuple[int, int] | None]:
+def _inspect(
+    device: DeviceFiles, cluster_id: str, was_opened: bool
+) -> tuple[DeviceMarker | None, tuple[int, int] | None]:
     """The device's marker, and which directory it is if it `was_opened`. Raises Conflict, Unavailable."""
     marker = recovery.check_marker(device, cluster_id)
     return marker, _directory_identity(device) if was_opened and marker is not None else None

@@ -145,12 +145,12 @@ class BlobConnection:
         except TimeoutError:
             raise ConnectionLost("timed out while sending a request", silent=True) from None
         except OSError as error:
-            if not self._has_early_answer():
+            if not self._has_early_response():
                 raise ConnectionLost(f"connection closed while sending a request: {error}") from error
 
     def receive_head(self, *, bodyless: bool) -> ResponseHead:
         """The head of the response. `bodyless`: to a HEAD request. Raises ConnectionLost."""
-        self._socket.settimeout(limits.BLOB_ANSWER_SECONDS_MAX)
+        self._socket.settimeout(limits.BLOB_RESPONSE_SECONDS_MAX)
         data, self._early = self._early, b""
         while b"\r\n\r\n" not in data:
             if len(data) > limits.HEAD_BYTES_MAX:
@@ -158,7 +158,9 @@ class BlobConnection:
             try:
                 received = self._socket.recv(_RECEIVE_BYTES)
             except TimeoutError:
-                raise ConnectionLost(f"no response within {limits.BLOB_ANSWER_SECONDS_MAX:g} s", silent=True) from None
+                raise ConnectionLost(
+                    f"no response within {limits.BLOB_RESPONSE_SECONDS_MAX:g} s", silent=True
+                ) from None
             except OSError as error:
                 raise ConnectionLost(f"no response: {error}", answering=bool(data)) from error
             if not received:
@@ -199,7 +201,7 @@ class BlobConnection:
         """Idempotent."""
         self._socket.close()
 
-    def _has_early_answer(self) -> bool:
+    def _has_early_response(self) -> bool:
         """Whether a response has arrived. A host that refuses a body answers, then closes the connection."""
         return bool(self._peek())
 
@@ -322,27 +324,27 @@ class FileHostClient:
         """
         self._take_place()
         try:
-            answer = self._answer(self._begin(method, target, body, body_checksum))
+            response = self._answer(self._begin(method, target, body, body_checksum))
         except ConnectionLost as lost:
             raise self._down(lost) from lost
         finally:
             self._leave_place()
-        if answer.head.status >= 300:
-            raise self._error_of(answer)
-        return answer
+        if response.head.status >= 300:
+            raise self._error_of(response)
+        return response
 
     def call_batch(self, target: str, body: bytes) -> list[blob_batches.Outcome] | None:
         """The outcomes of a batch; None if the host does not accept batches. Raises as `call`, and Corrupt."""
         try:
-            answer = self.call("POST", target, body)
+            response = self.call("POST", target, body)
         except UnknownRoute:
             self._no_batches_until_s = self._identity.clock() + limits.BLOB_BATCH_RETRY_SECONDS
             return None
         try:
-            outcomes = blob_batches.unpack_outcomes(verified_view(answer), f"file host {self._address}")
+            outcomes = blob_batches.unpack_outcomes(verified_view(response), f"file host {self._address}")
         except ValueError as error:
             raise Unavailable(f"invalid response from file host: {error}") from error
-        if answer.repeated:
+        if response.repeated:
             return [RepeatedPut(*each.args) if isinstance(each, Conflict) else each for each in outcomes]
         return outcomes
 
@@ -403,7 +405,7 @@ class FileHostClient:
             if now < self._down_until_s:
                 raise Unavailable(f"file host {self._address} is down: {self._failed}")
             self._down_until_s = now + limits.BLOB_HOST_RETRY_SECONDS  # this call tries again; others are refused
-        if not self._places.acquire(timeout=limits.BLOB_ANSWER_SECONDS_MAX):
+        if not self._places.acquire(timeout=limits.BLOB_RESPONSE_SECONDS_MAX):
             raise Overloaded(f"file host {self._address}: too many requests are in progress")
         self._memory.begin()
 
@@ -509,13 +511,13 @@ class FileHostClient:
             connection.close()
         return None
 
-    def _error_of(self, answer: BlobResponse) -> StoreError:
-        kind = ERRORS.get(answer.head.headers.get(ERROR_HEADER, ""))
-        line = bytes(answer.body[:400]).decode("utf-8", "replace").strip()
+    def _error_of(self, response: BlobResponse) -> StoreError:
+        kind = ERRORS.get(response.head.headers.get(ERROR_HEADER, ""))
+        line = bytes(response.body[:400]).decode("utf-8", "replace").strip()
         if kind is None:
-            refusal = UnknownRoute if answer.head.status == 404 else Unavailable
-            return refusal(f"file host {self._address} refused the request: {answer.head.status} {line}")
-        if kind is Conflict and answer.repeated:
+            refusal = UnknownRoute if response.head.status == 404 else Unavailable
+            return refusal(f"file host {self._address} refused the request: {response.head.status} {line}")
+        if kind is Conflict and response.repeated:
             kind = RepeatedPut
         return kind(f"file host {self._address}: {line}")
 
@@ -551,13 +553,13 @@ class BodyStream:
             self._host.end_stream(begun, complete=not self._left)
 
 
-def verified_body(answer: BlobResponse) -> bytes:
+def verified_body(response: BlobResponse) -> bytes:
     """The body of a response, checked against its checksum header. Raises Corrupt."""
-    return bytes(verified_view(answer))
+    return bytes(verified_view(response))
 
 
-def verified_view(answer: BlobResponse) -> memoryview:
+def verified_view(response: BlobResponse) -> memoryview:
     """As `verified_body`, without a copy."""
-    if answer.head.headers.get(blob_protocol.CHECKSUM_HEADER, "") != transfer_checksum(answer.body):
+    if response.head.headers.get(blob_protocol.CHECKSUM_HEADER, "") != transfer_checksum(response.body):
         raise Corrupt("the response of a file host was damaged in transit")
-    return answer.body
+    return response.body

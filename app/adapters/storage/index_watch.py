@@ -51,7 +51,7 @@ class IndexWatch:
         self._scrub_s: float | None = None
         self._checking: gevent.Greenlet[..., None] | None = None
 
-    def look(self, clock: Callable[[], float]) -> None:
+    def poll(self, clock: Callable[[], float]) -> None:
         """To be called every second. Starts a check in the background when the index is suspect. `clock`: monotonic
         seconds. Raises IndexDamaged, DiskError."""
         try:

@@ -14,7 +14,7 @@ from app.runtime.tasks import ThreadPool
 
 
 class OnlyDevice:
-    """app.ports.storage.ChunkStore on a recovered device. `look` must be called every DEVICE_LOOK_SECONDS.
+    """app.ports.storage.ChunkStore on a recovered device. `poll` must be called every DEVICE_CHECK_SECONDS.
 
     `problem`: why the device is closed; "" while it is open."""
 
@@ -28,14 +28,14 @@ class OnlyDevice:
         except Unavailable as error:
             self.problem = str(error)
 
-    def look(self, clock: Callable[[], float]) -> None:
+    def poll(self, clock: Callable[[], float]) -> None:
         """Close the device if its index is damaged, and open it again after the rebuild. Raises StoreError once for
         each damage, for the log. `clock`: monotonic seconds."""
         if self._store is None:
             self._reopen()
             return
         try:
-            self._store.watch.look(clock)
+            self._store.watch.poll(clock)
         except IndexDamaged as error:
             store, self._store, self.problem = self._store, None, str(error)
             store.abandon()

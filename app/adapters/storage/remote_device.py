@@ -125,8 +125,8 @@ class RemoteDevice:
 
     def read_fragment(self, fragment_id: BlobId) -> memoryview:
         """See DeviceStore."""
-        answer = self._peer.call("GET", self._path_of(fragment_id))
-        return self._verify_blocks(answer, _fragment_size(answer))
+        response = self._peer.call("GET", self._path_of(fragment_id))
+        return self._verify_blocks(response, _fragment_size(response))
 
     def read(self, fragment_id: BlobId, offset: int, length: int, size: int) -> memoryview:
         """Verified bytes of a fragment of `size` bytes. Missing, Corrupt, Unavailable."""
@@ -139,11 +139,11 @@ class RemoteDevice:
     def _read_one(self, wanted: BlobRange) -> memoryview:
         fragment_id, offset, length, size = wanted
         target = f"{self._path_of(fragment_id)}?offset={offset}&length={length}&size={size}"
-        answer = self._peer.call("GET", target)
+        response = self._peer.call("GET", target)
         start, stop = covering_blocks(offset, length, size)
-        if _fragment_size(answer) != size:
-            raise Corrupt(f"the fragment has {_fragment_size(answer)} bytes, expected {size}")
-        return self._verify_blocks(answer, stop - start)[offset - start : offset - start + length]
+        if _fragment_size(response) != size:
+            raise Corrupt(f"the fragment has {_fragment_size(response)} bytes, expected {size}")
+        return self._verify_blocks(response, stop - start)[offset - start : offset - start + length]
 
     def begin_stream(self, fragment_id: BlobId, start: int, end: int, size: int) -> BodyStream | None:
         """The blocks that hold bytes [start, end) of a fragment of `size` bytes, in pieces; None while too many streams
@@ -169,9 +169,9 @@ class RemoteDevice:
         while len(names) < limit:
             page_size = min(limit - len(names), FRAGMENT_NAMES_MAX)
             query = {"first": first.hex(), "end": (end or b"").hex(), "after": after.hex(), "limit": page_size}
-            answer = self._peer.call("GET", f"{self._root}/names?{urlencode(query)}")
+            response = self._peer.call("GET", f"{self._root}/names?{urlencode(query)}")
             try:
-                page = [BlobName(*name) for name in blob_protocol.unpack_names(verified_body(answer))]
+                page = [BlobName(*name) for name in blob_protocol.unpack_names(verified_body(response))]
             except ValueError as error:
                 raise Unavailable(f"invalid response from file host: {error}") from error
             names += page
@@ -186,9 +186,9 @@ class RemoteDevice:
 
     def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
         """See DeviceStore. The host verifies the fragments, and the response has a checksum of all its bytes."""
-        answer = self._peer.call("POST", f"{self._root}/read-small?bytes={bytes_max}", b"".join(fragment_ids))
+        response = self._peer.call("POST", f"{self._root}/read-small?bytes={bytes_max}", b"".join(fragment_ids))
         try:
-            found = blob_batches.unpack_outcomes(verified_view(answer), self.device_id, len(fragment_ids))
+            found = blob_batches.unpack_outcomes(verified_view(response), self.device_id, len(fragment_ids))
             return [_bytes_or_raise(data) or None for _, data in zip(fragment_ids, found, strict=True)]
         except ValueError as error:
             raise Unavailable(f"invalid response from file host: {error}") from error
@@ -202,9 +202,9 @@ class RemoteDevice:
 
     def stats(self) -> ChunkStoreStats:
         """See DeviceStore."""
-        answer = verified_body(self._peer.call("GET", f"{self._root}/stats"))
+        response = verified_body(self._peer.call("GET", f"{self._root}/stats"))
         try:
-            return ChunkStoreStats(**json.loads(answer))
+            return ChunkStoreStats(**json.loads(response))
         except (ValueError, TypeError, RecursionError) as error:
             raise Unavailable(f"invalid response from file host: {type(error).__name__}") from error
 
@@ -219,18 +219,18 @@ class RemoteDevice:
         flags: list[bool] = []
         for start in range(0, len(fragment_ids), FRAGMENT_NAMES_MAX):
             batch = fragment_ids[start : start + FRAGMENT_NAMES_MAX]
-            answer = verified_body(self._peer.call("POST", f"{self._root}/{route}", b"".join(batch)))
-            if len(answer) != len(batch):
-                raise Unavailable(f"invalid response from file host: {len(answer)} flags for {len(batch)} fragments")
-            flags += [bool(flag) for flag in answer]
+            response = verified_body(self._peer.call("POST", f"{self._root}/{route}", b"".join(batch)))
+            if len(response) != len(batch):
+                raise Unavailable(f"invalid response from file host: {len(response)} flags for {len(batch)} fragments")
+            flags += [bool(flag) for flag in response]
         return flags
 
-    def _verify_blocks(self, answer: BlobResponse, length: int) -> memoryview:
+    def _verify_blocks(self, response: BlobResponse, length: int) -> memoryview:
         """The body: `length` bytes of whole blocks that match the block checksums in the header. Raises Corrupt."""
-        body = answer.body
+        body = response.body
         if len(body) != length:
             raise Corrupt(f"received {len(body)} bytes of a fragment, expected {length}")
-        if not answer.sums or answer.sums != answer.head.headers.get(BLOCKS_HEADER, ""):
+        if not response.sums or response.sums != response.head.headers.get(BLOCKS_HEADER, ""):
             raise Corrupt("a fragment was damaged on its device or in transit")
         return body
 
@@ -313,8 +313,8 @@ def _bytes_or_raise(outcome: blob_batches.Outcome) -> memoryview:
     return outcome
 
 
-def _fragment_size(answer: BlobResponse) -> int:
-    text = answer.head.headers.get(SIZE_HEADER, "")
+def _fragment_size(response: BlobResponse) -> int:
+    text = response.head.headers.get(SIZE_HEADER, "")
     if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
         raise Unavailable(f"invalid response from file host: no {SIZE_HEADER} header")
     return int(text)

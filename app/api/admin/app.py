@@ -20,7 +20,7 @@ from app.api.admin.endpoints import (
     SYSTEM_SCOPE,
     AdminRequest,
     Endpoint,
-    RawAnswer,
+    RawResponse,
     add_routes,
     error_response,
     json_response,
@@ -74,7 +74,7 @@ RecordAdminCall = Callable[[AdminCallRecord], object]
 class AdminAuthenticator:
     """Authenticates and authorizes the calls of one process.
 
-    `tell` gets a record of each finished call. Without `bearers`, bearer tokens are refused.
+    `record_call` gets a record of each finished call. Without `bearers`, bearer tokens are refused.
     """
 
     def __init__(
@@ -84,14 +84,14 @@ class AdminAuthenticator:
         sources: ClockAndIds,
         *,
         scraping: MetricsAccess = MetricsAccess(),  # noqa: B008 -- a value that cannot change
-        tell: RecordAdminCall = lambda _: None,
+        record_call: RecordAdminCall = lambda _: None,
         bearers: BearerTokens | None = None,
     ) -> None:
         self._cluster = cluster
         self._credentials = callers
         self._sources = sources
         self._metrics_access = scraping
-        self._record_call = tell
+        self._record_call = record_call
         self._bearer_tokens = bearers
         self._throttle = LoginThrottle(sources.now_ms)
 
@@ -319,10 +319,10 @@ def _parse_body(endpoint: Endpoint, content: bytes) -> Any:
         raise S3Error("InvalidRequest", f"{field}: {first['msg']}" if field else first["msg"]) from None
 
 
-def _to_response(endpoint: Endpoint, result: BaseModel | RawAnswer | None) -> Response:
+def _to_response(endpoint: Endpoint, result: BaseModel | RawResponse | None) -> Response:
     if result is None:
         return Response(status=204)
-    if isinstance(result, RawAnswer):
+    if isinstance(result, RawResponse):
         return Response(result.content, endpoint.status, content_type=result.content_type)
     return json_response(result.model_dump(mode="json"), endpoint.status)
 

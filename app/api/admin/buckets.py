@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from app.api.admin.endpoints import ACCOUNT_SCOPE, SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedAnswer
+from app.api.admin.endpoints import ACCOUNT_SCOPE, SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedResponse
 from app.core.cluster import Limits
 from app.core.cluster.state import SCOPE_ACCOUNT, SCOPE_ALL, SCOPE_BUCKET, Scope
 from app.core.errors import Corrupt, S3Error
@@ -300,18 +300,18 @@ def lifecycle_endpoints(lifecycle: LifecycleStatus) -> list[Endpoint]:
             "/lifecycle/{bucket}",
             "GetLifecycleStatus",
             "Get a bucket's lifecycle rules, with the counts of the last pass.",
-            lambda request: UntypedAnswer(dict(lifecycle.status(request.path_parameters["bucket"]))),
+            lambda request: UntypedResponse(dict(lifecycle.status(request.path_parameters["bucket"]))),
             SYSTEM_SCOPE,
-            response=UntypedAnswer,
+            response=UntypedResponse,
         ),
         Endpoint(
             "POST",
             "/lifecycle/{bucket}/dry-run",
             "DryRunLifecycle",
             "List what a lifecycle pass would do now, without doing it.",
-            lambda request: UntypedAnswer(dict(lifecycle.dry_run(request.path_parameters["bucket"]))),
+            lambda request: UntypedResponse(dict(lifecycle.dry_run(request.path_parameters["bucket"]))),
             SYSTEM_SCOPE,
-            response=UntypedAnswer,
+            response=UntypedResponse,
         ),
     ]
 
@@ -469,12 +469,12 @@ def _access_shape(access: Access) -> AccessShape:
 def redundancy_endpoints(redundancy: BucketRedundancyChecker) -> list[Endpoint]:
     """The node agent of a gateway serves it: only there are both the metadata database and the devices known."""
 
-    def get(request: AdminRequest) -> UntypedAnswer:
+    def get(request: AdminRequest) -> UntypedResponse:
         bucket = request.query.get("bucket", "")
         if not bucket:
             raise S3Error("InvalidRequest", "bucket is missing.")
         try:
-            return UntypedAnswer(redundancy.check(bucket, request.query.get("after", "")))
+            return UntypedResponse(redundancy.check(bucket, request.query.get("after", "")))
         except Corrupt as error:
             raise S3Error("InvalidRequest", str(error)) from error
 
@@ -486,7 +486,7 @@ def redundancy_endpoints(redundancy: BucketRedundancyChecker) -> list[Endpoint]:
             "Count the chunks of a bucket by redundancy, a limited number in each call.",
             get,
             SYSTEM_SCOPE,
-            response=UntypedAnswer,
+            response=UntypedResponse,
             query={"bucket": "name of the bucket", "after": "continuation marker: `after` from the previous response"},
         )
     ]

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from pydantic import Field
 
-from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedAnswer
+from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedResponse
 from app.ports.cluster import ManagerNode, QuorumStatus
 from app.services.cluster.admin import ClusterChanges, ClusterStatus, DeviceSelection
 from app.services.cluster.control_plane import ManagerMembership
@@ -84,8 +84,8 @@ def cluster_endpoints(status: ClusterStatus, changes: ClusterChanges, rehearsal:
 
 
 def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
-    def as_object(name: str, read: Callable[[], Any]) -> Callable[[AdminRequest], UntypedAnswer]:
-        return lambda _: UntypedAnswer({name: read()})
+    def as_object(name: str, read: Callable[[], Any]) -> Callable[[AdminRequest], UntypedResponse]:
+        return lambda _: UntypedResponse({name: read()})
 
     lists: tuple[tuple[str, Callable[[], Any], str], ...] = (
         ("nodes", status.nodes, "List every file host, and each gateway that has sent a heartbeat."),
@@ -100,7 +100,7 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
             summary,
             as_object(name, read),
             SYSTEM_SCOPE,
-            response=UntypedAnswer,
+            response=UntypedResponse,
         )
         for name, read, summary in lists
     ]
@@ -110,9 +110,9 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
             "/cluster",
             "GetCluster",
             "Get a summary: epoch, health and its problems, the current transition, pending healing and ETA.",
-            lambda _: UntypedAnswer(status.summary()),
+            lambda _: UntypedResponse(status.summary()),
             SYSTEM_SCOPE,
-            response=UntypedAnswer,
+            response=UntypedResponse,
         ),
         *list_endpoints,
         Endpoint(
@@ -120,9 +120,9 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
             "/cluster/layout",
             "GetLayout",
             "Get the maps from placement groups to devices.",
-            lambda _: UntypedAnswer(status.layout()),
+            lambda _: UntypedResponse(status.layout()),
             SYSTEM_SCOPE,
-            response=UntypedAnswer,
+            response=UntypedResponse,
         ),
     ]
 
@@ -162,12 +162,12 @@ _DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[DevicesShape]], 
 
 
 def _device_endpoints(changes: ClusterChanges, rehearsal: Rehearsal) -> list[Endpoint]:
-    def changing(change: DeviceChange) -> Callable[[AdminRequest], UntypedAnswer]:
-        def handle(request: AdminRequest) -> UntypedAnswer:
+    def changing(change: DeviceChange) -> Callable[[AdminRequest], UntypedResponse]:
+        def handle(request: AdminRequest) -> UntypedResponse:
             body = request.body
             if body.dry_run:
-                return UntypedAnswer(rehearsal.devices(lambda copy: change(copy, body)))
-            return UntypedAnswer(dict(change(changes, body)))
+                return UntypedResponse(rehearsal.devices(lambda copy: change(copy, body)))
+            return UntypedResponse(dict(change(changes, body)))
 
         return handle
 
@@ -180,7 +180,7 @@ def _device_endpoints(changes: ClusterChanges, rehearsal: Rehearsal) -> list[End
             changing(change),
             SYSTEM_SCOPE,
             body=body,
-            response=UntypedAnswer,
+            response=UntypedResponse,
         )
         for verb, summary, change, body in _DEVICE_CHANGES
     ]
@@ -202,8 +202,8 @@ def _profile_endpoint(changes: ClusterChanges) -> Endpoint:
 
 
 def _healing_endpoints(changes: ClusterChanges) -> list[Endpoint]:
-    def changing(kind: str) -> Callable[[AdminRequest], UntypedAnswer]:
-        return lambda request: UntypedAnswer(
+    def changing(kind: str) -> Callable[[AdminRequest], UntypedResponse]:
+        return lambda request: UntypedResponse(
             {"kind": kind, **asdict(changes.heal(kind, request.body.model_dump(exclude_none=True)))}
         )
 
@@ -226,7 +226,7 @@ def _healing_endpoints(changes: ClusterChanges) -> list[Endpoint]:
             changing(kind),
             SYSTEM_SCOPE,
             body=body,
-            response=UntypedAnswer,
+            response=UntypedResponse,
         )
         for kind, word, body, summary in rows
     ]
@@ -290,8 +290,8 @@ def manager_endpoints(membership: ManagerMembership) -> list[Endpoint]:
         return _managers_shape(membership.remove(request.body.node_id))
 
     def replace(request: AdminRequest) -> ManagersShape:
-        seat = request.body.model_dump()
-        return _managers_shape(membership.replace(seat.pop("replaced"), ManagerNode(**seat)))
+        node = request.body.model_dump()
+        return _managers_shape(membership.replace(node.pop("replaced"), ManagerNode(**node)))
 
     rows = (
         ("GET", "", "ListManagers", "List every manager.", listed, None),
@@ -324,11 +324,11 @@ def manager_endpoints(membership: ManagerMembership) -> list[Endpoint]:
 def _managers_shape(status: QuorumStatus) -> ManagersShape:
     managers = [
         ManagerShape(
-            node_id=seat.node_id,
-            grpc_address=seat.grpc_address,
-            raft_address=seat.raft_address,
-            leader=seat.node_id == status.leader,
+            node_id=node.node_id,
+            grpc_address=node.grpc_address,
+            raft_address=node.raft_address,
+            leader=node.node_id == status.leader,
         )
-        for seat in status.seats
+        for node in status.nodes
     ]
-    return ManagersShape(managers=managers, leader=status.leader, term=status.term, told_by=status.told_by)
+    return ManagersShape(managers=managers, leader=status.leader, term=status.term, told_by=status.reported_by)

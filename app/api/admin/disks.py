@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from pydantic import Field
 
-from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedAnswer
+from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedResponse
 from app.core.errors import CommandRefused
 from app.services.cluster.disks import DiskChanges
 
@@ -79,8 +79,8 @@ _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object],
 def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoint]:
     """Build the disk endpoints. `disks` is None on a server that stores its objects in its data directory."""
 
-    def changed(change: Callable[[DiskChanges, Any], object]) -> Callable[[AdminRequest], UntypedAnswer]:
-        def handle(request: AdminRequest) -> UntypedAnswer:
+    def changed(change: Callable[[DiskChanges, Any], object]) -> Callable[[AdminRequest], UntypedResponse]:
+        def handle(request: AdminRequest) -> UntypedResponse:
             if disks is None:
                 raise CommandRefused(
                     "InvalidInput",
@@ -88,23 +88,23 @@ def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoin
                     "for each disk; it then moves the objects to those disks",
                 )
             if request.body.dry_run:
-                return UntypedAnswer(dict(disks.rehearse(lambda copy: change(copy, request.body))))
+                return UntypedResponse(dict(disks.rehearse(lambda copy: change(copy, request.body))))
             change(disks.changes, request.body)
-            return UntypedAnswer(dict(summary()))
+            return UntypedResponse(dict(summary()))
 
         return handle
 
     text = "List the disks with their state, the redundancy of all objects, and how many disks may fail."
-    shown = Endpoint("GET", "/disks", "ListDisks", text, _answer(summary), SYSTEM_SCOPE, response=UntypedAnswer)
+    shown = Endpoint("GET", "/disks", "ListDisks", text, _answer(summary), SYSTEM_SCOPE, response=UntypedResponse)
     text = "List mounted file systems that could become disks, with any reasons not to use them."
     found = Endpoint(
         "GET",
         "/disks/candidates",
         "ListDiskCandidates",
         text,
-        lambda _: UntypedAnswer({"candidates": [] if disks is None else disks.candidates()}),
+        lambda _: UntypedResponse({"candidates": [] if disks is None else disks.candidates()}),
         SYSTEM_SCOPE,
-        response=UntypedAnswer,
+        response=UntypedResponse,
     )
     return [
         shown,
@@ -118,12 +118,12 @@ def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoin
                 changed(change),
                 SYSTEM_SCOPE,
                 body=body,
-                response=UntypedAnswer,
+                response=UntypedResponse,
             )
             for verb, action, about, change, body in _CHANGES
         ),
     ]
 
 
-def _answer(summary: Summary) -> Callable[[AdminRequest], UntypedAnswer]:
-    return lambda _: UntypedAnswer(dict(summary()))
+def _answer(summary: Summary) -> Callable[[AdminRequest], UntypedResponse]:
+    return lambda _: UntypedResponse(dict(summary()))

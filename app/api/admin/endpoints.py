@@ -30,11 +30,11 @@ class Shape(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
 
 
-class UntypedAnswer(RootModel[dict[str, Any]]):
+class UntypedResponse(RootModel[dict[str, Any]]):
     """A JSON object. The summary of the operation says what it contains."""
 
 
-class RawAnswer(NamedTuple):
+class RawResponse(NamedTuple):
     """A response that is not JSON."""
 
     content: bytes
@@ -56,7 +56,7 @@ class AdminRequest(NamedTuple):
     content: bytes = b""
 
 
-EndpointFunction = Callable[[AdminRequest], BaseModel | RawAnswer | None]
+EndpointFunction = Callable[[AdminRequest], BaseModel | RawResponse | None]
 ResourceOf = Callable[[str, Mapping[str, str], Any], str]
 """(account id, path parameters, body) -> the ARN by which policies name the resource."""
 ConditionKeysOf = Callable[[Mapping[str, str], Any], Mapping[str, tuple[str, ...]]]
@@ -212,8 +212,8 @@ def with_openapi_endpoint(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
     def document() -> bytes:
         return json.dumps(openapi_document(described)).encode()
 
-    def get(_: AdminRequest) -> RawAnswer:
-        return RawAnswer(document(), _JSON)
+    def get(_: AdminRequest) -> RawResponse:
+        return RawResponse(document(), _JSON)
 
     described = [*endpoints, Endpoint("GET", "/openapi.json", "GetApi", "Get this document.", get, response=_JSON)]
     return described

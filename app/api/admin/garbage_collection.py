@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, UntypedAnswer, build_endpoints
+from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, UntypedResponse, build_endpoints
 from app.core.limits import GC_PAUSE_REASON_CHARS_MAX
 from app.services.background.garbage_collection import GarbageCollector, GcReport
 
@@ -34,17 +34,17 @@ class CollectionResumeShape(Shape):
 def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., GcReport]) -> list[Endpoint]:
     """Nodes with the metadata database serve them. `collect`: calls `gc.run` if this node may."""
 
-    def status(_: AdminRequest) -> UntypedAnswer:
-        return UntypedAnswer(asdict(gc.status()))
+    def status(_: AdminRequest) -> UntypedResponse:
+        return UntypedResponse(asdict(gc.status()))
 
-    def run(_: AdminRequest) -> UntypedAnswer:
-        return UntypedAnswer(asdict(collect(hurry=True)))
+    def run(_: AdminRequest) -> UntypedResponse:
+        return UntypedResponse(asdict(collect(hurry=True)))
 
-    def pause(request: AdminRequest) -> UntypedAnswer:
+    def pause(request: AdminRequest) -> UntypedResponse:
         gc.pause(request.body.reason or "paused by an operator", lifecycle=request.body.lifecycle)
         return status(request)
 
-    def resume(request: AdminRequest) -> UntypedAnswer:
+    def resume(request: AdminRequest) -> UntypedResponse:
         gc.resume(orphans=request.body.orphans, clock=request.body.clock)
         return status(request)
 
@@ -53,8 +53,8 @@ def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., Gc
     resumed = "Resume garbage collection. Returns 409 if it remains paused for a reason that was not confirmed."
     return build_endpoints(
         SYSTEM_FIELDS,
-        ("GET", "/gc", "GetCollection", shown, status, None, UntypedAnswer),
-        ("POST", "/gc", "RunCollection", "Run garbage collection now.", run, None, UntypedAnswer),
-        ("POST", "/gc/pause", "PauseCollection", paused, pause, CollectionPauseShape, UntypedAnswer),
-        ("POST", "/gc/resume", "ResumeCollection", resumed, resume, CollectionResumeShape, UntypedAnswer),
+        ("GET", "/gc", "GetCollection", shown, status, None, UntypedResponse),
+        ("POST", "/gc", "RunCollection", "Run garbage collection now.", run, None, UntypedResponse),
+        ("POST", "/gc/pause", "PauseCollection", paused, pause, CollectionPauseShape, UntypedResponse),
+        ("POST", "/gc/resume", "ResumeCollection", resumed, resume, CollectionResumeShape, UntypedResponse),
     )

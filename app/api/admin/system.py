@@ -14,7 +14,7 @@ from app.api.admin.endpoints import (
     SYSTEM_SCOPE,
     AdminRequest,
     Endpoint,
-    RawAnswer,
+    RawResponse,
     ResourceOf,
     Shape,
     build_endpoints,
@@ -270,8 +270,8 @@ def backup_endpoints(
     `targets`: gives the state of each target. `interval_s`: seconds between scheduled backups.
     """
 
-    def create_backup(_: AdminRequest) -> RawAnswer:
-        return RawAnswer(backups.make(), BACKUP_CONTENT_TYPE)
+    def create_backup(_: AdminRequest) -> RawResponse:
+        return RawResponse(backups.make(), BACKUP_CONTENT_TYPE)
 
     def list_backups(_: AdminRequest) -> TargetsShape:
         return TargetsShape(interval_s=interval_s, targets=[_target_shape(status) for status in targets()])

@@ -26,8 +26,8 @@ from app.api.wsgi import Request, Response, read_whole
 from app.core.auth.sigv4 import SignedRequest
 from app.core.errors import CommandRefused, Full, S3Error, Unavailable
 from app.core.limits import QUERY_BODY_BYTES_MAX
-from app.services.auth.authentication import ANONYMOUS_CALLER, Authenticator, VerifiedCaller
-from app.services.context import NOBODY, RequestContext
+from app.services.auth.authentication import VERIFIED_ANONYMOUS, Authenticator, VerifiedCaller
+from app.services.context import ANONYMOUS_CALLER, RequestContext
 
 QueryAction = Callable[[RequestContext, QueryForm], ResultValues]
 _XML: Final = ("Content-Type", "text/xml")
@@ -71,7 +71,7 @@ class QueryApplication:
 
     def answer(self, request: Request, call: RequestContext, note: Callable[[QueryOutcome], None]) -> Response:
         """The response. `call`: anonymous so far. `note` gets the outcome. Raises only unexpected exceptions."""
-        namespace, operation, identity = "", "CallIdentityService", ANONYMOUS_CALLER
+        namespace, operation, identity = "", "CallIdentityService", VERIFIED_ANONYMOUS
         try:
             body, form = _form(request)
             service, action = self._action(form)
@@ -108,7 +108,7 @@ class QueryApplication:
         path, _, query = request.target.partition("?")
         signed = SignedRequest(request.method, path, query, request.headers, sha256(body).hexdigest())
         identity = self._access.authenticate_query(signed, service.name, now_ms)
-        if identity.caller is NOBODY and action not in service.unsigned:
+        if identity.caller is ANONYMOUS_CALLER and action not in service.unsigned:
             raise S3Error("MissingAuthenticationToken")
         if identity.signature_age_ms is not None and action not in service.presigned:
             # Presigned URLs live for up to a week and are made to be passed on.

@@ -16,8 +16,8 @@ from app.api.wsgi import Request, Response, read_whole
 from app.core.auth.sigv4 import SignedRequest
 from app.core.errors import CommandRefused, Conflict, Full, S3Error, Unavailable, s3_error_of
 from app.core.limits import POLICY_BYTES_MAX
-from app.services.auth.authentication import ANONYMOUS_CALLER, VerifiedCaller
-from app.services.context import NOBODY, Caller, RequestContext
+from app.services.auth.authentication import VERIFIED_ANONYMOUS, VerifiedCaller
+from app.services.context import ANONYMOUS_CALLER, Caller, RequestContext
 from app.services.iam.minio_identities import MinioIdentities
 
 _ADMIN: Final = "/minio/admin/"
@@ -52,7 +52,7 @@ class MinioAdminApi:
 
     def answer(self, request: Request, call: RequestContext, note: Callable[[QueryOutcome], None]) -> Response:
         """The response. `call`: anonymous so far. `note` gets the outcome. Raises only unexpected exceptions."""
-        path, identity = request.target.partition("?")[0], ANONYMOUS_CALLER
+        path, identity = request.target.partition("?")[0], VERIFIED_ANONYMOUS
         route = ROUTES.get((request.method, path))
         operation = f"minio:{route.operation}" if route else "UnsupportedMinioCall"
         try:
@@ -81,7 +81,7 @@ class MinioAdminApi:
         path, _, query = request.target.partition("?")
         signed = SignedRequest(request.method, path, query, request.headers, sha256(body).hexdigest())
         identity = self._deps.authenticator.authenticate_query(signed, "s3", now_ms)
-        if identity.caller is NOBODY or identity.signature_age_ms is not None:
+        if identity.caller is ANONYMOUS_CALLER or identity.signature_age_ms is not None:
             # Presigned URLs live for up to a week and are made to be passed on.
             raise S3Error("AccessDenied", "Sign this request with the Authorization header.")
         return identity

@@ -54,7 +54,7 @@ from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.xml import control_error_document, error_document
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
-from app.services.auth.authentication import ANONYMOUS_CALLER, AccountDirectory, Authenticator, VerifiedCaller
+from app.services.auth.authentication import VERIFIED_ANONYMOUS, AccountDirectory, Authenticator, VerifiedCaller
 from app.services.auth.authorization import Authorizer, read_only_error
 from app.services.context import ClockAndIds, RequestContext, RequestFacts, RequestTrace
 from app.services.limits import RateCharge, RateLimiter
@@ -131,7 +131,7 @@ class _RequestState:
     begun: float
     now_ms: int
     operation: Operation = _UNKNOWN
-    identity: VerifiedCaller = ANONYMOUS_CALLER
+    identity: VerifiedCaller = VERIFIED_ANONYMOUS
     remote: str = ""
     error: S3Error | None = None
     stages: RequestTrace = field(default_factory=RequestTrace)

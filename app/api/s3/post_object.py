@@ -25,7 +25,7 @@ from app.core.s3.headers import TAGGING_HEADER, parse_object_tags, parse_write_o
 from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.post_object import PostedForm
 from app.core.s3.xml import Writer
-from app.services.auth.authentication import ANONYMOUS_CALLER
+from app.services.auth.authentication import VERIFIED_ANONYMOUS
 from app.services.context import ObjectRef, RequestContext, UploadBody
 from app.services.s3.objects import Objects, PutResult
 
@@ -45,7 +45,7 @@ class PostHandlers:
 
     def post_object(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/RESTObjectPOST.html"""
-        if request.identity is not ANONYMOUS_CALLER:
+        if request.identity is not VERIFIED_ANONYMOUS:
             raise S3Error("InvalidArgument", "Only one auth mechanism allowed: sign the form, not the request.")
         boundary = post_object.parse_boundary(request.headers.get("content-type", ""))
         form = post_object.read_posted_form(request.http.body, boundary)

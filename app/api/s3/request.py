@@ -358,15 +358,15 @@ def copy_source_selection(request: S3Request) -> ReadSelection:
 # Slow responses.
 
 
-def respond_in_time(answer: Callable[[], Response]) -> Response:
-    """The response of `answer`, sent before the client's timeout, for operations that may copy gigabytes.
+def respond_in_time(response: Callable[[], Response]) -> Response:
+    """The response of `response`, sent before the client's timeout, for operations that may copy gigabytes.
 
     After `limits.RESPONSE_SILENCE_SECONDS_MAX` this is a 200 that sends newlines until the document is there. Its
-    status and headers are sent by then, so an error appears only in the document, as on AWS. `answer` must not raise;
+    status and headers are sent by then, so an error appears only in the document, as on AWS. `response` must not raise;
     it runs to its end even if the client disconnects.
     """
     finished: list[Response] = []
-    running = gevent.spawn(lambda: finished.append(answer()))
+    running = gevent.spawn(lambda: finished.append(response()))
     running.join(limits.RESPONSE_SILENCE_SECONDS_MAX)
     if finished:
         return finished[0]

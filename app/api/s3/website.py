@@ -17,7 +17,7 @@ from app.core.s3 import website
 from app.core.s3.compatibility import setting_hint
 from app.core.s3.operations import Operation, bucket_of_host, decode_key
 from app.core.s3.website import Redirect, SchemeAndHost, WebsiteConfig
-from app.services.auth.authentication import ANONYMOUS_CALLER, Authenticator
+from app.services.auth.authentication import VERIFIED_ANONYMOUS, Authenticator
 from app.services.context import RequestContext
 
 _WEBSITE: Final = "website"
@@ -60,7 +60,7 @@ class WebsiteServer:
         except S3Error as error:
             response = website_request.error_page(error)
         if "origin" in request.headers:
-            response.headers += self._cors.answer_headers(bucket, request.method, request.headers)
+            response.headers += self._cors.response_headers(bucket, request.method, request.headers)
         return response
 
     def _website_config(self, request: Request, bucket: str) -> WebsiteConfig:
@@ -152,7 +152,7 @@ class _WebsiteRequest:
     def s3_request(self, operation: str, key: str, request: Request | None = None) -> S3Request:
         """An anonymous S3 request for an object of the website."""
         object_operation = Operation(operation, self._bucket, key.encode(), {})
-        return S3Request(request or self._request, object_operation, self._call, ANONYMOUS_CALLER, self._access)
+        return S3Request(request or self._request, object_operation, self._call, VERIFIED_ANONYMOUS, self._access)
 
     def error_page(self, error: S3Error) -> Response:
         """The built-in error page."""
@@ -200,7 +200,7 @@ class CorsHandler:
             return website.parse_cors_rules(stored)
         return (website.rule_allowing(origin),) if self._allows_by_default else ()
 
-    def answer_headers(self, bucket: str, method: str, headers: Mapping[str, str]) -> Headers:
+    def response_headers(self, bucket: str, method: str, headers: Mapping[str, str]) -> Headers:
         """The CORS headers of the response to a request with an Origin. None if the bucket cannot be read: then the
         browser hides the response from the page, which is safe."""
         try:

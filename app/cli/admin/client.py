@@ -114,21 +114,21 @@ class AdminClient:
         """The JSON of the response, None if it has no body. Raises RequestRefused."""
         text = self.request_bytes(method, path, b"" if content is None else json.dumps(content).encode())
         try:
-            answer = json.loads(text) if text else None
+            response = json.loads(text) if text else None
         except ValueError:
             self._raise_not_admin_api("the response is not JSON")
-        if answer is not None and not isinstance(answer, dict):
+        if response is not None and not isinstance(response, dict):
             self._raise_not_admin_api("the response is not a JSON object")
-        return answer
+        return response
 
     def request_all_pages(self, method: str, path: str, content: Mapping[str, Any] | None = None) -> Any:
         """As `request`, with all pages of a list in one answer. Raises RequestRefused."""
-        answer = self.request(method, path, content)
-        whole = answer
-        while isinstance(answer, dict) and isinstance(answer.get("next"), str) and answer["next"]:
-            further = f"{path}{'&' if '?' in path else '?'}after={quote(answer['next'], '')}"
-            answer = self.request(method, further, content)
-            for name, value in answer.items():
+        response = self.request(method, path, content)
+        whole = response
+        while isinstance(response, dict) and isinstance(response.get("next"), str) and response["next"]:
+            further = f"{path}{'&' if '?' in path else '?'}after={quote(response['next'], '')}"
+            response = self.request(method, further, content)
+            for name, value in response.items():
                 whole[name] = whole[name] + value if isinstance(value, list) else value
         return whole
 
@@ -138,8 +138,8 @@ class AdminClient:
             self._endpoint + path, body or None, self._headers(method, path, body), method=method
         )
         try:
-            with self._opener.open(request, timeout=_SECONDS_MAX) as answer:
-                content: bytes = answer.read()
+            with self._opener.open(request, timeout=_SECONDS_MAX) as response:
+                content: bytes = response.read()
                 return content
         except urllib.error.HTTPError as error:
             self._raise_refused(error, f"{method} {path.partition('?')[0]}")
@@ -166,8 +166,8 @@ class AdminClient:
         text = b""
         try:
             text = error.read()
-            told = json.loads(text)
-            code, reason = told["error"], f"{told['error']}: {told['message']}"
+            document = json.loads(text)
+            code, reason = document["error"], f"{document['error']}: {document['message']}"
         except (ValueError, KeyError, TypeError, OSError, HTTPException):
             if error.code in _BUSY_STATUSES:
                 raise ServerUnavailable(f"{self._endpoint} returned HTTP {error.code}; try again later") from error
@@ -253,37 +253,37 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
         return
     target = command.request_target(chosen)
     if command.saves:
-        _save_answer(client.request_bytes, command, target, Path(chosen[command.saves]))
+        _save_response(client.request_bytes, command, target, Path(chosen[command.saves]))
         return
     if command.sends:
         text = client.request_bytes(command.method, target, Path(chosen[command.sends]).read_bytes())
-        answer = json.loads(text) if text else None
+        response = json.loads(text) if text else None
     else:
         content = None if command.content is None else command.content(chosen)
-        answer = client.request_all_pages(command.method, target, content)
+        response = client.request_all_pages(command.method, target, content)
     if not chosen.get("detach"):
-        answer = _final_answer(client, command, answer)
-    print_lines([json.dumps(answer, indent=1)] if given.json else _format_answer(command, given, answer))
-    if reason := command.failure(answer):
+        response = _final_response(client, command, response)
+    print_lines([json.dumps(response, indent=1)] if given.json else _format_response(command, given, response))
+    if reason := command.failure(response):
         raise RequestRefused(reason)
     if bucket := command.bucket(chosen):
         _warn_if_missing(client, bucket)
 
 
-def _final_answer(client: AdminClient, command: AdminCommand, answer: Any) -> Any:
+def _final_response(client: AdminClient, command: AdminCommand, response: Any) -> Any:
     """Poll while the response is pending. Raises RequestRefused."""
     if command.progress is None:
-        while path := command.pending(answer):
+        while path := command.pending(response):
             time.sleep(_POLL_SECONDS)
-            answer = client.request("GET", path)
-        return answer
+            response = client.request("GET", path)
+        return response
     shown, failures = "", 0
     try:
-        while path := command.pending(answer):
-            if (line := command.progress(answer)) != shown:
+        while path := command.pending(response):
+            if (line := command.progress(response)) != shown:
                 print_error(shown := line)
             try:
-                answer, failures = client.request("GET", path), 0
+                response, failures = client.request("GET", path), 0
             except ServerUnavailable as error:
                 failures += 1
                 if failures > _POLL_FAILURES_MAX:
@@ -293,7 +293,7 @@ def _final_answer(client: AdminClient, command: AdminCommand, answer: Any) -> An
         raise KeyboardInterrupt(
             "stopped waiting; the job continues unless you run `zapfs admin job cancel JOB`"
         ) from None
-    return answer
+    return response
 
 
 def _warn_if_missing(client: AdminClient, bucket: str) -> None:
@@ -305,7 +305,7 @@ def _warn_if_missing(client: AdminClient, bucket: str) -> None:
             print_error(f"warning: bucket {bucket} does not exist; the setting applies once it is created")
 
 
-def _save_answer(send: Any, command: AdminCommand, target: str, path: Path) -> None:
+def _save_response(send: Any, command: AdminCommand, target: str, path: Path) -> None:
     """Save the response in a new file, readable by its owner only and durable. Raises OSError, RequestRefused."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb", buffering=0) as file:
         try:
@@ -337,15 +337,15 @@ def _wait(client: AdminClient, command: AdminCommand, given: argparse.Namespace)
     return 0
 
 
-def _format_answer(command: AdminCommand, given: argparse.Namespace, answer: Any) -> list[str]:
+def _format_response(command: AdminCommand, given: argparse.Namespace, response: Any) -> list[str]:
     """The lines to print for a response."""
     if command.shown is not None:
-        return command.shown(answer)
-    if answer is None:
+        return command.shown(response)
+    if response is None:
         return [f"{' '.join(filter(None, (given.subject, given.verb)))}: done"]
     if given.verb.endswith("list"):
-        return format_table(next(iter(answer.values()), []), command.columns)
-    return format_fields(answer) + (["The secret is not shown again."] if "secret_key" in answer else [])
+        return format_table(next(iter(response.values()), []), command.columns)
+    return format_fields(response) + (["The secret is not shown again."] if "secret_key" in response else [])
 
 
 # --- endpoint and credentials: from options, a profile, the environment, or the data directory of a local server

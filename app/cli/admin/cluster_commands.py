@@ -147,7 +147,7 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
 
 
 _PATH: Final = "/v1/cluster/managers"
-_SEAT: Final = ("node_id", "grpc_address", "raft_address")
+_MANAGER_FIELDS: Final = ("node_id", "grpc_address", "raft_address")
 
 
 def _body_of_fields(*names: str) -> Any:
@@ -159,7 +159,9 @@ def _body_of_fields(*names: str) -> Any:
 
 MANAGER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "manager list": AdminCommand("list the managers and show the leader", "GET", _PATH),
-    "manager add": AdminCommand("add a manager", "POST", _PATH + "/add", _SEAT, (), _body_of_fields(*_SEAT)),
+    "manager add": AdminCommand(
+        "add a manager", "POST", _PATH + "/add", _MANAGER_FIELDS, (), _body_of_fields(*_MANAGER_FIELDS)
+    ),
     "manager remove": AdminCommand(
         "remove a manager", "POST", _PATH + "/remove", ("node_id",), (), _body_of_fields("node_id")
     ),
@@ -167,9 +169,9 @@ MANAGER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "replace a manager with another",
         "POST",
         _PATH + "/replace",
-        ("replaced", *_SEAT),
+        ("replaced", *_MANAGER_FIELDS),
         (),
-        _body_of_fields("replaced", *_SEAT),
+        _body_of_fields("replaced", *_MANAGER_FIELDS),
     ),
 }
 

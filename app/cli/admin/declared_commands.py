@@ -164,15 +164,15 @@ def _entry_lines(kind: str, entry: Mapping[str, Any]) -> list[str]:
     return lines + tables
 
 
-def format_declaration(answer: Mapping[str, Any]) -> list[str]:
+def format_declaration(response: Mapping[str, Any]) -> list[str]:
     """An export as TOML."""
-    return [_HEADING, *(line for kind, entry in _entries(answer["state"]) for line in _entry_lines(kind, entry))]
+    return [_HEADING, *(line for kind, entry in _entries(response["state"]) for line in _entry_lines(kind, entry))]
 
 
-def format_changes(answer: Mapping[str, Any]) -> list[str]:
+def format_changes(response: Mapping[str, Any]) -> list[str]:
     """A diff with a summary. Playbooks look for the line "No changes."."""
     lines, subject = [], ""
-    for change in answer["changes"]:
+    for change in response["changes"]:
         remark = {"failed": "  (FAILED)", "skipped": "  (not applied)"}.get(change["status"], "")
         setting, before, after = change["setting"], change["before"], change["after"]
         if not setting or change["subject"] != subject:
@@ -181,13 +181,13 @@ def format_changes(answer: Mapping[str, Any]) -> list[str]:
         if setting:
             lines += [f"    - {setting} = {_inline(before)}"] if before else []
             lines.append(f"    + {setting} = {_inline(after)}{remark}")
-    statuses = [change["status"] for change in answer["changes"]]
+    statuses = [change["status"] for change in response["changes"]]
     count = f"{len(statuses)} change{'' if len(statuses) == 1 else 's'}"
     if not statuses:
         return ["No changes."]
     if "planned" in statuses:
         return [*lines, f"Dry run: {count} would be applied."]
-    return [*lines, f"Applied {statuses.count('applied')} of {count}." if answer["failure"] else f"Applied {count}."]
+    return [*lines, f"Applied {statuses.count('applied')} of {count}." if response["failure"] else f"Applied {count}."]
 
 
 APPLY: Final = AdminCommand(

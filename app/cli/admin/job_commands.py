@@ -130,9 +130,9 @@ def _pending(job: Job) -> str:
     return "" if job["finished"] else f"{_JOBS}/{job['id']}?wait=5"
 
 
-def _format_list(answer: Mapping[str, Any]) -> list[str]:
+def _format_list(response: Mapping[str, Any]) -> list[str]:
     return format_table(
-        answer["jobs"], ("id", "operation", "bucket", "state", "processed", "total", "created", "submitter")
+        response["jobs"], ("id", "operation", "bucket", "state", "processed", "total", "created", "submitter")
     )
 
 

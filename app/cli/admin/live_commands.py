@@ -10,17 +10,17 @@ from app.runtime.telemetry.activity import latency
 _LINES_MAX: Final = 30  # of a history; a longer one has several steps in a line
 
 
-def _next_page(answer: Row) -> list[str]:
-    return [f"next page: --older {answer['older']}"] if answer["older"] else []
+def _next_page(response: Row) -> list[str]:
+    return [f"next page: --older {response['older']}"] if response["older"] else []
 
 
 def _seconds(value: float | None) -> str:
     return "-" if value is None else f"{value * 1000:.1f} ms" if value < 1 else f"{value:.1f} s"
 
 
-def _history(answer: Row) -> list[str]:
+def _history(response: Row) -> list[str]:
     """A line for each time, over all kinds of operations."""
-    times, kinds = answer["times"], answer["operations"].values()
+    times, kinds = response["times"], response["operations"].values()
     together = -(-len(times) // _LINES_MAX) or 1
     rows = []
     for first in range(0, len(times), together):
@@ -32,7 +32,7 @@ def _history(answer: Row) -> list[str]:
         classes = [
             sum(counts) for counts in zip(*(kind["latencies"][step] for kind in kinds for step in steps), strict=True)
         ]
-        covered_s = sum(answer["covered_s"][step] for step in steps) or 1
+        covered_s = sum(response["covered_s"][step] for step in steps) or 1
         rows.append(
             {
                 "time": format_time(times[first] * 1000),
@@ -48,7 +48,7 @@ def _history(answer: Row) -> list[str]:
     return format_table(rows)
 
 
-def _requests(answer: Row) -> list[str]:
+def _requests(response: Row) -> list[str]:
     rows = [
         {
             "time": one["time"],
@@ -60,33 +60,33 @@ def _requests(answer: Row) -> list[str]:
             "caller": printable(one["arn"]),
             "stages": " ".join(f"{name}={_seconds(spent)}" for name, spent in one["stages"].items()),
         }
-        for one in answer["requests"]
+        for one in response["requests"]
     ]
-    return [*format_table(rows), *_next_page(answer)]
+    return [*format_table(rows), *_next_page(response)]
 
 
-def _audit(answer: Row) -> list[str]:
+def _audit(response: Row) -> list[str]:
     names = ("time", "action", "status", "code", "resource", "arn", "remote")
-    rows = [{name: printable(str(line.get(name, ""))) for name in names} for line in answer["lines"]]
+    rows = [{name: printable(str(line.get(name, ""))) for name in names} for line in response["lines"]]
     partly = (
         ["This node records only changes. Set audit_file to record all administrative requests."]
-        if answer["kept"] == "changes"
+        if response["kept"] == "changes"
         else []
     )
-    return [*format_table(rows), *_next_page(answer), *partly]
+    return [*format_table(rows), *_next_page(response), *partly]
 
 
-def _work(answer: Row) -> list[str]:
+def _work(response: Row) -> list[str]:
     names = ("name", "last", "seconds", "runs", "failures", "counts", "error", "failed", "last_error")
-    return format_table([{**one, "counts": _whole(one["counts"])} for one in answer["tasks"]], names)
+    return format_table([{**one, "counts": _whole(one["counts"])} for one in response["tasks"]], names)
 
 
 def _whole(counts: Mapping[str, float]) -> dict[str, Any]:
     return {name: int(count) for name, count in counts.items()}
 
 
-def _usage(answer: Row) -> list[str]:
-    return format_table(answer["steps"])
+def _usage(response: Row) -> list[str]:
+    return format_table(response["steps"])
 
 
 _LAST: Final = ("last",)

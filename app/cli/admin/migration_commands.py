@@ -21,11 +21,11 @@ def _new(given: Arguments) -> RequestBody:
     return {"name": given["name"], "remote": given["from"], "account": given.get("owner") or "", **chosen}
 
 
-def format_migration(answer: Mapping[str, Any]) -> list[str]:
+def format_migration(report: Mapping[str, Any]) -> list[str]:
     """A line for the migration, a table of its buckets, then what is wrong and what did not come along."""
-    lines = [f"{answer['name']}: {answer['state']}, from {answer['remote']}"]
-    lines += format_table(answer["buckets"], _COLUMNS)
-    for bucket in answer["buckets"]:
+    lines = [f"{report['name']}: {report['state']}, from {report['remote']}"]
+    lines += format_table(report["buckets"], _COLUMNS)
+    for bucket in report["buckets"]:
         name = bucket["bucket"]
         lines += [f"{name}: {bucket['problem']}"] if bucket["problem"] else []
         lines += [f"{name}: {_format_failure(each)}" for each in bucket["failures"]]
@@ -40,7 +40,7 @@ def _format_failure(failure: Mapping[str, str]) -> str:
     return f"{failure['key']} {reason if reason.startswith(DIFFERS) else f'was not copied: {reason}'}"
 
 
-def _format_list(answer: Mapping[str, Any]) -> list[str]:
+def _format_list(report: Mapping[str, Any]) -> list[str]:
     rows = [
         {
             "name": each["name"],
@@ -51,25 +51,25 @@ def _format_list(answer: Mapping[str, Any]) -> list[str]:
             "failed": sum(bucket["failed"] for bucket in each["buckets"]),
             "created": each["created"],
         }
-        for each in answer["migrations"]
+        for each in report["migrations"]
     ]
     return format_table(rows, ())
 
 
-def format_report(answer: Mapping[str, Any]) -> list[str]:
+def format_report(report: Mapping[str, Any]) -> list[str]:
     """The comparison as a text that people can sign: its last line has a digest of everything above."""
-    if not answer["ended"]:
-        done = sum(bucket["listed"] for bucket in answer["buckets"])
+    if not report["ended"]:
+        done = sum(bucket["listed"] for bucket in report["buckets"])
         return [
             (
                 f"still comparing, {done} versions so far; for the result, run `zapfs admin migrate report "
-                f"{answer['migration']}`"
+                f"{report['migration']}`"
             )
         ]
     lines = [
-        f"Migration {answer['migration']} from {answer['remote']}, compared {answer['begun']} to {answer['ended']}"
+        f"Migration {report['migration']} from {report['remote']}, compared {report['begun']} to {report['ended']}"
     ]
-    for bucket in answer["buckets"]:
+    for bucket in report["buckets"]:
         lines += [
             "",
             f"bucket {bucket['bucket']}",
@@ -84,12 +84,12 @@ def format_report(answer: Mapping[str, Any]) -> list[str]:
             *(f"  {difference}" for difference in bucket["differences"]),
             *(f"  note: {note}" for note in bucket.get("notes", ())),
         ]
-    for name in answer.get("unmigrated_buckets", ()):
+    for name in report.get("unmigrated_buckets", ()):
         lines += [
             "",
             f"bucket {name} was created at the source after the migration started; migrate it with --bucket {name}",
         ]
-    lines += ["", _verdict(answer) or "Everything was migrated."]
+    lines += ["", _verdict(report) or "Everything was migrated."]
     return [*lines, f"SHA-256 of this report: {sha256(chr(10).join(lines).encode()).hexdigest()}"]
 
 

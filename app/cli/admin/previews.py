@@ -31,9 +31,9 @@ def lifecycle_rules(given: Mapping[str, Any]) -> Mapping[str, Any]:
         raise ValueError(f"{given['rules']} is neither valid JSON nor XML: it {error}") from error
 
 
-def format_effects(answer: Mapping[str, Any]) -> list[str]:
+def format_effects(response: Mapping[str, Any]) -> list[str]:
     """What lifecycle rules would do, a line for each rule and action."""
-    least = "" if answer["complete"] else "at least "
+    least = "" if response["complete"] else "at least "
     rows = [
         {
             "rule": effect["rule"],
@@ -42,26 +42,34 @@ def format_effects(answer: Mapping[str, Any]) -> list[str]:
             "size": format_size(effect["bytes"]),
             "examples": ", ".join(effect["examples"][:2]),
         }
-        for effect in answer["effects"]
+        for effect in response["effects"]
     ]
     lines = format_table(rows) if rows else ["The rules currently affect no objects."]
-    return lines if answer["complete"] else [*lines, f"The counts cover only the first {answer['checked']:,} versions."]
+    return (
+        lines
+        if response["complete"]
+        else [*lines, f"The counts cover only the first {response['checked']:,} versions."]
+    )
 
 
-def format_access(answer: Mapping[str, Any]) -> list[str]:
+def format_access(response: Mapping[str, Any]) -> list[str]:
     """Who may do what, with the change that another policy makes; or where the policy is faulty."""
-    if fault := answer["fault"]:
+    if fault := response["fault"]:
         return [f"line {fault['line']}, column {fault['column']}: {fault['message']}"]
     rows = [
         {
             "principal": f"{one['kind']} {one['name']}".strip(),
             **{name: _change(one["now"][name], one["after"][name]) for name in _ACTIONS},
         }
-        for one in answer["access"]
+        for one in response["access"]
     ]
     warnings = [
-        *(["This policy would prevent you from changing the policy again."] if answer["locks_out"] else []),
-        *(["The bucket's public access block rejects this policy because it is public."] if answer["refused"] else []),
+        *(["This policy would prevent you from changing the policy again."] if response["locks_out"] else []),
+        *(
+            ["The bucket's public access block rejects this policy because it is public."]
+            if response["refused"]
+            else []
+        ),
     ]
     return [*format_table(rows), *warnings]
 

@@ -83,13 +83,13 @@ def _steps(step: Callable[[str], Row]) -> Iterator[Row]:
     """The responses of a scan. Shows the progress on a terminal."""
     cursor, examined = "", 0
     while True:
-        answer = step(cursor)
+        response = step(cursor)
         if cursor:
             _show_progress("")
-        elif answer["migrating"]:
+        elif response["migrating"]:
             print_error(f"warning: {_MIGRATING}")
-        yield answer
-        cursor, examined = answer["cursor"], examined + answer["examined"]
+        yield response
+        cursor, examined = response["cursor"], examined + response["examined"]
         if not cursor:
             return
         _show_progress(f"{examined:,} examined")
@@ -110,7 +110,7 @@ def _find(send: SendRequest, given: Arguments) -> None:
     body["limit"] = min(limit or _HITS_MAX, _HITS_MAX)
     path = f"/v1/buckets/{quote(given['bucket'], '')}/search"
     steps = _steps(lambda cursor: send("POST", path, {**body, "cursor": cursor}))
-    hits: Any = (hit for answer in steps for hit in answer["objects"])
+    hits: Any = (hit for response in steps for hit in response["objects"])
     hits = islice(hits, limit) if order == "key" else nlargest(limit, hits, key=lambda hit: hit[_SORT_FIELDS[order]])
     print_lines(json.dumps(hit) if given.get("json") else _hit_line(hit) for hit in hits)
 
@@ -126,7 +126,7 @@ def _du(send: SendRequest, given: Arguments) -> None:
     steps = _steps(
         lambda cursor: send("GET", path + urlencode({"prefix": prefix, "cursor": cursor}, quote_via=quote), None)
     )
-    rows = _folder_rows((row for answer in steps for row in answer["folders"]), prefix)
+    rows = _folder_rows((row for response in steps for row in response["folders"]), prefix)
     if given.get("json"):
         print_lines(map(json.dumps, rows))
         return

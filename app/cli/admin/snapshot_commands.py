@@ -27,14 +27,14 @@ def _new_snapshot(given: Arguments) -> RequestBody:
     return {"name": given["snapshot"], **given_fields("keep", "lock")(given)}
 
 
-def _listing(answer: Mapping[str, Any]) -> list[str]:
-    table = format_table(answer["snapshots"], ("name", "created", "expires", "locked_until", "alias"))
-    return [*table, "", f"held only by snapshots: {format_size(answer['held_bytes'])}"]
+def _listing(response: Mapping[str, Any]) -> list[str]:
+    table = format_table(response["snapshots"], ("name", "created", "expires", "locked_until", "alias"))
+    return [*table, "", f"held only by snapshots: {format_size(response['held_bytes'])}"]
 
 
-def _differences(answer: Mapping[str, Any]) -> list[str]:
+def _differences(response: Mapping[str, Any]) -> list[str]:
     """A key with control characters is quoted, so that it cannot pass for another line."""
-    lines = [f"{each['change']:9} {printable(each['key'])}" for each in answer["changes"]]
+    lines = [f"{each['change']:9} {printable(each['key'])}" for each in response["changes"]]
     return lines or ["no differences among the keys that you may list"]
 
 

@@ -17,7 +17,7 @@ from app.cli.output import print_error
 from app.cli.serve.supervisor import ServerFailed
 from app.config.settings import Settings
 from app.core.errors import StoreError
-from app.core.limits import DATABASE_DISK_LOOK_SECONDS, DATABASE_DISK_SECONDS_MAX
+from app.core.limits import DATABASE_DISK_CHECK_SECONDS, DATABASE_DISK_SECONDS_MAX
 from app.operations.database import database_run
 from app.operations.database.database_choice import Start
 from app.operations.database.database_scrub import DatabaseScrub
@@ -70,7 +70,7 @@ class DatabaseWatch:
             )
         return reason if is_gone else ""
 
-    def look_again(self) -> None:
+    def check_again(self) -> None:
         """After the server ended by itself: a process may have noticed the lost disk or the damage first."""
         if self.restarts:
             return
@@ -94,7 +94,7 @@ class DatabaseWatch:
             except (OSError, StoreError, sqlite3.Error) as error:
                 print_error(f"warning: {self._directory.root}: {error}; the next start checks the database")
         with suppress(OSError):
-            call_within(DATABASE_DISK_LOOK_SECONDS, self._release)
+            call_within(DATABASE_DISK_CHECK_SECONDS, self._release)
 
     def _release(self) -> None:
         os.close(self._lock)
@@ -122,7 +122,7 @@ class DatabaseWatch:
             return data_dir.why_lost(self._directory.root, self._lock), True
         now = time.monotonic()
         if self._call is None:
-            if now - self._began >= DATABASE_DISK_LOOK_SECONDS:
+            if now - self._began >= DATABASE_DISK_CHECK_SECONDS:
                 self._call, self._began = self._thread.begin(self._probe), now
             return "", False
         try:

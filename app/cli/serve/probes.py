@@ -45,8 +45,8 @@ def _ask(address: Address, path: str, *, encrypted: bool) -> tuple[int, str]:
     connection = connect_locally(address, PROBE_SECONDS_MAX, encrypted=encrypted)
     try:
         connection.request("GET", path, headers={"User-Agent": PROBE_AGENT})
-        answer = connection.getresponse()
-        return answer.status, answer.read(1_000).decode("utf-8", "replace").strip()
+        response = connection.getresponse()
+        return response.status, response.read(1_000).decode("utf-8", "replace").strip()
     except (OSError, HTTPException):
         return 0, ""
     finally:

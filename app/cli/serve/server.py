@@ -122,7 +122,7 @@ def _serve_from(start: Start, prepared: PreparedServer, sockets: "Sockets") -> t
     code, was_stopped = _supervise(prepared, sockets, watch.why_lost, watch.scrub)
     if code:
         watch.scrub.halt()
-        watch.look_again()
+        watch.check_again()
     watch.close(is_clean=not code)
     watch.restarts &= not was_stopped
     return code, watch

@@ -201,7 +201,7 @@ class Supervisor:
 
     def _check_hanging(self) -> None:
         """Raises ServerFailed for a child that hangs, when a service manager watches over the server."""
-        pid = self._watchdog.look([process.pid for process in self._living()])
+        pid = self._watchdog.poll([process.pid for process in self._living()])
         for child in self._children:
             if child.process is not None and child.process.pid == pid:
                 child.process.kill()  # it would not finish its requests, however long the others take for theirs

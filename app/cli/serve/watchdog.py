@@ -12,7 +12,7 @@ from pathlib import Path
 
 from app.runtime import service_manager
 
-_LOOKS = 4  # within the time of the watchdog; so many in a row must find that nothing ran
+_CHECKS = 4  # within the time of the watchdog; so many in a row must find that nothing ran
 
 
 @dataclass(slots=True)
@@ -30,11 +30,11 @@ class Watchdog:
     """Does nothing with `seconds` 0, when no watchdog is set."""
 
     def __init__(self, seconds: float) -> None:
-        self._interval = seconds / _LOOKS
+        self._interval = seconds / _CHECKS
         self._next = 0.0
         self._seen: dict[int, _Sighting] = {}
 
-    def look(self, children: Iterable[int]) -> int | None:
+    def poll(self, children: Iterable[int]) -> int | None:
         """Call it about every second, with the process ids of the children. Returns the one that hangs."""
         now = time.monotonic()
         if not self._interval or now < self._next:
@@ -46,7 +46,7 @@ class Watchdog:
             before = self._seen.setdefault(child, _Sighting(wakes))
             if wakes != before.wakes or not wakes:
                 self._seen[child] = _Sighting(wakes)
-            elif before.same == _LOOKS:
+            elif before.same == _CHECKS:
                 return child
             else:
                 before.same += 1

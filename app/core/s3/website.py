@@ -335,10 +335,10 @@ def preflight_headers(rules: Iterable[CorsRule], preflight: Preflight, resource:
         for rule in rules:
             origin = _allowed_origin(rule, preflight.origin, preflight.method)
             if origin is not None and all(_any_matches(rule.headers, name) for name in preflight.headers):
-                answer = _allow_headers(rule, origin)
+                response = _allow_headers(rule, origin)
                 if preflight.headers:
-                    answer.append(("Access-Control-Allow-Headers", ", ".join(preflight.headers)))
-                return answer
+                    response.append(("Access-Control-Allow-Headers", ", ".join(preflight.headers)))
+                return response
     raise S3Error("AccessForbidden", _NOT_ALLOWED, fields={"Method": preflight.method, "ResourceType": resource})
 
 
@@ -373,18 +373,18 @@ def _matches(pattern: str, value: str) -> bool:
 
 
 def _allow_headers(rule: CorsRule, origin: str) -> Headers:
-    answer = [
+    response = [
         ("Access-Control-Allow-Origin", origin),
         ("Access-Control-Allow-Methods", ", ".join(rule.methods)),
     ]
     if rule.exposed:
-        answer.append(("Access-Control-Expose-Headers", ", ".join(rule.exposed)))
+        response.append(("Access-Control-Expose-Headers", ", ".join(rule.exposed)))
     if rule.max_age is not None:
-        answer.append(("Access-Control-Max-Age", str(rule.max_age)))
+        response.append(("Access-Control-Max-Age", str(rule.max_age)))
     if origin != "*":
-        answer.append(("Access-Control-Allow-Credentials", "true"))
-    answer.append(VARY)
-    return answer
+        response.append(("Access-Control-Allow-Credentials", "true"))
+    response.append(VARY)
+    return response
 
 
 def _names(header: str) -> tuple[str, ...]:

@@ -109,11 +109,11 @@ class ServerBackups:
         self._state.save()
         _, interval_s, complete_ms = self.status()
         if not self._state.is_due(now_ms(), interval_s, complete_ms):
-            self._look_for_damage()
+            self._check_for_damage()
         if self.jobs.running is None and self._state.is_due(now_ms(), interval_s, self.status()[2]):
             self.start_backup(self.destination(""))
 
-    def _look_for_damage(self) -> None:
+    def _check_for_damage(self) -> None:
         """Check the destination for a damage report.
 
         `zapfs backup verify` needs no server, so it leaves its report at the destination.

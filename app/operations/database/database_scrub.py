@@ -270,9 +270,9 @@ class DatabaseScrub:
                 continue
             except (OSError, StoreError):
                 pass  # the disk's own status reports it
-            self._spreading[path] = thread, thread.begin(self._visit, path, task)
+            self._spreading[path] = thread, thread.begin(self._run_task, path, task)
 
-    def _visit(self, path: Path, task: Callable[[], object]) -> None:
+    def _run_task(self, path: Path, task: Callable[[], object]) -> None:
         self._set_aside[path] = set_aside.folders_in(path)
         task()
 

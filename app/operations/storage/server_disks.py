@@ -174,9 +174,9 @@ class ServerDisks:
         devices = self._placement().devices.values()
         return sum(one.state == IN and self.health(one.device_id).status == DEVICE_UP for one in devices)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Use what changed in the list of disks, and start a check of each. One that hangs does not delay the others.
-        To be called every DEVICE_LOOK_SECONDS."""
+        To be called every DEVICE_CHECK_SECONDS."""
         if self._file.has_changed():
             self._follow()
         follow_moved(self.opened.values())

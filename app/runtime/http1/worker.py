@@ -64,7 +64,7 @@ class Listener:
     """Accepts connections on `raw`, a listening, non-blocking socket, and runs `serve(socket, address)` for each in a
     greenlet of its own.
 
-    `seats`: the most connections at once; no more are accepted until one ends. `siblings`: other workers accept on the
+    `slots`: the most connections at once; no more are accepted until one ends. `siblings`: other workers accept on the
     same socket.
     """
 
@@ -74,14 +74,14 @@ class Listener:
         serve: Callable[[socket.socket, object], None],
         log: ListenerLog,
         *,
-        seats: int,
+        slots: int,
         siblings: bool,
     ) -> None:
         self._raw = raw
         self._serve = serve
         self._log = log
         self._siblings = siblings
-        self._pool = Pool(seats)
+        self._pool = Pool(slots)
         self._greenlet: Any = gevent.spawn(self._run)
 
     @property
@@ -149,7 +149,7 @@ class SessionLog(Protocol):
 class WorkerState:
     """The state that all connections of a worker share.
 
-    `served`: called when a request begins. `seats`: the most connections of the worker. `alive`: False once the worker
+    `served`: called when a request begins. `slots`: the most connections of the worker. `alive`: False once the worker
     stops. `taken`: open connections. `idle`: sessions that wait for a request, the longest idle first.
     """
 
@@ -157,7 +157,7 @@ class WorkerState:
     limits: WireLimits
     log: SessionLog
     served: Callable[[], None]
-    seats: int
+    slots: int
     alive: bool = True
     taken: int = 0
     idle: "dict[HttpSession, None]" = field(default_factory=dict)
@@ -202,7 +202,7 @@ class HttpSession:
                     return
         except BadRequest as refusal:
             self._worker.log.debug("refused %s: %d %s", self._prepared["REMOTE_ADDR"], refusal.status, refusal.message)
-            self._answer_error(refusal.status, ERROR_CODES[refusal.status], refusal.message)
+            self._send_error(refusal.status, ERROR_CODES[refusal.status], refusal.message)
         except ClientGone:
             return
         except (_ResponseCutShort, ClientStalled):
@@ -262,7 +262,7 @@ class HttpSession:
             return False
         # When all connections are taken, the one idle longest is closed to make room for new clients. This connection
         # is closed when no other is idle, unless it is new and has had no request yet.
-        if worker.taken >= worker.seats and not worker.close_longest_idle() and self._served:
+        if worker.taken >= worker.slots and not worker.close_longest_idle() and self._served:
             return False
         worker.idle[self] = None
         try:
@@ -285,11 +285,11 @@ class HttpSession:
         self._served = True
         self._head = head
         body = self._body = self._make_body(head) if head.length or head.chunked or head.expects else EMPTY_BODY
-        answer = ResponseWriter(connection, head.method, head.minor_version, self._may_persist)
+        response = ResponseWriter(connection, head.method, head.minor_version, self._may_persist)
         try:
-            pieces = worker.application(request_environ(self._prepared, head, body), answer.start_response)
+            pieces = worker.application(request_environ(self._prepared, head, body), response.start_response)
             try:
-                answer.send(pieces)
+                response.send(pieces)
             finally:
                 close: Any = getattr(pieces, "close", None)
                 if close is not None:
@@ -297,8 +297,8 @@ class HttpSession:
         except (ClientGone, ClientStalled):
             raise
         except Exception as error:  # noqa: BLE001 - a bug of the application: logged, and answered with 500
-            return self._fail(error, answer)
-        persists = answer.persists and (body.ended or self._drain(body))
+            return self._fail(error, response)
+        persists = response.persists and (body.ended or self._drain(body))
         self._head, self._body = None, EMPTY_BODY  # idle connections keep no memory of their last request
         return persists
 
@@ -342,22 +342,22 @@ class HttpSession:
                 return False
         return body.ended
 
-    def _fail(self, error: Exception, answer: ResponseWriter) -> bool:
+    def _fail(self, error: Exception, response: ResponseWriter) -> bool:
         """Answer a request whose application raised. Returns False: the connection ends. Raises _ResponseCutShort."""
-        if error is self._body.failure and isinstance(error, S3Error) and not answer.head_sent:
-            self._answer_error(error.status, error.code, error.message)
+        if error is self._body.failure and isinstance(error, S3Error) and not response.head_sent:
+            self._send_error(error.status, error.code, error.message)
             return False
         # The query is not logged: that of a presigned URL is a credential.
         path = self._head.target.partition("?")[0] if self._head else ""
         self._worker.log.exception("Error handling request %s", path)
-        if answer.complete:
+        if response.complete:
             return False
-        if answer.head_sent:
+        if response.head_sent:
             raise _ResponseCutShort from error
-        self._answer_error(500, ERROR_CODES[500], "We encountered an internal error. Please try again.")
+        self._send_error(500, ERROR_CODES[500], "We encountered an internal error. Please try again.")
         return False
 
-    def _answer_error(self, status: int, code: str, message: str) -> None:
+    def _send_error(self, status: int, code: str, message: str) -> None:
         """Send an error response, and let it arrive before the connection closes."""
         with_body = self._head is None or self._head.method != "HEAD"
         unique = os.urandom(16)
@@ -459,7 +459,7 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
             raw,
             serve,
             self.log,
-            seats=self.worker_connections,
+            slots=self.worker_connections,
             siblings=self.cfg.workers > 1,
         )
 

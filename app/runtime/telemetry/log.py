@@ -68,7 +68,7 @@ _TEXT_CHARS_MAX: Final = 3_600  # of one field; the whole line has at most LOG_L
 _TRACEBACK_FRAMES_MAX: Final = 8
 
 
-class AnsweredRequest(Protocol):
+class CompletedRequest(Protocol):
     """The log fields of a completed request. The server makes `request_id`, `operation`, `code` and `remote`, so they
     need no JSON escapes."""
 
@@ -141,7 +141,7 @@ class Log:
             line = _record_line(self._now_ms(), level, event if type(event) is str else "", {"reason": reason})
         self._lines.append(line)
 
-    def request(self, level: str, record: AnsweredRequest) -> None:
+    def request(self, level: str, record: CompletedRequest) -> None:
         """Queue the record of a completed request. Its fields are fixed, so it costs a third of `write`."""
         if LEVELS[level] < self._threshold:
             return

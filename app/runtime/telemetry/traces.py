@@ -27,7 +27,7 @@ from app.core.limits import (
 )
 from app.core.policy.evaluation import Decision
 from app.runtime.telemetry.backwards import end_of_time, lines_backwards
-from app.runtime.telemetry.log import AnsweredRequest
+from app.runtime.telemetry.log import CompletedRequest
 from app.runtime.telemetry.statuses import is_status
 
 _quoted: Final = json.encoder.encode_basestring_ascii
@@ -84,7 +84,7 @@ class RequestTrace(Protocol):
     action: str
 
 
-class TracedRequest(AnsweredRequest, Protocol):
+class TracedRequest(CompletedRequest, Protocol):
     """A completed request, with the fields that its log line does not have."""
 
     @property

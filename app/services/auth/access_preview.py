@@ -27,7 +27,7 @@ from app.ports.cluster import Cluster
 from app.services.auth.authentication import caller_of
 from app.services.auth.principals import PrincipalTranslator
 from app.services.auth.simulator import PolicySimulator, caller_of_arn
-from app.services.context import NOBODY, Caller, RequestContext, RequestFacts, RequestTrace
+from app.services.context import ANONYMOUS_CALLER, Caller, RequestContext, RequestFacts, RequestTrace
 
 ALL: Final = "all"
 NONE: Final = "none"
@@ -166,7 +166,7 @@ class AccessPreviewer:
         accounts += [state.accounts[state.by_account_id[one]] for one in named.accounts if one in state.by_account_id]
         arns = [*([caller.identity.arn] if caller.identity.kind == "user" else []), *named.arns]
         found = [
-            _Asked("everybody", "", "", NOBODY),
+            _Asked("everybody", "", "", ANONYMOUS_CALLER),
             *(_asked_account(one, everyone or one is owner) for one in accounts),
             *filter(None, (_asked_principal(state, arn, owner, everyone) for arn in arns)),
             *(_asked_account(one, True) for one in (state.accounts.values() if everyone else ())),

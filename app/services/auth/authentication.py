@@ -38,7 +38,7 @@ from app.core.model import Body
 from app.core.s3 import post_object
 from app.ports.cluster import Cluster
 from app.runtime.tasks import ThreadPool
-from app.services.context import NOBODY, Caller, UploadBody
+from app.services.context import ANONYMOUS_CALLER, Caller, UploadBody
 
 # Access keys and session tokens, resolved in the present control state.
 
@@ -209,7 +209,7 @@ class VerifiedCaller(NamedTuple):
         return f"VerifiedCaller({self.caller!r})"
 
 
-ANONYMOUS_CALLER = VerifiedCaller(NOBODY, None)
+VERIFIED_ANONYMOUS = VerifiedCaller(ANONYMOUS_CALLER, None)
 
 
 class Authenticator:
@@ -220,7 +220,7 @@ class Authenticator:
         self._offload = offload
 
     def authenticate(self, request: sigv4.SignedRequest, now_ms: int) -> VerifiedCaller:
-        """The caller of an S3 request, ANONYMOUS_CALLER without a signature.
+        """The caller of an S3 request, VERIFIED_ANONYMOUS without a signature.
 
         Raises AccessDenied (expired, unsigned headers), InvalidAccessKeyId (also for an inactive key),
         SignatureDoesNotMatch, RequestTimeTooSkewed, InvalidToken, ExpiredToken, and the errors of malformed
@@ -229,7 +229,7 @@ class Authenticator:
         of_v4 = request.headers.get("authorization", "").startswith(ALGORITHM)
         claim = (None if of_v4 else sigv2.parse_signature(request)) or sigv4.parse_signature(request)
         if claim is None:
-            return ANONYMOUS_CALLER
+            return VERIFIED_ANONYMOUS
         credential = self._callers.lookup(claim.access_key, claim.token)
         secret = None if credential is None else credential.secret
         if isinstance(claim, sigv2.SignatureV2):
@@ -248,10 +248,10 @@ class Authenticator:
 
     def authenticate_query(self, request: sigv4.SignedRequest, service: str, now_ms: int) -> VerifiedCaller:
         """The caller of an IAM or STS request: Signature Version 4 for that service, over the whole body
-        (`body_sha256`). Returns ANONYMOUS_CALLER without a signature. Raises as `authenticate`."""
+        (`body_sha256`). Returns VERIFIED_ANONYMOUS without a signature. Raises as `authenticate`."""
         claim = sigv4.parse_signature(request, service)
         if claim is None:
-            return ANONYMOUS_CALLER
+            return VERIFIED_ANONYMOUS
         credential = self._callers.lookup(claim.access_key, claim.token)
         sigv4.verify_signature(claim, request, None if credential is None else credential.secret, now_ms / 1000)
         if credential is None:
@@ -273,7 +273,7 @@ class Authenticator:
     def follow_caller(self, caller: Caller, token: str) -> Callable[[], Caller]:
         """For a long response: a function that returns the authenticated caller with its present permissions. It
         raises InvalidAccessKeyId, InvalidToken or ExpiredToken once the credentials are no longer valid."""
-        if caller is NOBODY:
+        if caller is ANONYMOUS_CALLER:
             return lambda: caller
         token = token if caller.session is not None else ""
         first = self._callers.lookup(caller.access_key_id, token)

@@ -30,7 +30,7 @@ from app.services.auth.authentication import AccountDirectory, caller_of
 from app.services.auth.authorization import AuthorizationRequest, Authorizer, canonical_action
 from app.services.auth.authorization import evaluate as permitted
 from app.services.auth.principals import PrincipalTranslator
-from app.services.context import NOBODY, Caller, ClockAndIds, RequestContext, RequestFacts, RequestTrace
+from app.services.context import ANONYMOUS_CALLER, Caller, ClockAndIds, RequestContext, RequestFacts, RequestTrace
 
 _BUCKETS: Final = "arn:aws:s3:::"
 _BUCKETLESS_ACTIONS: Final = frozenset({"s3:createbucket", "s3:listallmybuckets"})
@@ -196,11 +196,15 @@ class PolicySimulator:
         return "" if account is None else account.canonical_id
 
     def _caller(self, request: SimulationRequest, within: str) -> Caller:
-        caller = NOBODY if request.principal == ANONYMOUS_PRINCIPAL else self._find_principal(request.principal, within)
+        caller = (
+            ANONYMOUS_CALLER
+            if request.principal == ANONYMOUS_PRINCIPAL
+            else self._find_principal(request.principal, within)
+        )
         texts = request.session_policies
         if not texts:
             return caller
-        if caller is NOBODY or len(texts) > SIMULATED_POLICIES_MAX:
+        if caller is ANONYMOUS_CALLER or len(texts) > SIMULATED_POLICIES_MAX:
             raise CommandRefused("ValidationError", "Unknown session policies, or too many.")
         for text in texts:
             parse_policy(text, IDENTITY_POLICY)

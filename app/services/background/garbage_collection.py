@@ -351,7 +351,7 @@ class GarbageCollector:
         return total
 
 
-_NOBODY_MS: Final = 2**62
+_NO_READER_MS: Final = 2**62
 _NOTES_PER_PAGE: Final = 1_000
 _GONE_MS: Final = 24 * limits.SHARED_READS_DEAD_MS
 
@@ -378,7 +378,7 @@ class ClusterReadTracker:
         """Publish the oldest read of this node to the other gateways. To be called every SHARED_READS_SECONDS.
 
         Writes only when it changed, and before the last entry is too old to count."""
-        oldest, now_ms = min(self._own.oldest_ms(), _NOBODY_MS), self._sources.now_ms()
+        oldest, now_ms = min(self._own.oldest_ms(), _NO_READER_MS), self._sources.now_ms()
         refresh_ms = limits.SHARED_READS_DEAD_MS // 4
         if self._formats_ms is None or abs(now_ms - self._formats_ms) > refresh_ms:
             self._store.note_put(self._formats_note, b"%d" % FORMATS)

@@ -44,7 +44,7 @@ from app.services.lookups import has_note
 
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?")
 _REPORTS: Final = "migration-report/"
-_ANSWER_SECONDS: Final = 20  # a comparison that takes longer continues without the request
+_RESPONSE_SECONDS: Final = 20  # a comparison that takes longer continues without the request
 _LEASE_MS: Final = 60_000
 _SAVE_SECONDS: Final = 10.0  # between two notes of how far a comparison is, which also renew its lease
 _ENDED: Final = ("finished", "cancelled")
@@ -318,7 +318,7 @@ class Migrations:
         migration = self._read(name)
         if not self._is_comparing(name) and self._lease(name).take():
             self._comparisons[name] = gevent.spawn(self._compare, migration)
-        for _ in range(_ANSWER_SECONDS):
+        for _ in range(_RESPONSE_SECONDS):
             if self._is_comparing(name):
                 self._comparisons[name].join(1)
             elif self.report(name)["ended_ms"]:
@@ -364,13 +364,13 @@ class Migrations:
             note = {**head, "begun_ms": begun_ms, "ended_ms": ended_ms, "buckets": rows, "unmigrated": unmigrated}
             self._store.note_put(_REPORTS + migration.name, json.dumps(note).encode())
 
-        def go_on() -> None:
+        def keep_saving() -> None:
             while not compared.wait(_SAVE_SECONDS) and self._lease(migration.name).take():
                 save()
 
         save()
         compared = Event()
-        saving = gevent.spawn(go_on)
+        saving = gevent.spawn(keep_saving)
         try:
             for comparison in found:
                 try:
@@ -411,18 +411,18 @@ class Migrations:
 def _list_buckets(remote: RemoteStore) -> set[str]:
     """Raises RemoteRefusal, Unavailable."""
     try:  # AWS rejects a request without MaxBuckets from accounts that may have more than 10,000
-        answer = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX)
+        response = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX)
     except RemoteRefusal as refusal:
         if refusal.status != 400 and not refusal.is_unsupported:
             raise
-        answer = remote.call("list_buckets")
-    names, tokens = {bucket["Name"] for bucket in answer.get("Buckets", ())}, set()
-    while token := answer.get("ContinuationToken"):
+        response = remote.call("list_buckets")
+    names, tokens = {bucket["Name"] for bucket in response.get("Buckets", ())}, set()
+    while token := response.get("ContinuationToken"):
         if token in tokens:
             raise Unavailable(f"{remote.remote.url} keeps returning the same page of buckets")
         tokens.add(token)
-        answer = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX, ContinuationToken=token)
-        names |= {bucket["Name"] for bucket in answer.get("Buckets", ())}
+        response = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX, ContinuationToken=token)
+        names |= {bucket["Name"] for bucket in response.get("Buckets", ())}
     return names
 
 

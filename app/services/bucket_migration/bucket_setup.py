@@ -162,8 +162,8 @@ class BucketAdopter:
         adopted.disordered = any(one.key > other.key for one, other in pairwise(first))
         _try_object(source, adopted, next((version for version in first if not version.marker), None))
         for kind in (buckets.CORS, buckets.TAGGING, buckets.WEBSITE):
-            if answer := _ask(remote, adopted, kind.name):
-                self._keep(adopted, kind.name, _canonical(kind, answer["Document"]))
+            if response := _ask(remote, adopted, kind.name):
+                self._keep(adopted, kind.name, _canonical(kind, response["Document"]))
         if encryption := _ask(remote, adopted, ENCRYPTION_CONFIG):
             self._keep(adopted, ENCRYPTION_CONFIG, lambda: self._encryption(adopted, encryption["Document"]))
         extensions = self._rules.extensions()
@@ -179,8 +179,8 @@ class BucketAdopter:
             )
         if policy := _ask(remote, adopted, POLICY_CONFIG):
             self._adopt_policy(remote, adopted, policy)
-        for left_out, told in _LEFT_OUT.items():
-            if _ask(remote, adopted, left_out).get(told):
+        for left_out, description in _LEFT_OUT.items():
+            if _ask(remote, adopted, left_out).get(description):
                 _leave_out(adopted, left_out, "skipped; configure it locally")
         if adopted.is_minio:
             _read_minio_quota(remote, adopted)
@@ -197,21 +197,21 @@ class BucketAdopter:
 
     def _adopt_versioning(self, remote: RemoteStore, adopted: AdoptedBucket) -> None:
         try:
-            adopted.versioning, answer = read_versioning(remote, adopted.name)
+            adopted.versioning, response = read_versioning(remote, adopted.name)
         except SettingUnreadable as error:
             _note_unread(adopted, _VERSIONING, error)
             return
-        headers = answer.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+        headers = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
         adopted.is_minio = headers.get("server", "").lower().startswith("minio")
-        if any(element in answer.get("Document", b"") for element in (b"<ExcludedPrefixes", b"<ExcludeFolders>true")):
+        if any(element in response.get("Document", b"") for element in (b"<ExcludedPrefixes", b"<ExcludeFolders>true")):
             adopted.remarks.append(
                 "versioning: the source excludes prefixes or folders; locally it applies to every key"
             )
 
-    def _adopt_lock(self, adopted: AdoptedBucket, answer: Mapping[str, Any]) -> None:
-        if _is_lock_enabled(answer):
+    def _adopt_lock(self, adopted: AdoptedBucket, response: Mapping[str, Any]) -> None:
+        if _is_lock_enabled(response):
             adopted.object_lock, adopted.versioning = True, Versioning.ENABLED
-            self._keep(adopted, OBJECT_LOCK_CONFIG, lambda: OBJECT_LOCK_GRAMMAR.canonical(answer["Document"]))
+            self._keep(adopted, OBJECT_LOCK_CONFIG, lambda: OBJECT_LOCK_GRAMMAR.canonical(response["Document"]))
             if OBJECT_LOCK_CONFIG in adopted.incomplete:
                 adopted.blockers.append(adopted.remarks[-1])
 
@@ -222,8 +222,8 @@ class BucketAdopter:
         document = adopted.configs.get(POLICY_CONFIG)
         if document is None or PUBLIC_ACCESS_BLOCK_CONFIG in adopted.configs:
             return
-        if answer := _ask(remote, adopted, PUBLIC_ACCESS_BLOCK_CONFIG):
-            block = parse_public_access_block(answer["Document"])
+        if response := _ask(remote, adopted, PUBLIC_ACCESS_BLOCK_CONFIG):
+            block = parse_public_access_block(response["Document"])
             if block.restrict:  # the source does not apply a public policy
                 self._keep(adopted, PUBLIC_ACCESS_BLOCK_CONFIG, lambda: public_access_block_document(block))
 
@@ -265,8 +265,8 @@ class BucketAdopter:
         adopted.remarks.append("encryption: the source's KMS keys are not available locally; new objects use SSE-S3")
         return default_encryption_document(SSE_S3)
 
-    def _policy(self, adopted: AdoptedBucket, remote: RemoteStore, answer: Mapping[str, Any]) -> bytes | None:
-        text, losses = policy_for_this_server(remote, answer)
+    def _policy(self, adopted: AdoptedBucket, remote: RemoteStore, response: Mapping[str, Any]) -> bytes | None:
+        text, losses = policy_for_this_server(remote, response)
         adopted.remarks += [f"policy: {loss}" for loss in losses]
         if not text:
             return None
@@ -274,10 +274,10 @@ class BucketAdopter:
         check_bucket_policy(policy, adopted.name)
         document = self._rules.principals.names_to_ids(text).encode()
         with suppress(S3Error):  # then no client can have stored it either
-            parse_policy(answer["Policy"], BUCKET_POLICY)
-            adopted.policy_text = self._rules.principals.names_to_ids(answer["Policy"]).encode()
-        if text != answer["Policy"] and self._rules.extensions() is Extensions.ON:  # for `mc anonymous`
-            adopted.configs[ORIGINAL_POLICY_CONFIG] = original_document(answer["Policy"].encode(), document)
+            parse_policy(response["Policy"], BUCKET_POLICY)
+            adopted.policy_text = self._rules.principals.names_to_ids(response["Policy"]).encode()
+        if text != response["Policy"] and self._rules.extensions() is Extensions.ON:  # for `mc anonymous`
+            adopted.configs[ORIGINAL_POLICY_CONFIG] = original_document(response["Policy"].encode(), document)
         if is_public_policy(policy):
             adopted.configs.pop(PUBLIC_ACCESS_BLOCK_CONFIG, None)
             adopted.remarks.append("policy: it allows public access, as at the source")
@@ -296,25 +296,25 @@ def read_versioning(remote: RemoteStore, bucket: str) -> tuple[Versioning, Mappi
     """The state and the response. Raises SettingUnreadable, RemoteRefusal, and SourceUnreachable: this is the first
     request for a bucket."""
     try:
-        answer = _read(remote, bucket, _VERSIONING)
+        response = _read(remote, bucket, _VERSIONING)
     except SettingUnreadable as error:
         if error.is_transient:
             raise SourceUnreachable(str(error)) from error
         raise
-    status = answer.get("Status")
+    status = response.get("Status")
     if status not in (None, "", "Disabled", "Enabled", "Suspended"):
         raise SettingUnreadable(f"versioning: the source reports the unknown state {status}")
-    return Versioning(status) if status in ("Enabled", "Suspended") else Versioning.OFF, answer
+    return Versioning(status) if status in ("Enabled", "Suspended") else Versioning.OFF, response
 
 
 def read_object_lock(remote: RemoteStore, bucket: str) -> bytes | None:
     """The configuration, None for a bucket without Object Lock. Raises SettingUnreadable, RemoteRefusal."""
-    answer = _read(remote, bucket, OBJECT_LOCK_CONFIG)
-    return answer["Document"] if _is_lock_enabled(answer) else None
+    response = _read(remote, bucket, OBJECT_LOCK_CONFIG)
+    return response["Document"] if _is_lock_enabled(response) else None
 
 
-def _is_lock_enabled(answer: Mapping[str, Any]) -> bool:
-    return b">Enabled<" in answer.get("Document", b"") or b"<Rule>" in answer.get("Document", b"")
+def _is_lock_enabled(response: Mapping[str, Any]) -> bool:
+    return b">Enabled<" in response.get("Document", b"") or b"<Rule>" in response.get("Document", b"")
 
 
 def _read(remote: RemoteStore, bucket: str, kind: str) -> Mapping[str, Any]:
@@ -322,7 +322,7 @@ def _read(remote: RemoteStore, bucket: str, kind: str) -> Mapping[str, Any]:
     SettingUnreadable, and RemoteRefusal if the bucket is not at this remote."""
     name, operation, root, permission = _SETTINGS[kind]
     try:
-        answer = remote.call(operation, Bucket=bucket)
+        response = remote.call(operation, Bucket=bucket)
     except Unavailable as error:
         raise SettingUnreadable(f"{name}: cannot be read: {error}", is_transient=True) from error
     except RemoteRefusal as refusal:
@@ -335,12 +335,12 @@ def _read(remote: RemoteStore, bucket: str, kind: str) -> Mapping[str, Any]:
         advice = f"; grant the remote's access key s3:{permission}" if refusal.status in (401, 403) else ""
         advice += "; check that every proxy forwards the request to the source" if refusal.is_missing else ""
         raise SettingUnreadable(f"{name}: cannot be read: {refusal}{advice}") from refusal
-    start = answer["Document"].lstrip()[:512]
+    start = response["Document"].lstrip()[:512]
     if not start or b"<ListBucketResult" in start:  # some stores ignore a subresource that they do not know
         return {}
     if not (start.startswith(b"{") if root == "{" else root.encode() in start):
         raise SettingUnreadable(f"{name}: cannot be read: the response is not the requested document")
-    return answer
+    return response
 
 
 def is_redirect(refusal: RemoteRefusal) -> bool:
@@ -383,8 +383,8 @@ def _try_object(source: SourceBucket, adopted: AdoptedBucket, version: SourceVer
 def _read_minio_quota(remote: RemoteStore, adopted: AdoptedBucket) -> None:
     """Quotas are not part of S3. MinIO reports them in its admin API, on the same port."""
     try:
-        answer = remote.open(Bucket="minio", Key="admin/v3/get-bucket-quota", Query=f"bucket={adopted.name}")
-        with closing(answer["Body"]) as body:
+        response = remote.open(Bucket="minio", Key="admin/v3/get-bucket-quota", Query=f"bucket={adopted.name}")
+        with closing(response["Body"]) as body:
             quota = json.loads(body.read(_QUOTA_BYTES_MAX))
         adopted.quota_bytes = int(quota.get("size") or quota.get("quota") or 0)
     except (RemoteRefusal, Unavailable, ValueError, AttributeError) as error:

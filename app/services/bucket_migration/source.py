@@ -119,16 +119,16 @@ class SourceBucket:
         elif after.key:
             wanted["StartAfter"] = after.key
         operation = "list_object_versions" if self.versioned else "list_objects_v2"
-        answer = self._call(operation, wanted, self._listing_headers)
-        if self.versioned and not self._listing_headers and b"<ListBucketResult" in answer["Document"][:256]:
+        response = self._call(operation, wanted, self._listing_headers)
+        if self.versioned and not self._listing_headers and b"<ListBucketResult" in response["Document"][:256]:
             self._listing_headers = _GCS_AS_S3  # Google Cloud Storage has a format of its own by default
-            answer = self._call(operation, wanted, self._listing_headers)
+            response = self._call(operation, wanted, self._listing_headers)
         try:
-            page = read_listing(answer["Document"], versioned=self.versioned)
+            page = read_listing(response["Document"], versioned=self.versioned)
         except S3Error as error:
             url = self.remote.remote.url
             raise SourceUnreachable(f"{url} returned an invalid listing of {self.name}: {error}") from error
-        server = answer.get("ResponseMetadata", {}).get("HTTPHeaders", {}).get("server", "")
+        server = response.get("ResponseMetadata", {}).get("HTTPHeaders", {}).get("server", "")
         if not server.lower().startswith(_SERVERS_THAT_SET_TIMES):
             return page
         return page._replace(versions=[version._replace(server_time=True) for version in page.versions])
@@ -191,15 +191,15 @@ class SourceBucket:
     def current(self, key: bytes) -> SourceVersion | None:
         """The object that HeadObject finds for a key, independently of listings. Its time has whole seconds."""
         try:
-            answer = self._ask("head_object", SourceVersion(key, "", 0))
+            response = self._ask("head_object", SourceVersion(key, "", 0))
         except SourceChanged:
             return None
-        headers = answer["ResponseMetadata"]["HTTPHeaders"]
+        headers = response["ResponseMetadata"]["HTTPHeaders"]
         return SourceVersion(
             key,
             headers.get("x-amz-version-id", "null") if self.versioned else "",
             (parse_http_date(headers.get("last-modified", "")) or 0) * 1000,
-            int(answer.get("ContentLength", 0)),
+            int(response.get("ContentLength", 0)),
             headers.get("etag", "").strip('"').lower(),
         )
 
@@ -217,26 +217,26 @@ class SourceBucket:
         ids are kept."""
         version_id = "null" if copy.version_id == NULL_VERSION else str(UUID(bytes=copy.version_id))
         try:
-            answer = self._call("head_object", self._place(SourceVersion(copy.key, version_id, 0)))
+            response = self._call("head_object", self._place(SourceVersion(copy.key, version_id, 0)))
         except RemoteRefusal as refusal:
             if refusal.status in (400, 404, 405):  # not an id of this store; absent; a delete marker
                 return refusal.status == 405
             raise
-        return bool(answer["ResponseMetadata"]["HTTPHeaders"].get("x-amz-version-id", "null") == version_id)
+        return bool(response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-version-id", "null") == version_id)
 
     def head(self, version: SourceVersion) -> dict[str, Any]:
         """The response to HeadObject."""
-        answer = self._ask("head_object", version, ChecksumMode="ENABLED")
-        if _is_replaced(version, answer):
+        response = self._ask("head_object", version, ChecksumMode="ENABLED")
+        if _is_replaced(version, response):
             raise SourceChanged("it was replaced at the source")
-        return answer
+        return response
 
     def describe(
-        self, version: SourceVersion, answer: Mapping[str, Any], *, locks: bool, thorough: bool = False
+        self, version: SourceVersion, response: Mapping[str, Any], *, locks: bool, thorough: bool = False
     ) -> SourceObject:
-        """An object with its tags and its lock. `answer`: to GET or HEAD, which omits both unless the access key may
+        """An object with its tags and its lock. `response`: to GET or HEAD, which omits both unless the access key may
         read them. `locks`: the bucket has Object Lock. `thorough`: always request the tags."""
-        headers = answer["ResponseMetadata"]["HTTPHeaders"]
+        headers = response["ResponseMetadata"]["HTTPHeaders"]
         omitted = self._omitted_lock(version, headers) if locks and self._has_subresources() else {}
         try:
             lock = lock_of({**headers, **omitted})
@@ -273,8 +273,8 @@ class SourceBucket:
         folder, is_counted = version.key.rpartition(b"/")[0], headers.get("x-amz-tagging-count", "0") != "0"
         if not is_counted and ((self._counts_tags.get(folder) and not thorough) or not self._has_subresources()):
             return {}
-        answer = self._ask_optional("get_object_tagging", version, ("NoSuchTagSet",))
-        tags = {tag["Key"]: tag["Value"] for tag in answer.get("TagSet", ())}
+        response = self._ask_optional("get_object_tagging", version, ("NoSuchTagSet",))
+        tags = {tag["Key"]: tag["Value"] for tag in response.get("TagSet", ())}
         if is_counted and not tags:
             raise SourceChanged("the source reports that it has tags, but returns none")
         if len(self._counts_tags) >= _FOLDERS_MAX:
@@ -325,11 +325,11 @@ class SourceBucket:
             more["Range"] = f"bytes={start}-{start + length - 1}"
         if not self.versioned and version.etag:
             more["IfMatch"] = f'"{version.etag}"'
-        answer = self._ask("get_object", version, **more)
-        if answer.get("ContentLength", length) != length or _is_replaced(version, answer):
-            answer["Body"].close()
+        response = self._ask("get_object", version, **more)
+        if response.get("ContentLength", length) != length or _is_replaced(version, response):
+            response["Body"].close()
             raise SourceChanged("it was replaced at the source")
-        return answer
+        return response
 
     def _place(self, version: SourceVersion) -> dict[str, str]:
         more = {"VersionId": version.version} if version.version else {}
@@ -371,8 +371,8 @@ def _fault_of(operation: str, refusal: RemoteRefusal) -> SourceFault:
     return SourceFault(f"the source refuses {operation}: {refusal}{advice}")
 
 
-def _is_replaced(version: SourceVersion, answer: Mapping[str, Any]) -> bool:
-    etag = answer.get("ETag", "").strip('"').lower()
+def _is_replaced(version: SourceVersion, response: Mapping[str, Any]) -> bool:
+    etag = response.get("ETag", "").strip('"').lower()
     return bool(etag and version.etag and etag != version.etag)
 
 

@@ -48,7 +48,7 @@ _ENDS: Final = {"finishing": "finished", "cancelling": "cancelled"}
 """What a state becomes when all buckets are let go."""
 
 
-_Visit = tuple[str, str, int]
+_PassKey = tuple[str, str, int]
 """Migration, bucket, and `since_ms` of the migration: after each command of an operator, all buckets are due."""
 
 
@@ -78,9 +78,9 @@ class MigrationJob:
         self._holder = holder
         self._report = report
         self._work: dict[tuple[str, str], tuple[Pool, gevent.Greenlet]] = {}
-        self._next_ms: dict[_Visit, int] = {}
-        self._begun_ms: dict[_Visit, int] = {}
-        self._unreachable: set[_Visit] = set()  # whose last pass did not reach the source from this node
+        self._next_ms: dict[_PassKey, int] = {}
+        self._begun_ms: dict[_PassKey, int] = {}
+        self._unreachable: set[_PassKey] = set()  # whose last pass did not reach the source from this node
         self._unreachable_in_a_row: dict[str, int] = {}  # by migration
         self._backoff = Backoff(sources.now_ms, *_RETRY_MS)
 
@@ -108,8 +108,10 @@ class MigrationJob:
 
     def _is_left(self, migration: Migration) -> bool:
         """Whether this node reaches the source for none of the open buckets, and waits."""
-        visits = [visit for visit in _visits(migration) if self._next_ms.get(visit) != _NEVER]
-        return bool(visits) and all(each in self._unreachable and self._backoff.is_waiting(each) for each in visits)
+        pass_keys = [pass_key for pass_key in _pass_keys(migration) if self._next_ms.get(pass_key) != _NEVER]
+        return bool(pass_keys) and all(
+            each in self._unreachable and self._backoff.is_waiting(each) for each in pass_keys
+        )
 
     def _begin(self, migration: Migration) -> None:
         """Begin a pass over each bucket that is due, _BUCKETS_AT_ONCE together, those that waited longest first."""
@@ -117,11 +119,13 @@ class MigrationJob:
         busy = {name: work for name in migration.buckets if (work := self._work.get((migration.name, name)))}
         busy = {name: work for name, work in busy.items() if not work[1].ready()}
         requests = next(iter(busy.values()))[0] if busy else Pool(self._requests_max(migration))
-        due = [visit for visit in _visits(migration) if visit[1] not in busy and self._is_due(visit, now_ms)]
-        for visit in sorted(due, key=lambda each: self._begun_ms.get(each, 0))[: _BUCKETS_AT_ONCE - len(busy)]:
-            self._begun_ms[visit] = now_ms
-            self._work[visit[:2]] = requests, gevent.spawn(self._visit, migration, visit, requests)
-        is_done = not busy and all(self._next_ms.get(visit) == _NEVER for visit in _visits(migration))
+        due = [
+            pass_key for pass_key in _pass_keys(migration) if pass_key[1] not in busy and self._is_due(pass_key, now_ms)
+        ]
+        for pass_key in sorted(due, key=lambda each: self._begun_ms.get(each, 0))[: _BUCKETS_AT_ONCE - len(busy)]:
+            self._begun_ms[pass_key] = now_ms
+            self._work[pass_key[:2]] = requests, gevent.spawn(self._run_pass, migration, pass_key, requests)
+        is_done = not busy and all(self._next_ms.get(pass_key) == _NEVER for pass_key in _pass_keys(migration))
         if is_done and migration.state in _ENDS:
             ended = replace(migration, state=_ENDS[migration.state], since_ms=now_ms)
             self._store.note_put(MIGRATION_NOTES + migration.name, ended.document())
@@ -132,14 +136,14 @@ class MigrationJob:
         except Exception:  # noqa: BLE001 -- each pass meets the same error, and reports it
             return 1
 
-    def _is_due(self, visit: _Visit, now_ms: int) -> bool:
+    def _is_due(self, pass_key: _PassKey, now_ms: int) -> bool:
         """Remembered from the last visit, so that many buckets that wait cost little."""
-        return now_ms >= self._next_ms.get(visit, 0) and not self._backoff.is_waiting(visit)
+        return now_ms >= self._next_ms.get(pass_key, 0) and not self._backoff.is_waiting(pass_key)
 
-    def _visit(self, migration: Migration, visit: _Visit, requests: Pool) -> None:
+    def _run_pass(self, migration: Migration, pass_key: _PassKey, requests: Pool) -> None:
         """A pass over a bucket, if it is due; the last one begins after writes to the source have stopped. Whether
         it has begun is known without the clocks of nodes."""
-        name = visit[1]
+        name = pass_key[1]
         try:
             progress = read_progress(self._store, migration.name, name)
             if not progress.closed and (self._sources.now_ms() >= progress.next_ms or migration.state in _ENDS):
@@ -147,37 +151,37 @@ class MigrationJob:
                     progress.marker = SourceMarker()
                 if progress.marker == SourceMarker():
                     progress.begun_ms = migration.since_ms
-                self._try_pass(migration, visit, progress, requests)
-            self._next_ms[visit] = _NEVER if progress.closed else progress.next_ms
+                self._try_pass(migration, pass_key, progress, requests)
+            self._next_ms[pass_key] = _NEVER if progress.closed else progress.next_ms
         except MigrationStopped:
             return
         except Exception as error:  # noqa: BLE001 -- the progress cannot be read or saved
-            self._backoff.fail(visit)
+            self._backoff.fail(pass_key)
             self._log(migration.name, name, error)
 
-    def _try_pass(self, migration: Migration, visit: _Visit, progress: BucketProgress, requests: Pool) -> None:
+    def _try_pass(self, migration: Migration, pass_key: _PassKey, progress: BucketProgress, requests: Pool) -> None:
         """A pass, or the reason why it failed, is in `progress` afterwards. Raises MigrationStopped."""
-        name = visit[1]
-        self._unreachable.discard(visit)
+        name = pass_key[1]
+        self._unreachable.discard(pass_key)
         try:
             self._pass(migration, name, progress, requests)
-            self._backoff.succeed(visit)
+            self._backoff.succeed(pass_key)
             progress.next_ms = self._sources.now_ms() + _PAUSE_MS
         except MigrationStopped:
             raise
         except Exception as error:  # noqa: BLE001 -- any failure is shown, and tried again later
-            self._backoff.fail(visit)
+            self._backoff.fail(pass_key)
             progress.problem, progress.next_ms = _problem(migration, error), 0  # another node may try at once
             self._log(migration.name, name, error)
             if isinstance(error, SourceUnreachable):
-                self._unreachable.add(visit)
+                self._unreachable.add(pass_key)
         self._save(migration, name, progress)
-        self._offer_lease(migration, visit)
+        self._offer_lease(migration, pass_key)
 
-    def _offer_lease(self, migration: Migration, visit: _Visit) -> None:
+    def _offer_lease(self, migration: Migration, pass_key: _PassKey) -> None:
         """Release the lease after a pass if this node does not reach the source. Another node may."""
         note = MIGRATION_NOTES + migration.name
-        count = self._unreachable_in_a_row.get(migration.name, 0) + 1 if visit in self._unreachable else 0
+        count = self._unreachable_in_a_row.get(migration.name, 0) + 1 if pass_key in self._unreachable else 0
         self._unreachable_in_a_row[migration.name] = count % _UNREACHABLE_MAX
         if count == _UNREACHABLE_MAX:
             self._backoff.fail(note)
@@ -317,7 +321,7 @@ class MigrationJob:
                         self._store.upload_abort(upload.upload_id)
 
 
-def _visits(migration: Migration) -> list[_Visit]:
+def _pass_keys(migration: Migration) -> list[_PassKey]:
     return [(migration.name, bucket, migration.since_ms) for bucket in migration.buckets]
 
 

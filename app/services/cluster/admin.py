@@ -165,17 +165,22 @@ class ClusterStatus:
         are 0 unless `may_fail_known`.
 
         Those of everything include the metadata; `data_hosts_may_fail` and `data_disks_may_fail` do not."""
-        placement, told = self._cluster.state().placement, {}
+        placement, report = self._cluster.state().placement, {}
         for subject, (level, waiting, margin) in self._levels().items():
             hosts, disks = margin or (0, 0)
             may_fail = {"hosts_may_fail": hosts, "disks_may_fail": disks, "may_fail_known": margin is not None}
-            told[subject] = {"level": level, **self.history.progress(subject, level, waiting), **may_fail}
+            report[subject] = {"level": level, **self.history.progress(subject, level, waiting), **may_fail}
         rows = [
-            {"number": number, "storage_class": one.storage_class, "kept_as": redundancy_text(one), **told[str(number)]}
+            {
+                "number": number,
+                "storage_class": one.storage_class,
+                "kept_as": redundancy_text(one),
+                **report[str(number)],
+            }
             for number, one in sorted(placement.profiles.items())
-            if str(number) in told
+            if str(number) in report
         ]
-        whole, survived = told[_EVERYTHING], self.metadata().losses_survived
+        whole, survived = report[_EVERYTHING], self.metadata().losses_survived
         for name in ("hosts_may_fail", "disks_may_fail"):
             whole |= {f"data_{name}": whole[name], name: min(whole[name], survived)}
         return {**whole, "profiles": rows}

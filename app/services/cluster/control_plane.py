@@ -148,40 +148,40 @@ class ControlPlane:
 class ManagerMembership:
     """Changes of the managers by an operator, one at a time. Each may be repeated after an interruption."""
 
-    def __init__(self, seats: ManagerRegistry) -> None:
-        self._seats = seats
+    def __init__(self, registry: ManagerRegistry) -> None:
+        self._registry = registry
 
     def status(self) -> QuorumStatus:
         """See ports.cluster.ManagerRegistry.managers."""
-        return self._seats.managers()
+        return self._registry.managers()
 
-    def add(self, seat: ManagerNode) -> QuorumStatus:
+    def add(self, node: ManagerNode) -> QuorumStatus:
         """Add a manager. Raises Conflict when one with another name uses one of its addresses, and Unavailable."""
-        for other in self._seats.managers().seats:
-            taken = {other.grpc_address, other.raft_address} & {seat.grpc_address, seat.raft_address}
-            if other.node_id != seat.node_id and taken:
+        for other in self._registry.managers().nodes:
+            taken = {other.grpc_address, other.raft_address} & {node.grpc_address, node.raft_address}
+            if other.node_id != node.node_id and taken:
                 raise Conflict(f"{other.node_id} already uses the address {taken.pop()}")
-        return self._seats.add_manager(seat)
+        return self._registry.add_manager(node)
 
     def remove(self, node_id: str) -> QuorumStatus:
         """Remove a manager. Raises Missing when there is none of that name, Conflict for the last one, and
         Unavailable."""
-        names = {seat.node_id for seat in self._seats.managers().seats}
+        names = {node.node_id for node in self._registry.managers().nodes}
         if node_id not in names:
             raise Missing(f"there is no manager {node_id}")
         if names == {node_id}:
             raise Conflict(f"{node_id} is the last manager")
-        return self._seats.remove_manager(node_id)
+        return self._registry.remove_manager(node_id)
 
-    def replace(self, node_id: str, seat: ManagerNode) -> QuorumStatus:
+    def replace(self, node_id: str, node: ManagerNode) -> QuorumStatus:
         """Add one manager, then remove the other. After an interruption the same call completes the change."""
-        if node_id == seat.node_id:
+        if node_id == node.node_id:
             raise Conflict("the new manager needs a new name: manager names are never reused")
-        names = {one.node_id for one in self._seats.managers().seats}
-        if not names & {node_id, seat.node_id}:
+        names = {one.node_id for one in self._registry.managers().nodes}
+        if not names & {node_id, node.node_id}:
             raise Missing(f"there is no manager {node_id}")
-        status = self.add(seat)
-        return self.remove(node_id) if node_id in {one.node_id for one in status.seats} else status
+        status = self.add(node)
+        return self.remove(node_id) if node_id in {one.node_id for one in status.nodes} else status
 
 
 class HeartbeatRegistry:

@@ -36,12 +36,12 @@ class DiskStatus:
         objects are compared or moved. `restored_percent`, `done_ms`: of the work that makes it full again, None while
         that cannot be determined. `disks_may_fail`: how many at once, whichever they are; see ClusterStatus.redundancy.
         """
-        told = self._status.redundancy()
+        report = self._status.redundancy()
         names = ("since_ms", "restored_percent", "done_ms", "disks_may_fail", "data_disks_may_fail", "may_fail_known")
         standard = next((one for one in self._status.profiles() if one["in_force"]), None)
         return {
-            "redundancy": told["level"],
-            **{name: told[name] for name in names},
+            "redundancy": report["level"],
+            **{name: report[name] for name in names},
             **({"converting": True} if self._status.is_converting() else {}),
             "kept_as": "" if standard is None else standard["redundancy"],
             "metadata": self._status.metadata().as_json(),

@@ -81,7 +81,7 @@ class RedundancyHistory:
         while that cannot be determined, or when the work has stalled.
         """
         since_ms, most, most_ms = self._spells.get(subject, [0, 0, 0])
-        told: JsonObject = {
+        report: JsonObject = {
             "since_ms": since_ms if level != FULL else 0,
             "restored_percent": None,
             "done_ms": None,
@@ -93,13 +93,13 @@ class RedundancyHistory:
             or not since_ms
             or (level == UNKNOWN) != (subject in self._comparing)
         ):
-            return told
+            return report
         done = max(0, most - waiting)
-        told["restored_percent"] = done * 100 // most
+        report["restored_percent"] = done * 100 // most
         if done * 100 >= most * _PERCENT_MIN and not self._is_stalled(subject, waiting, done, most_ms):
             now_ms = self._now_ms()
-            told["done_ms"] = now_ms + (now_ms - most_ms) * waiting // done
-        return told
+            report["done_ms"] = now_ms + (now_ms - most_ms) * waiting // done
+        return report
 
     def _is_stalled(self, subject: str, waiting: int, done: int, begun_ms: int) -> bool:
         """Whether nothing was restored in the time that all the rest should have taken."""

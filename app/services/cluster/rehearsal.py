@@ -46,8 +46,8 @@ class Rehearsal:
     def devices(self, change: Callable[[ClusterChanges], Mapping[str, Any]]) -> JsonObject:
         """A change of a cluster's devices."""
         copy = _Copy(self._commands.cluster)
-        told = change(ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide))
-        return {**told, **self._compare(copy)}
+        result = change(ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide))
+        return {**result, **self._compare(copy)}
 
     def disks(
         self,

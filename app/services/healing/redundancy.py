@@ -221,8 +221,8 @@ def query_device(devices: DeviceByNumber, number: int, wanted: Sequence[tuple[Fr
     try:
         for start in range(0, len(wanted), limits.HEAL_PAGE_NAMES):
             part = wanted[start : start + limits.HEAL_PAGE_NAMES]
-            answers = devices(number).has_many([fragment_id(blob.blob_id, index) for blob, index in part])
-            for (blob, index), held in zip(part, answers, strict=True):
+            responses = devices(number).has_many([fragment_id(blob.blob_id, index) for blob, index in part])
+            for (blob, index), held in zip(part, responses, strict=True):
                 if held:
                     blob.add_location(index, number)
     except StoreError:
@@ -271,19 +271,17 @@ def is_full(profile: Profile, homes: Sequence[int], blob: FragmentLocations) -> 
     return all(homes[index % count] in where.get(index, ()) for index in range(profile.width))
 
 
-def redundancy_level(
-    profile: Profile, homes: Sequence[int], blob: FragmentLocations, *, everybody_answered: bool
-) -> str:
+def redundancy_level(profile: Profile, homes: Sequence[int], blob: FragmentLocations, *, all_responded: bool) -> str:
     """FULL: every fragment is on its home device. REDUCED: at least one fragment can be lost. CRITICAL: none can.
 
-    LOST: too few fragments exist to read the blob. It requires a response of every device (`everybody_answered`); until
+    LOST: too few fragments exist to read the blob. It requires a response of every device (`all_responded`); until
     then too few fragments mean CRITICAL.
     """
     if is_full(profile, homes, blob):
         return FULL
     if blob.distinct_fragments > profile.needed:
         return REDUCED
-    return LOST if blob.distinct_fragments < profile.needed and everybody_answered else CRITICAL
+    return LOST if blob.distinct_fragments < profile.needed and all_responded else CRITICAL
 
 
 def is_write_in_progress(blob_id: BlobId, now_ms: int) -> bool:
@@ -521,7 +519,7 @@ class BucketRedundancyChecker:
         profile = view.placement.profiles.get(profile_number_of(blob.blob_id))
         if profile is None:
             return LOST  # without its profile the blob cannot be read
-        return redundancy_level(profile, view.placement.homes(blob.blob_id), blob, everybody_answered=answered)
+        return redundancy_level(profile, view.placement.homes(blob.blob_id), blob, all_responded=answered)
 
 
 def _cursor_text(cursor: HolderCursor) -> str:

@@ -341,7 +341,7 @@ class GroupSweeper:
         answered = bool(short) and self._ask_other_devices(walk, batch, [blob for _, blob in short])
         if not walk.repairs:
             for profile, blobs in _alike(walk, short):
-                level = redundancy_level(profile, walk.homes, blobs[0], everybody_answered=answered)
+                level = redundancy_level(profile, walk.homes, blobs[0], all_responded=answered)
                 self._count(walk, (profile, blobs[0]), level, found, len(blobs))
             return
         restored, short = self._restore_small(walk, batch, short, answered)
@@ -374,12 +374,12 @@ class GroupSweeper:
     ) -> None:
         """The blobs are alike."""
         profile, homes = plan.profile, walk.homes
-        before = redundancy_level(profile, homes, blobs[0], everybody_answered=answered)
+        before = redundancy_level(profile, homes, blobs[0], all_responded=answered)
         self._repairer.restore_small(plan, blobs)
         walk.state.counts.add(profile.number, before, -len(blobs))
         for blob in blobs:
             self._remember(walk, blob, [place for place in plan.targets if blob.is_on_device(*place)])
-            walk.state.counts.add(profile.number, redundancy_level(profile, homes, blob, everybody_answered=answered))
+            walk.state.counts.add(profile.number, redundancy_level(profile, homes, blob, all_responded=answered))
 
     def _verify_small(self, walk: GroupWalk, full: Sequence[ProfileAndBlob]) -> list[ProfileAndBlob]:
         """Verify small fragments that the epoch moved in batches; returns the blobs with moved fragments to check."""
@@ -436,12 +436,12 @@ class GroupSweeper:
     ) -> None:
         """Repair an incomplete blob as far as possible, and count it by its level afterwards."""
         profile, blob = pair
-        before = redundancy_level(profile, walk.homes, blob, everybody_answered=answered)
+        before = redundancy_level(profile, walk.homes, blob, all_responded=answered)
         places = _places_to_restore(walk, batch, profile, blob) if walk.repairs else []
         if places:
             done = self._repairer.restore_missing(walk.view, profile, blob, places)
             self._remember(walk, blob, done)
-        after = redundancy_level(profile, walk.homes, blob, everybody_answered=answered and not blob.moved)
+        after = redundancy_level(profile, walk.homes, blob, all_responded=answered and not blob.moved)
         if after != before:
             walk.state.counts.add(profile.number, before, -1)
             walk.state.counts.add(profile.number, after)

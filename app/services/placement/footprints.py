@@ -20,10 +20,10 @@ def footprints_on_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> li
     wanted = [(blob_id, index) for blob_id in blob_ids for index in range(_width(placement, blob_id))]
     fragments, numbers = [fragment_id(*each) for each in wanted], member_devices(placement)
     pool = Pool(limits.LOCATE_DEVICES_AT_ONCE)
-    answers = pool.map(lambda number: _held_on(deps, number, fragments), numbers)
-    certain = None not in answers and all(is_in_service(placement, number) for number in placement.devices)
+    responses = pool.map(lambda number: _held_on(deps, number, fragments), numbers)
+    certain = None not in responses and all(is_in_service(placement, number) for number in placement.devices)
     places: dict[BlobId, list[tuple[int, int]]] = defaultdict(list)
-    for number, held in zip(numbers, answers, strict=True):
+    for number, held in zip(numbers, responses, strict=True):
         for at in held or ():
             places[wanted[at][0]].append((wanted[at][1], number))
 

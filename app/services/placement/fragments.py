@@ -331,7 +331,7 @@ def first_successful(
     start them. Late calls run to their end and their results are dropped. Errors other than StoreError are raised.
     """
     found: dict[K, T] = {}
-    answers: Queue[AsyncResult[T | StoreError]] = Queue()
+    responses: Queue[AsyncResult[T | StoreError]] = Queue()
     under_way: dict[AsyncResult[T | StoreError], K] = {}
     alternatives, fallbacks = iter(alternatives), iter(fallbacks)
     uses_fallbacks, stage = False, timing.early or timing
@@ -344,9 +344,9 @@ def first_successful(
             call = next(fallbacks, None)
         if call is None:
             return False
-        answer = run_beside(result_or_error, call[1])
-        under_way[answer] = call[0]
-        answer.rawlink(answers.put)
+        response = run_beside(result_or_error, call[1])
+        under_way[response] = call[0]
+        response.rawlink(responses.put)
         return True
 
     while len(found) < count:
@@ -354,13 +354,13 @@ def first_successful(
             pass
         if not under_way:
             break
-        answer = _next_answer(answers, stage.hedge_s)
-        if answer is None:
+        response = _next_response(responses, stage.hedge_s)
+        if response is None:
             if stage.expire(under_way.values()):
                 start()
             stage = timing
             continue
-        key, outcome = under_way.pop(answer), answer.get()
+        key, outcome = under_way.pop(response), response.get()
         if isinstance(outcome, StoreError):
             timing.on_failed(key, outcome)
         else:
@@ -368,8 +368,8 @@ def first_successful(
     return found
 
 
-def _next_answer(answers: "Queue[AsyncResult[T]]", seconds: float) -> "AsyncResult[T] | None":
+def _next_response(responses: "Queue[AsyncResult[T]]", seconds: float) -> "AsyncResult[T] | None":
     try:
-        return answers.get(timeout=seconds)
+        return responses.get(timeout=seconds)
     except Empty:
         return None

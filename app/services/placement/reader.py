@@ -587,9 +587,9 @@ class ErasureCodedReader(ClusterChunkReader):
         self, part: "FragmentRange", late: "AsyncResult[memoryview | StoreError]", found: int
     ) -> memoryview:
         """The fragment itself, late or from any device, when too few others are readable."""
-        answer = late.get()
-        if isinstance(answer, memoryview):
-            return answer
+        response = late.get()
+        if isinstance(response, memoryview):
+            return response
         lying = (place for place in self._sources.search_all_devices() if place[0] == part[0])
         reads = self._sources.read_alternatives(lying, part[1], part[2])
         own = self._sources.first_successful(1, reads, size=part[2] - part[1])
@@ -633,7 +633,7 @@ def _has_arrived(
     asked: "AsyncResult[memoryview | StoreError]", part: FragmentRange, have: dict[FragmentRange, memoryview]
 ) -> bool:
     """Whether a read has ended well; its range is then in `have`. Errors other than StoreError are raised."""
-    answer = asked.get() if asked.ready() else None
-    if isinstance(answer, memoryview):
-        have[part] = answer
-    return isinstance(answer, memoryview)
+    response = asked.get() if asked.ready() else None
+    if isinstance(response, memoryview):
+        have[part] = response
+    return isinstance(response, memoryview)

@@ -151,8 +151,8 @@ def names_on_devices(deps: PlacementDeps) -> Iterator[BlobName]:
 def stats_of_devices(deps: PlacementDeps) -> dict[int, ChunkStoreStats]:
     """By number, of the devices that respond."""
     pool, numbers = Pool(limits.LOCATE_DEVICES_AT_ONCE), member_devices(deps.placement())
-    answers = pool.map(lambda number: _stats_of(deps, number), numbers)
-    return {number: stats for number, stats in zip(numbers, answers, strict=True) if stats is not None}
+    responses = pool.map(lambda number: _stats_of(deps, number), numbers)
+    return {number: stats for number, stats in zip(numbers, responses, strict=True) if stats is not None}
 
 
 def sum_device_stats(deps: PlacementDeps) -> ChunkStoreStats:
@@ -185,9 +185,9 @@ class FreeSpace:
         return self._bytes
 
     def _ask(self) -> None:
-        answers = stats_of_devices(self._deps)
+        responses = stats_of_devices(self._deps)
         members = member_devices(self._deps.placement())
-        known = {**self._by_device, **{number: stats.bytes_free for number, stats in answers.items()}}
+        known = {**self._by_device, **{number: stats.bytes_free for number, stats in responses.items()}}
         self._by_device = {number: known[number] for number in members if number in known}
         if self._by_device:
             self._bytes = sum(self._by_device.values())
@@ -487,12 +487,12 @@ class _QuorumWrite:
             now_s = self._deps.now_s()
             if now_s >= until_s:
                 return
-            answer = self._next_answer(min(until_s, self._next_late_s()) - now_s)
-            if answer is None:
-                self._look_for_late(self._deps.now_s())
+            response = self._next_response(min(until_s, self._next_late_s()) - now_s)
+            if response is None:
+                self._check_for_late(self._deps.now_s())
                 continue
-            step, _ = self._under_way.pop(answer)
-            error = answer.get()
+            step, _ = self._under_way.pop(response)
+            error = response.get()
             if error is None:
                 self._progress.on_stored(step)
             else:
@@ -515,9 +515,9 @@ class _QuorumWrite:
         """
         try:
             gevent.joinall([gevent.spawn(self._delete, step) for step in self._progress.begun])
-            for answer in list(self._under_way):
-                answer.wait()
-                self._delete(self._under_way.pop(answer)[0])
+            for response in list(self._under_way):
+                response.wait()
+                self._delete(self._under_way.pop(response)[0])
         finally:
             self._release()
 
@@ -550,7 +550,7 @@ class _QuorumWrite:
         except StoreError:
             return  # the orphan sweep deletes what is left
 
-    def _next_answer(self, timeout_s: float) -> "AsyncResult[StoreError | None] | None":
+    def _next_response(self, timeout_s: float) -> "AsyncResult[StoreError | None] | None":
         try:
             return self._answers.get(timeout=max(timeout_s, 0.001))
         except gevent.queue.Empty:
@@ -560,7 +560,7 @@ class _QuorumWrite:
         waits = [begun_s for step, begun_s in self._under_way.values() if step not in self._late]
         return min(waits, default=float("inf")) + limits.PUT_HANDOFF_S
 
-    def _look_for_late(self, now_s: float) -> None:
+    def _check_for_late(self, now_s: float) -> None:
         for step, begun_s in list(self._under_way.values()):
             if step not in self._late and now_s - begun_s >= limits.PUT_HANDOFF_S:
                 self._late.add(step)

@@ -176,13 +176,13 @@ class ReplicationSettings:
         if name not in self._state().remotes:
             raise S3Error("InvalidRequest", f"There is no remote named {name}. Add it with: zapfs admin remote add")
         try:
-            answer = self._remotes().get(name).call("get_bucket_versioning", Bucket=destination.bucket)
+            response = self._remotes().get(name).call("get_bucket_versioning", Bucket=destination.bucket)
         except RemoteRefusal as refusal:
             text = f"The remote {name} did not return the versioning state of {destination.bucket}: {refusal}"
             raise S3Error("InvalidRequest", text) from refusal
         except Unavailable as error:
             raise S3Error("ServiceUnavailable", f"The remote {name} is unavailable: {error}") from error
-        if answer.get("Status") != "Enabled":
+        if response.get("Status") != "Enabled":
             raise S3Error("InvalidRequest", _NO_VERSIONING)
 
 

@@ -80,7 +80,7 @@ class Parcel:
 
 
 @dataclass(frozen=True, slots=True)
-class _Door:
+class _RemoteBucket:
     """A destination bucket. `keeps_places`: it is at a ZapFS. `unversioned`: matches the keys that it excludes from
     versioning."""
 
@@ -97,7 +97,7 @@ class ReplicaSender:
 
     def __init__(self, outgoing: OutgoingObjects) -> None:
         self._outgoing = outgoing
-        self._doors: dict[Destination, _Door] = {}
+        self._remote_buckets: dict[Destination, _RemoteBucket] = {}
 
     def send(
         self, call: RequestContext, store: RemoteStore, rule: ReplicationRule | None, to: Destination, parcel: Parcel
@@ -105,35 +105,41 @@ class ReplicaSender:
         """Bring a version over; returns its outcome for `Replication.sent`. `rule`: None for a version that only
         changed: one that the destination does not have is left out."""
         try:
-            door = self._door(call, store, to)
-            if door.keeps_places:
-                self._send_to_zapfs(call, door, rule, parcel)
+            remote = self._remote_bucket(call, store, to)
+            if remote.keeps_places:
+                self._send_to_zapfs(call, remote, rule, parcel)
                 return COMPLETED + SAME_ID
-            version_id = self._send_plainly(call, door, rule, parcel)
+            version_id = self._send_plainly(call, remote, rule, parcel)
             if version_id in ("", "null") and not parcel.version.delete_marker:
-                self._doors.pop(to, None)
-                self._door(call, store, to)  # raises if versioning was suspended since it was last asked for
+                self._remote_buckets.pop(to, None)
+                self._remote_bucket(call, store, to)  # raises if versioning was suspended since it was last asked for
             return COMPLETED + version_id
         except RemoteRefusal as refusal:
             if refusal.code not in _BLOCKING:
                 raise
-            self._doors.pop(to, None)
+            self._remote_buckets.pop(to, None)
             raise RouteBlocked(str(refusal)) from refusal
         except Unavailable:
-            self._doors.pop(to, None)
+            self._remote_buckets.pop(to, None)
             raise
 
-    def _door(self, call: RequestContext, store: RemoteStore, to: Destination) -> _Door:
-        door = self._doors.get(to)
-        if door is not None and door.store == store and call.now_ms < door.asked_ms + limits.REPLICATION_DOOR_MS:
-            return door
-        answer = store.call("get_bucket_versioning", Bucket=to.bucket)
-        if answer.get("Status") != "Enabled":
+    def _remote_bucket(self, call: RequestContext, store: RemoteStore, to: Destination) -> _RemoteBucket:
+        remote = self._remote_buckets.get(to)
+        if (
+            remote is not None
+            and remote.store == store
+            and call.now_ms < remote.asked_ms + limits.REPLICATION_CAPABILITIES_MS
+        ):
+            return remote
+        response = store.call("get_bucket_versioning", Bucket=to.bucket)
+        if response.get("Status") != "Enabled":
             raise RouteBlocked(f"Versioning is not enabled on {to.bucket}.")
-        headers = answer["ResponseMetadata"]["HTTPHeaders"]
-        unversioned = _unversioned_keys(answer.get("Document", b""))
-        door = self._doors[to] = _Door(store, to.bucket, REPLICAS_HEADER in headers, call.now_ms, unversioned)
-        return door
+        headers = response["ResponseMetadata"]["HTTPHeaders"]
+        unversioned = _unversioned_keys(response.get("Document", b""))
+        remote = self._remote_buckets[to] = _RemoteBucket(
+            store, to.bucket, REPLICAS_HEADER in headers, call.now_ms, unversioned
+        )
+        return remote
 
     def _put(
         self, call: RequestContext, rule: ReplicationRule, version: Version, place: RemotePlace
@@ -152,31 +158,35 @@ class ReplicaSender:
 
     # --- to another ZapFS
 
-    def _send_to_zapfs(self, call: RequestContext, door: _Door, rule: ReplicationRule | None, parcel: Parcel) -> None:
+    def _send_to_zapfs(
+        self, call: RequestContext, remote: _RemoteBucket, rule: ReplicationRule | None, parcel: Parcel
+    ) -> None:
         version = parcel.version
-        target = {"Bucket": door.bucket, "Key": _key(version)}
+        target = {"Bucket": remote.bucket, "Key": _key(version)}
         headers = {REPLICA_HEADER: replica_header(version, gives_owner=rule is not None and rule.gives_owner)}
         if version.delete_marker:
-            door.store.call("delete_object", headers, **target)
+            remote.store.call("delete_object", headers, **target)
             return
         asks_first = parcel.known or rule is None or version.size > _FIRST_ASKED_BYTES
-        if asks_first and self._change(door, target, headers, version):
+        if asks_first and self._change(remote, target, headers, version):
             return
         if rule is None or (parcel.known and not parcel.whole):
             return  # removed there on purpose
         parameters = _parameters(version, rule, call.now_ms, plain=False)
         try:
-            self._put(call, rule, version, RemotePlace(door.store, door.bucket, target["Key"], parameters, headers))
+            self._put(call, rule, version, RemotePlace(remote.store, remote.bucket, target["Key"], parameters, headers))
         except RemoteRefusal as refusal:
             if refusal.code != ALREADY_HERE:
                 raise
-            self._change(door, target, headers, version)
+            self._change(remote, target, headers, version)
 
-    def _change(self, door: _Door, target: Mapping[str, str], headers: Mapping[str, str], version: Version) -> bool:
+    def _change(
+        self, remote: _RemoteBucket, target: Mapping[str, str], headers: Mapping[str, str], version: Version
+    ) -> bool:
         """Bring tags, ACL and lock over. False when the destination does not have the version."""
         tags = [{"Key": key, "Value": value} for key, value in version.attributes.tags.items()]
         try:
-            door.store.call("put_object_tagging", headers, **target, Tagging={"TagSet": tags})
+            remote.store.call("put_object_tagging", headers, **target, Tagging={"TagSet": tags})
         except RemoteRefusal as refusal:
             if refusal.code in _NOT_THERE:
                 return False
@@ -185,17 +195,19 @@ class ReplicaSender:
 
     # --- to any other S3 server
 
-    def _send_plainly(self, call: RequestContext, door: _Door, rule: ReplicationRule | None, parcel: Parcel) -> str:
-        version, target = parcel.version, {"Bucket": door.bucket, "Key": _key(parcel.version)}
-        if door.unversioned is not None and door.unversioned.match(target["Key"]):
+    def _send_plainly(
+        self, call: RequestContext, remote: _RemoteBucket, rule: ReplicationRule | None, parcel: Parcel
+    ) -> str:
+        version, target = parcel.version, {"Bucket": remote.bucket, "Key": _key(parcel.version)}
+        if remote.unversioned is not None and remote.unversioned.match(target["Key"]):
             text = "the destination excludes this key from versioning; change its excluded prefixes, or the rule"
             raise RemoteRefusal("InvalidRequest", 400, text)
         known = parcel.known.removeprefix(SAME_ID)
         if version.delete_marker:
-            if known and not (parcel.whole and _is_marker_absent(door, target, known)):
+            if known and not (parcel.whole and _is_marker_absent(remote, target, known)):
                 return known
-            return str(door.store.call("delete_object", **target).get("VersionId", ""))
-        if known and (self._change_plainly(call, door, target, parcel) or not parcel.whole):
+            return str(remote.store.call("delete_object", **target).get("VersionId", ""))
+        if known and (self._change_plainly(call, remote, target, parcel) or not parcel.whole):
             return known
         if rule is None:
             return parcel.known
@@ -204,28 +216,30 @@ class ReplicaSender:
             version.attributes.headers.get("expires"),
         )
         headers = {"expires": _text(expires)} if expires else {}  # boto3 takes only dates, S3 any text
-        place = RemotePlace(door.store, door.bucket, target["Key"], parameters, headers)
+        place = RemotePlace(remote.store, remote.bucket, target["Key"], parameters, headers)
         return str(self._put(call, rule, version, place).get("VersionId", ""))
 
-    def _change_plainly(self, call: RequestContext, door: _Door, target: Mapping[str, str], parcel: Parcel) -> bool:
+    def _change_plainly(
+        self, call: RequestContext, remote: _RemoteBucket, target: Mapping[str, str], parcel: Parcel
+    ) -> bool:
         """Bring tags and lock over. False when the destination does not have the version."""
         attributes, place = parcel.version.attributes, {**target, "VersionId": parcel.known}
         tags = [{"Key": key, "Value": value} for key, value in attributes.tags.items()]
         lock, (_, _, retention_changed_ms, _) = attributes.lock, attributes.replication.changed_ms
         try:
             if tags:
-                door.store.call("put_object_tagging", **place, Tagging={"TagSet": tags})
+                remote.store.call("put_object_tagging", **place, Tagging={"TagSet": tags})
             else:
-                door.store.call("delete_object_tagging", **place)
+                remote.store.call("delete_object_tagging", **place)
             if lock.mode and lock.until_ms > call.now_ms:
                 retention = {"Mode": lock.mode, "RetainUntilDate": _date(lock.until_ms)}
-                door.store.call("put_object_retention", **place, Retention=retention, BypassGovernanceRetention=True)
+                remote.store.call("put_object_retention", **place, Retention=retention, BypassGovernanceRetention=True)
             elif not lock.mode and retention_changed_ms:
-                _release(door, "put_object_retention", **place, Retention={}, BypassGovernanceRetention=True)
+                _release(remote, "put_object_retention", **place, Retention={}, BypassGovernanceRetention=True)
             if lock.legal_hold:
-                door.store.call("put_object_legal_hold", **place, LegalHold={"Status": "ON"})
+                remote.store.call("put_object_legal_hold", **place, LegalHold={"Status": "ON"})
             elif lock.hold_off:
-                _release(door, "put_object_legal_hold", **place, LegalHold={"Status": "OFF"})
+                _release(remote, "put_object_legal_hold", **place, LegalHold={"Status": "OFF"})
         except RemoteRefusal as refusal:
             if refusal.code in _NOT_THERE:
                 return False
@@ -243,20 +257,20 @@ def _unversioned_keys(document: bytes) -> re.Pattern[str] | None:
     return re.compile("|".join(patterns)) if patterns else None
 
 
-def _release(door: _Door, operation: str, **parameters: Any) -> None:
+def _release(remote: _RemoteBucket, operation: str, **parameters: Any) -> None:
     """Remove a retention or legal hold. A bucket without object lock has neither."""
     try:
-        door.store.call(operation, **parameters)
+        remote.store.call(operation, **parameters)
     except RemoteRefusal as refusal:
         if not _NO_OBJECT_LOCK.search(str(refusal)):
             raise
 
 
-def _is_marker_absent(door: _Door, target: Mapping[str, str], version_id: str) -> bool:
+def _is_marker_absent(remote: _RemoteBucket, target: Mapping[str, str], version_id: str) -> bool:
     """Whether the destination says that it lacks a delete marker. For one that it has, the status is 405. Raises
     RemoteRefusal if the access key may not ask."""
     try:
-        door.store.call("head_object", **target, VersionId=version_id)
+        remote.store.call("head_object", **target, VersionId=version_id)
     except RemoteRefusal as refusal:
         if refusal.status in (401, 403):
             text = "the delete marker cannot be checked; grant the remote's access key s3:GetObjectVersion"

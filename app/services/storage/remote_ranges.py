@@ -48,11 +48,11 @@ class RemoteRange(NamedTuple):
         if remotes is None:
             raise Unavailable("this process has no remotes")
         place, span = self.place, f"bytes={self.start}-{self.start + self.length - 1}"
-        answer = _at_place(partial(remotes.get(place.remote).open, Range=span, IfMatch=place.etag), place)
-        if answer.get("ContentLength") != self.length:
-            answer["Body"].close()
+        response = _at_place(partial(remotes.get(place.remote).open, Range=span, IfMatch=place.etag), place)
+        if response.get("ContentLength") != self.length:
+            response["Body"].close()
             raise Unavailable(f"{place.remote} returned a different range than requested")
-        return answer["Body"]
+        return response["Body"]
 
     def _failure(self, why: str) -> str:
         return f"The data of this object is stored at the remote {self.place.remote}, {why.rstrip('.')}."

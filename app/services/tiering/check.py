@@ -148,16 +148,16 @@ def _pages(remote: RemoteStore, bucket: str, prefix: str) -> Iterator[list[Any]]
     markers: dict[str, str] = {}
     while True:
         try:
-            answer = remote.call(operation, Bucket=bucket, Prefix=prefix, **markers)
+            response = remote.call(operation, Bucket=bucket, Prefix=prefix, **markers)
         except RemoteRefusal as refusal:
             if not refusal.is_unsupported or entries == "Contents":
                 raise
             operation, entries = "list_objects_v2", "Contents"
             continue
-        yield answer.get(entries, [])
-        if not answer.get("IsTruncated"):
+        yield response.get(entries, [])
+        if not response.get("IsTruncated"):
             return
-        following = {name: answer[f"Next{name}"] for name in _MARKERS if answer.get(f"Next{name}")}
+        following = {name: response[f"Next{name}"] for name in _MARKERS if response.get(f"Next{name}")}
         if not following or following == markers:
             raise Unavailable(f"the listing of {bucket} is truncated, but has no continuation marker")
         markers = following

@@ -119,7 +119,7 @@ class TierObjects:
         if tier.remote_class:
             described["StorageClass"] = tier.remote_class
         if size <= limits.TIER_PART_BYTES:
-            answer, part = self._send_part(remote, "put_object", version, (0, size), {**target, **described})
+            response, part = self._send_part(remote, "put_object", version, (0, size), {**target, **described})
             parts, expected = [part], part.digest.hex()
         else:
             upload_id = remote.call("create_multipart_upload", **target, **described)["UploadId"]
@@ -130,12 +130,12 @@ class TierObjects:
                 asked = {**target, "UploadId": upload_id, "PartNumber": number}
                 parts.append(self._send_part(remote, "upload_part", version, (start, length), asked)[1])
             made = [{"PartNumber": number, "ETag": part.etag} for number, part in enumerate(parts, 1)]
-            answer = remote.call(
+            response = remote.call(
                 "complete_multipart_upload", **target, UploadId=upload_id, MultipartUpload={"Parts": made}
             )
             joined = hashlib.md5(b"".join(part.digest for part in parts), usedforsecurity=False)
             expected = f"{joined.hexdigest()}-{len(parts)}"
-        place = place._replace(version_id=answer.get("VersionId") or "", etag=answer["ETag"])
+        place = place._replace(version_id=response.get("VersionId") or "", etag=response["ETag"])
         if place.etag.strip('"') != expected:  # the remote encrypts, or has ETags of its own
             self._read_back(place, parts, lambda: remember(sent))
         return sent._replace(place=place)
@@ -148,19 +148,19 @@ class TierObjects:
         digest = md5_of(stream)
         for attempts_left in reversed(range(limits.TIER_PART_ATTEMPTS)):
             try:
-                answer = upload(partial(remote.call, operation, **asked), stream, length, digest)
-                return answer, SentPart(length, answer["ETag"], digest)
+                response = upload(partial(remote.call, operation, **asked), stream, length, digest)
+                return response, SentPart(length, response["ETag"], digest)
             except Unavailable:
                 if not attempts_left:
                     raise
             self._pause(1)
         raise AssertionError("the last attempt returns or raises")
 
-    def _read_back(self, place: RemoteObject, parts: list[SentPart], go_on: Callable[[], object]) -> None:
-        """Raises Corrupt unless the remote has the bytes that were sent. `go_on()`: called before each part."""
+    def _read_back(self, place: RemoteObject, parts: list[SentPart], before_part: Callable[[], object]) -> None:
+        """Raises Corrupt unless the remote has the bytes that were sent. `before_part()`: called before each part."""
         start = 0
         for part in parts:
-            go_on()
+            before_part()
             digest = hashlib.md5(usedforsecurity=False)
             if part.length:
                 for piece in RemoteRange(place, start, part.length).pieces(self._remotes):

@@ -282,8 +282,8 @@ def minio(site: Site) -> Iterator[Deployment]:
     ports = [free_port() for _ in range(layout.width if layout.is_cluster else 1)]
 
     def backend(port: int = ports[0]) -> Any:
-        answer = _client(site, port, KEYS).call("GET", "/minio/admin/v3/info")
-        return json.loads(answer.body)["backend"] if answer.status == 200 else {}
+        response = _client(site, port, KEYS).call("GET", "/minio/admin/v3/info")
+        return json.loads(response.body)["backend"] if response.status == 200 else {}
 
     def lose_one() -> None:
         if layout.is_cluster:

@@ -32,10 +32,10 @@ def _md5(data: bytes | memoryview) -> str:
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
 
 
-def _ok(answer: Answer) -> Answer:
-    if answer.status != 200 or b"<Error>" in answer.body[:200]:
-        raise RuntimeError(f"status {answer.status}: {answer.body[:300]!r}")
-    return answer
+def _ok(response: Answer) -> Answer:
+    if response.status != 200 or b"<Error>" in response.body[:200]:
+        raise RuntimeError(f"status {response.status}: {response.body[:300]!r}")
+    return response
 
 
 def evict(directories: Sequence[Path]) -> None:
@@ -99,8 +99,8 @@ class Workload:
     def _store(self, target: str, size: int, headers: Mapping[str, str]) -> str:
         body = Body(size, hash(target))
         checksum = {"x-amz-checksum-crc32": body.crc32()}
-        answer = _ok(self.server.raw().call("PUT", target, bytes(body.view), {**headers, **checksum}))
-        if not headers.items() <= answer.headers.items():
+        response = _ok(self.server.raw().call("PUT", target, bytes(body.view), {**headers, **checksum}))
+        if not headers.items() <= response.headers.items():
             raise RuntimeError(f"{self.server.name} did not encrypt {target}")
         if size == LARGE:
             step = (LARGE - RANGE_BYTES) // RANGES // 4096 * 4096
@@ -152,8 +152,8 @@ class Workload:
         score = score_of([tally for tally, _ in done], cpu_seconds(pids) - before, 0.0, 0)
         last_part = {"range": f"bytes=-{PART_BYTES}"}
         for (_, target), body in zip(done, bodies, strict=True):
-            answer = self.server.raw().call("GET", target, headers=last_part)
-            if answer.body != bytes(body.view) or not answer.headers["content-range"].endswith(f"/{LARGE}"):
+            response = self.server.raw().call("GET", target, headers=last_part)
+            if response.body != bytes(body.view) or not response.headers["content-range"].endswith(f"/{LARGE}"):
                 raise RuntimeError(f"{self.server.name} returned wrong bytes for {target}")
         os.sync()
         return score

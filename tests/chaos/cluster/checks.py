@@ -54,12 +54,12 @@ def listed(cluster: ClusterUnderTest, scene: Scene, gateway: int) -> dict[str, s
     """Key -> value of everything a gateway lists."""
     raw, found, token = cluster.raw(gateway), {}, ""
     while True:
-        answer = raw.call("GET", f"/{scene.bucket}?list-type=2&max-keys=17{token}")
-        if answer.status != 200:
-            raise Violation(f"a listing answers {answer.status} {answer.code}")
-        for key, etag in CONTENT.findall(answer.body):
+        response = raw.call("GET", f"/{scene.bucket}?list-type=2&max-keys=17{token}")
+        if response.status != 200:
+            raise Violation(f"a listing answers {response.status} {response.code}")
+        for key, etag in CONTENT.findall(response.body):
             found[key.decode()] = scene.etags.value(unescape(etag.decode()))
-        following = NEXT.search(answer.body)
+        following = NEXT.search(response.body)
         if following is None:
             return found
         token = f"&continuation-token={following[1].decode()}"
@@ -81,7 +81,7 @@ def explained(scene: Scene) -> None:
     """Every key's history has an explanation; no acknowledged write is lost."""
     broken = linear.check(scene.history)
     if broken:
-        raise Violation("\n\n".join(one.told() for one in broken[:3]))
+        raise Violation("\n\n".join(one.describe() for one in broken[:3]))
 
 
 def whole(cluster: ClusterUnderTest) -> None:

@@ -42,7 +42,7 @@ class Clocks:
         offset[0] = int(seconds * 1e9)
         self.ahead_ms = max(self.ahead_ms, int(seconds * 1000))
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Set every clock right."""
         for offset in self._cells.values():
             offset[0] = 0

@@ -33,7 +33,7 @@ class Fault:
     `members`: whose state it changes; no other fault touches them meanwhile.
     """
 
-    told: str
+    description: str
     members: frozenset[str]
     do: Callable[[], None]
     undo: Callable[[], None]
@@ -47,7 +47,7 @@ class Faults:
     seed: int
     only: Sequence[str] = ()
     flipped: Path | None = None
-    told: list[str] = field(default_factory=list)
+    history: list[str] = field(default_factory=list)
     dice: random.Random = field(init=False)
     begun: float = field(default_factory=time.monotonic)
 
@@ -62,17 +62,17 @@ class Faults:
             for due, fault in list(going):
                 if due <= now:
                     going.remove((due, fault))
-                    self._say(f"end of {fault.told}")
+                    self._say(f"end of {fault.description}")
                     fault.undo()
             taken = frozenset[str]().union(*(fault.members for _, fault in going))
             if len(going) < AT_ONCE_MAX and (chosen := self._choose(taken)) is not None:
                 going.append((now + self.dice.uniform(*FAULT_SECONDS), chosen))
-                self._say(chosen.told)
+                self._say(chosen.description)
                 chosen.do()
             time.sleep(self.dice.uniform(*PAUSE_SECONDS))
 
     def _say(self, line: str) -> None:
-        self.told.append(f"{time.monotonic() - self.begun:7.2f} {line}")
+        self.history.append(f"{time.monotonic() - self.begun:7.2f} {line}")
 
     # --- choices
 
@@ -123,7 +123,7 @@ class Faults:
     def hold(self) -> Fault:
         """SIGSTOP, then SIGCONT, of a member."""
         name = self._any(MANAGER, FILE_HOST, GATEWAY)
-        return self._on(f"hold {name}", name, lambda: self.cluster.hold(name), lambda: self.cluster.go_on(name))
+        return self._on(f"hold {name}", name, lambda: self.cluster.hold(name), lambda: self.cluster.resume(name))
 
     def part_managers(self) -> Fault | None:
         """A manager (perhaps the leader) and the others do not hear each other, or one way only."""
@@ -154,8 +154,8 @@ class Faults:
             if way != "out":
                 links.set(others, [one], action)
 
-        told = f"{action} what passes between {one} and {', '.join(others)}, {way}"
-        return Fault(told, frozenset((one,)), do, lambda: links.clear([one], others))
+        description = f"{action} what passes between {one} and {', '.join(others)}, {way}"
+        return Fault(description, frozenset((one,)), do, lambda: links.clear([one], others))
 
     def slow(self) -> Fault:
         """A file host responds late."""
@@ -234,8 +234,8 @@ class Faults:
         return Fault("kill everything", frozenset(names), do, undo)
 
     @staticmethod
-    def _on(told: str, name: str, do: Callable[[], None], undo: Callable[[], None]) -> Fault:
-        return Fault(told, frozenset((name,)), do, undo)
+    def _on(description: str, name: str, do: Callable[[], None], undo: Callable[[], None]) -> Fault:
+        return Fault(description, frozenset((name,)), do, undo)
 
 
 def flip(path: Path, share: float) -> None:

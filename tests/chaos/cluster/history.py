@@ -57,7 +57,7 @@ class Operation:
     client: str = ""
     note: str = ""
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """One line for people."""
         condition = f" if {self.expected or 'absent'}" if self.kind in (Kind.CREATE, Kind.REPLACE) else ""
         until = "…" if self.returned == inf else f"{self.returned:.3f}"

@@ -32,13 +32,13 @@ class Broken:
     last: Operation | None
     operations: tuple[Operation, ...]
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """Lines for people."""
         around = self.operations
         if self.last is not None:
             end = self.last.returned
             around = tuple(one for one in around if one.called <= end)[-WORTH_TELLING:]
-        lines = [f"{'=> ' if one is self.last else '   '}{one.told()}" for one in around]
+        lines = [f"{'=> ' if one is self.last else '   '}{one.describe()}" for one in around]
         return "\n".join([f"{self.key}: {self.why}", *lines])
 
 

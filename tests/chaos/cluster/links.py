@@ -66,7 +66,7 @@ class Links:
                 del self.rules[source, target]
         self._send()
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """No rules: everything passes."""
         self.rules.clear()
         self._send()
@@ -96,5 +96,5 @@ class Links:
     def _expect(self, word: str) -> None:
         assert self._process is not None
         assert self._process.stdout is not None
-        answer = self._process.stdout.readline().strip()
-        assert answer == word, f"the switchboard said {answer!r}, not {word!r}"
+        response = self._process.stdout.readline().strip()
+        assert response == word, f"the switchboard said {response!r}, not {word!r}"

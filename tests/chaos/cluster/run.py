@@ -53,15 +53,15 @@ class Run:
         except AssertionError as error:
             scene.stop.set()
             scene.history.save(cluster.root / f"history-{self.seed}.jsonl")
-            told = "\n".join([*faults.told, f"seed {self.seed}: {error}"])
-            (cluster.root / f"report-{self.seed}.txt").write_text(f"{told}\n{cluster.tails(40)}\n")
-            raise checks.Violation(told.partition("\n--- ")[0]) from error
+            report = "\n".join([*faults.history, f"seed {self.seed}: {error}"])
+            (cluster.root / f"report-{self.seed}.txt").write_text(f"{report}\n{cluster.tails(40)}\n")
+            raise checks.Violation(report.partition("\n--- ")[0]) from error
         history = scene.history
         outcomes = ", ".join(f"{history.count(outcome)} {outcome}" for outcome in Outcome)
         times = ", ".join(f"{name} in {seconds:.1f} s" for name, seconds in self.times.items())
-        done = len([line for line in faults.told if "end of" not in line])
+        done = len([line for line in faults.history if "end of" not in line])
         summary = f"seed {self.seed}: {done} faults, {outcomes}; answers {statuses}; {times}: clean"
-        return "\n".join([*faults.told, summary])
+        return "\n".join([*faults.history, summary])
 
     def _judge(self, cluster: ClusterUnderTest, scene: Scene) -> None:
         seen = checks.read_everything(scene)
@@ -79,8 +79,8 @@ def make_bucket(cluster: ClusterUnderTest, bucket: str) -> None:
     """Make a bucket, as soon as the cluster takes it."""
 
     def made() -> bool:
-        answer = cluster.raw().call("PUT", f"/{bucket}")
-        return answer.status == 200 or answer.code == "BucketAlreadyOwnedByYou"
+        response = cluster.raw().call("PUT", f"/{bucket}")
+        return response.status == 200 or response.code == "BucketAlreadyOwnedByYou"
 
     cluster.eventually(made, "the bucket cannot be made", 60)
 
@@ -92,7 +92,7 @@ def run_fresh(run: Run, root: Path, shape: ClusterSize) -> str:
     try:
         cluster.start()
         run.times["started"] = time.monotonic() - began
-        told = run.on(cluster)
+        report = run.on(cluster)
         began = time.monotonic()
         widths = checks.scrubbed(cluster)
         scrubbed = time.monotonic() - began
@@ -100,6 +100,6 @@ def run_fresh(run: Run, root: Path, shape: ClusterSize) -> str:
         live = stored(cluster).live
         cluster.stop()
         checks.sound(cluster, cluster.names(FILE_HOST), live, widths)
-        return f"{told}, scrubbed in {scrubbed:.1f} s, {len(live)} blobs with every fragment right"
+        return f"{report}, scrubbed in {scrubbed:.1f} s, {len(live)} blobs with every fragment right"
     finally:
         cluster.close()

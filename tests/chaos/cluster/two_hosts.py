@@ -62,8 +62,8 @@ class TwoHosts:
         """Out first; forgotten when the layout without them is complete."""
         self.cluster.ask("POST", "/v1/cluster/remove", {"nodes": names, "lost": True})
 
-    def _killed(self, how: str, names: list[str], mend: object) -> list[str]:
-        assert callable(mend)
+    def _killed(self, how: str, names: list[str], repair: object) -> list[str]:
+        assert callable(repair)
         cluster = self.cluster
         scene = Scene(cluster.gateways(), cluster.credentials, f"two-hosts-{how}")
         make_bucket(cluster, scene.bucket)
@@ -75,8 +75,8 @@ class TwoHosts:
             for name in names:
                 cluster.kill(name)
             time.sleep(self.seconds)
-            mended = time.monotonic()
-            mend(names)
+            repaired = time.monotonic()
+            repair(names)
             cluster.wait_healed(HEALED_SECONDS_MAX)
             healed = time.monotonic()
         finally:
@@ -92,7 +92,7 @@ class TwoHosts:
         return [
             f"killed {' and '.join(names)}, {how}: {len(operations)} operations, answers {statuses}",
             f"  failed reads 0, writes since then {len(writes)} of which {len(_of_changes(failed))} without success",
-            f"  slowest answer {slowest:.2f} s; healed {healed - mended:.1f} s after {how} began",
+            f"  slowest answer {slowest:.2f} s; healed {healed - repaired:.1f} s after {how} began",
         ]
 
     @staticmethod
@@ -102,7 +102,9 @@ class TwoHosts:
         written = [one for one in operations if one.kind is Kind.WRITE and one.outcome is Outcome.OK]
         wrong = [*reads, *late]
         if wrong:
-            raise Violation("\n".join(f"{one.key}: {one.told()}, {one.called - killed:.1f} s after" for one in wrong))
+            raise Violation(
+                "\n".join(f"{one.key}: {one.describe()}, {one.called - killed:.1f} s after" for one in wrong)
+            )
         if not any(one.called > killed + SETTLING_SECONDS for one in written):
             raise Violation("nothing was written after two hosts had died")
 

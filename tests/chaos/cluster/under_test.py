@@ -161,7 +161,7 @@ class ClusterUnderTest:
         self.held.add(name)
         self._signal(name, signal.SIGSTOP)
 
-    def go_on(self, name: str) -> None:
+    def resume(self, name: str) -> None:
         """SIGCONT to every process of a member."""
         self._signal(name, signal.SIGCONT)
         self.held.discard(name)
@@ -188,10 +188,10 @@ class ClusterUnderTest:
 
     def recover(self) -> None:
         """Repair links and clocks, let everybody continue, start what has ended, and wait until all are ready."""
-        self.links.mend()
-        self.clocks.mend()
+        self.links.repair()
+        self.clocks.repair()
         for name in list(self.held):
-            self.go_on(name)
+            self.resume(name)
         for name, process in self.processes.items():
             if not process.alive() or name in self.altered:
                 self.restart(name)
@@ -289,13 +289,13 @@ class ClusterUnderTest:
 
     def tails(self, lines: int = 8) -> str:
         """The ends of all logs, without single requests."""
-        told = []
+        phrases = []
         for name, process in self.processes.items():
             text = process.log.read_text(errors="replace").splitlines() if process.log.exists() else []
             kept = [line[:600] for line in text if '"event":"request"' not in line][-lines:]
             state = "held" if name in self.held else "alive" if process.alive() else f"ended {process.ended()}"
-            told += [f"--- {name} ({state})", *kept]
-        return "\n".join(told)
+            phrases += [f"--- {name} ({state})", *kept]
+        return "\n".join(phrases)
 
     # --- within
 

@@ -21,7 +21,7 @@ HOT_KEYS = 4
 MANY_KEYS = 60
 SIZES = (60, 4_000, 20_000, 300_000, 1_500_000, 9_000_000)
 WEIGHTS = (3, 3, 4, 4, 2, 0.5)
-ANSWER_SECONDS_MAX = 20.0
+RESPONSE_SECONDS_MAX = 20.0
 CONTENT = re.compile(rb"<Key>([^<]+)</Key>.*?<ETag>([^<]+)</ETag>", re.DOTALL)
 UPLOAD = re.compile(rb"<UploadId>([^<]+)</UploadId>")
 NOTHING_HAPPENED = {409, 507}
@@ -37,20 +37,20 @@ class Ask:
     expected: str = ABSENT
 
 
-def judged(ask: Ask, answer: Answer | None) -> Outcome:
+def judged(ask: Ask, response: Answer | None) -> Outcome:
     """What a response promises of a change. A 503 may follow a commit whose response was lost: it promises nothing."""
-    if answer is None or answer.code == "InternalError":
+    if response is None or response.code == "InternalError":
         return Outcome.UNKNOWN
-    if answer.status in (200, 204) and not answer.code:
+    if response.status in (200, 204) and not response.code:
         return Outcome.OK
     conditional = ask.kind in (Kind.CREATE, Kind.REPLACE)
-    if conditional and (answer.status == 412 or answer.code in ("PreconditionFailed", "NoSuchKey")):
+    if conditional and (response.status == 412 or response.code in ("PreconditionFailed", "NoSuchKey")):
         return Outcome.REFUSED
-    return Outcome.FAILED if answer.status in NOTHING_HAPPENED else Outcome.UNKNOWN
+    return Outcome.FAILED if response.status in NOTHING_HAPPENED else Outcome.UNKNOWN
 
 
-def _told(answer: Answer | None) -> str:
-    return "no answer" if answer is None else f"{answer.status} {answer.code}".strip()
+def _describe(response: Answer | None) -> str:
+    return "no answer" if response is None else f"{response.status} {response.code}".strip()
 
 
 @dataclass(slots=True)
@@ -124,34 +124,36 @@ class Client:
     def read(self, key: str) -> None:
         """GET, every byte compared."""
         called = time.monotonic()
-        answer = self._call("GET", f"/{self.scene.bucket}/{key}")
-        seen = self._seen(answer)
-        if answer is not None and answer.status == 200:
-            seen = value_of(answer.body)
-            if seen != self.scene.etags.value(answer.headers["etag"]):
+        response = self._call("GET", f"/{self.scene.bucket}/{key}")
+        seen = self._seen(response)
+        if response is not None and response.status == 200:
+            seen = value_of(response.body)
+            if seen != self.scene.etags.value(response.headers["etag"]):
                 seen = TORN
-            self.scene.known[key] = answer.headers["etag"]
-        self._saw(key, seen, called, _told(answer))
+            self.scene.known[key] = response.headers["etag"]
+        self._saw(key, seen, called, _describe(response))
 
     def read_range(self, key: str) -> None:
         """GET of some bytes."""
         first = self.dice.choice((0, 1, 70_000, 1_000_000, 8_388_600))
         called = time.monotonic()
-        answer = self._call("GET", f"/{self.scene.bucket}/{key}", headers={"range": f"bytes={first}-{first + 70_000}"})
-        seen = self._seen(answer)
-        if answer is not None and answer.status == 206:
-            seen = self.scene.etags.value(answer.headers["etag"])
-            if seen != TORN and bytes_of(seen)[first : first + 70_001] != answer.body:
+        response = self._call(
+            "GET", f"/{self.scene.bucket}/{key}", headers={"range": f"bytes={first}-{first + 70_000}"}
+        )
+        seen = self._seen(response)
+        if response is not None and response.status == 206:
+            seen = self.scene.etags.value(response.headers["etag"])
+            if seen != TORN and bytes_of(seen)[first : first + 70_001] != response.body:
                 seen = TORN
-        self._saw(key, seen, called, f"range {_told(answer)}")
+        self._saw(key, seen, called, f"range {_describe(response)}")
 
     def listing(self, _: str) -> None:
         """LIST of the hot keys: a read of each."""
         called = time.monotonic()
-        answer = self._call("GET", f"/{self.scene.bucket}?list-type=2&prefix=hot/")
-        if answer is None or answer.status != 200:
+        response = self._call("GET", f"/{self.scene.bucket}?list-type=2&prefix=hot/")
+        if response is None or response.status != 200:
             return
-        found = {key.decode(): unescape(etag.decode()) for key, etag in CONTENT.findall(answer.body)}
+        found = {key.decode(): unescape(etag.decode()) for key, etag in CONTENT.findall(response.body)}
         for number in range(HOT_KEYS):
             etag = found.get(f"hot/{number}")
             self._saw(f"hot/{number}", ABSENT if etag is None else self.scene.etags.value(etag), called, "list")
@@ -166,10 +168,10 @@ class Client:
             return
         upload, entries = found[1].decode(), ""
         for number, part in enumerate(parts_of(value), 1):
-            answer = self._call("PUT", f"/{self.scene.bucket}/{key}?partNumber={number}&uploadId={upload}", part)
-            if answer is None or answer.status != 200:
+            response = self._call("PUT", f"/{self.scene.bucket}/{key}?partNumber={number}&uploadId={upload}", part)
+            if response is None or response.status != 200:
                 return
-            entries += f"<Part><PartNumber>{number}</PartNumber><ETag>{answer.headers['etag']}</ETag></Part>"
+            entries += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.headers['etag']}</ETag></Part>"
         document = f"<CompleteMultipartUpload>{entries}</CompleteMultipartUpload>".encode()
         target = f"/{self.scene.bucket}/{key}?uploadId={upload}"
         self._change(Ask(key, Kind.WRITE, value), lambda: self._call("POST", target, document), "multipart")
@@ -183,8 +185,8 @@ class Client:
 
     def _change(self, ask: Ask, call: Callable[[], Answer | None], note: str = "") -> None:
         called = time.monotonic()
-        answer = call()
-        outcome = judged(ask, answer)
+        response = call()
+        outcome = judged(ask, response)
         self.scene.history.add(
             Operation(
                 ask.key,
@@ -195,15 +197,15 @@ class Client:
                 time.monotonic(),
                 ask.expected,
                 self.name,
-                f"{note} {_told(answer)}".strip(),
+                f"{note} {_describe(response)}".strip(),
             )
         )
 
-    def _seen(self, answer: Answer | None) -> str | None:
+    def _seen(self, response: Answer | None) -> str | None:
         """What a read without bytes saw; None when it saw nothing that counts."""
-        if answer is None or answer.status not in (404, 416):
+        if response is None or response.status not in (404, 416):
             return None
-        return ABSENT if answer.code == "NoSuchKey" else None
+        return ABSENT if response.code == "NoSuchKey" else None
 
     def _saw(self, key: str, seen: str | None, called: float, note: str = "") -> None:
         """Record a read; one that saw nothing has failed."""
@@ -232,21 +234,21 @@ class Client:
         where = self.dice.choice(self.scene.gateways)
         raw = RawClient(*where, self.scene.credentials)
         try:
-            connection = self._connections.pop(where, None) or raw.connect(ANSWER_SECONDS_MAX)
+            connection = self._connections.pop(where, None) or raw.connect(RESPONSE_SECONDS_MAX)
         except OSError:
             time.sleep(0.05)
             return None
         try:
-            answer = raw.on(connection, method, target, body, headers)
+            response = raw.on(connection, method, target, body, headers)
         except (Closed, OSError, ValueError, IndexError):
             connection.close()
             return None
-        self.statuses[answer.status] = self.statuses.get(answer.status, 0) + 1
-        if answer.headers.get("connection", "").lower() == "close":
+        self.statuses[response.status] = self.statuses.get(response.status, 0) + 1
+        if response.headers.get("connection", "").lower() == "close":
             connection.close()
         else:
             self._connections[where] = connection
-        return answer
+        return response
 
 
 @dataclass(slots=True)
@@ -272,7 +274,7 @@ class Workload:
         """End after the requests in flight; how often each status was answered."""
         self.scene.stop.set()
         for thread in self.threads:
-            thread.join(4 * ANSWER_SECONDS_MAX)
+            thread.join(4 * RESPONSE_SECONDS_MAX)
             assert not thread.is_alive(), f"client {thread.name} does not end"
         assert not self.scene.wrong, self.scene.wrong
         statuses: dict[int, int] = {}

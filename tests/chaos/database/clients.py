@@ -23,9 +23,9 @@ class ConditionalClient(Client):
         return f"{self.name}.{self._next()}.{self.dice.choice((60, 4_000, 20_000))}"
 
     def _call(self, *arguments, **named) -> Answer | None:
-        answer = super()._call(*arguments, **named)
+        response = super()._call(*arguments, **named)
         time.sleep(PAUSE_SECONDS)
-        return answer
+        return response
 
 
 class SharingClient(Client):
@@ -36,22 +36,22 @@ class SharingClient(Client):
 
     def _cycle(self, _: str) -> None:
         target, content = f"/{self.scene.bucket}-ledger/shared/{self.name}.{self._next()}", self.dice.choice(SHARED)
-        answer = self._call("PUT", target, content)
-        if answer is not None and answer.status == 200:
+        response = self._call("PUT", target, content)
+        if response is not None and response.status == 200:
             time.sleep(self.dice.uniform(0, 1.5))
             assert self.read_back(target) == content, f"{target} has other content"
-        while (answer := self._call("DELETE", target)) is None or answer.status != 204:
+        while (response := self._call("DELETE", target)) is None or response.status != 204:
             time.sleep(PAUSE_SECONDS)
         time.sleep(self.dice.uniform(0, 3))
 
     def read_back(self, target: str) -> bytes:
         """A missing chunk is a 503 like an outage, but it does not pass."""
         deadline = time.monotonic() + READ_SECONDS_MAX
-        while (answer := self._call("GET", target)) is None or answer.status >= 500:
+        while (response := self._call("GET", target)) is None or response.status >= 500:
             assert time.monotonic() < deadline, f"{target} was acknowledged, but cannot be read"
             time.sleep(PAUSE_SECONDS)
-        assert answer.status == 200, f"{target} was acknowledged, but a read returns {answer.status}"
-        return answer.body
+        assert response.status == 200, f"{target} was acknowledged, but a read returns {response.status}"
+        return response.body
 
 
 class LedgerClient(Client):
@@ -71,7 +71,7 @@ class LedgerClient(Client):
 
     def _append(self, _: str) -> None:
         key, begin = f"{self.name}/{self._next():06}", time.monotonic()
-        answer = self._call("PUT", f"/{self.scene.bucket}-ledger/{key}", key.encode())
-        if answer is not None and answer.status == 200:
+        response = self._call("PUT", f"/{self.scene.bucket}-ledger/{key}", key.encode())
+        if response is not None and response.status == 200:
             self.acknowledged[key] = begin, time.monotonic()
         time.sleep(PAUSE_SECONDS)

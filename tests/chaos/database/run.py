@@ -173,7 +173,7 @@ class Run:
             cluster, follower = self.database.cluster, dice.choice(followers)
             cluster.hold(gateway := cluster.names(GATEWAY)[0])
             follower.cut_power()
-            return lambda: (cluster.go_on(gateway), follower.boot()), self.ledgers[1:]
+            return lambda: (cluster.resume(gateway), follower.boot()), self.ledgers[1:]
         do, undo = {
             "kill": (writer.kill, writer.process.start),
             "freeze": (partial(writer.signal, signal.SIGSTOP), partial(writer.signal, signal.SIGCONT)),
@@ -208,10 +208,12 @@ class Run:
         found: set[str] = set()
         while True:
             after = quote(max(found, default=""), safe="")
-            answer = self.database.cluster.raw().call("GET", f"/{scene.bucket}-ledger?list-type=2&start-after={after}")
-            assert answer.status == 200, answer.body
-            found |= {key.decode() for key, _ in CONTENT.findall(answer.body)}
-            if b"<IsTruncated>true" not in answer.body:
+            response = self.database.cluster.raw().call(
+                "GET", f"/{scene.bucket}-ledger?list-type=2&start-after={after}"
+            )
+            assert response.status == 200, response.body
+            found |= {key.decode() for key, _ in CONTENT.findall(response.body)}
+            if b"<IsTruncated>true" not in response.body:
                 break
         lost = sorted(key for ledger in self.ledgers for key in ledger.acknowledged if key not in found)
         assert not lost, f"{len(lost)} acknowledged writes are lost: {lost[:10]}"

@@ -34,7 +34,7 @@ def main() -> int:
         outcome = single.upgrade(root / "single", options.keys, zapfs, say)
     else:
         outcome = upgrade(root / "cluster", Plan(size, not options.sqlite, clients=options.clients), zapfs, say)
-    print(f"default retries: {outcome.patient.told()}\nwithout retries: {outcome.once.told()}")
+    print(f"default retries: {outcome.patient.describe()}\nwithout retries: {outcome.once.describe()}")
     if faults := outcome.faults():
         print(*faults, f"FAILED, see {root}", sep="\n")
         return 1

@@ -66,7 +66,7 @@ class Figures:
             self.wrong + other.wrong,
         )
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """A line for people, and one for each kind of failure."""
         kinds = Counter(line.partition(": ")[2].partition(" URL")[0] for line in self.failed)
         lines = [f"{count} x {kind}" for kind, count in kinds.most_common(12)]
@@ -135,8 +135,8 @@ class Application:
         parts = []
         for number, start in enumerate(range(0, len(body), PART_BYTES), 1):
             piece = body[start : start + PART_BYTES]
-            answer = self._client.upload_part(**where, UploadId=upload, PartNumber=number, Body=piece)
-            known = {name: value for name, value in answer.items() if name == "ETag" or name.startswith("Checksum")}
+            response = self._client.upload_part(**where, UploadId=upload, PartNumber=number, Body=piece)
+            known = {name: value for name, value in response.items() if name == "ETag" or name.startswith("Checksum")}
             parts.append({"PartNumber": number, **{name: known[name] for name in known if name != "ChecksumType"}})
         self._client.complete_multipart_upload(**where, UploadId=upload, MultipartUpload={"Parts": parts})
 
@@ -171,9 +171,9 @@ class Application:
     def listing(self, _: str) -> None:
         """ListObjectsV2 of this client's keys."""
         asked = {"Bucket": self._bucket, "Prefix": f"{self._name}/"}
-        answer = self._call("list", lambda: self._client.list_objects_v2(**asked))
-        if answer is not None:
-            found = {one["Key"] for one in answer.get("Contents", ())}
+        response = self._call("list", lambda: self._client.list_objects_v2(**asked))
+        if response is not None:
+            found = {one["Key"] for one in response.get("Contents", ())}
             for key, known in self._there.items():
                 if (ABSENT not in known and key not in found) or (known == {ABSENT} and key in found):
                     self.figures.wrong.append(f"{key}: {'' if key in found else 'not '}listed, and was {known}")
@@ -199,10 +199,10 @@ class Application:
         begun = time.monotonic()
         self.figures.calls += 1
         try:
-            answer = call()
+            response = call()
             self.figures.pause_s = max(self.figures.pause_s, time.monotonic() - self._succeeded)
             self._succeeded = time.monotonic()
-            return answer
+            return response
         except (BotoCoreError, ClientError) as error:
             text = " ".join(str(error).split())
             self.figures.failed.append(f"{time.strftime('%H:%M:%S')} {self._name}: {kind} {text[:160]}")

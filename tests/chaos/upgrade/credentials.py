@@ -98,7 +98,7 @@ def main() -> int:
         finally:
             load.stop()
     figures = application.figures
-    print(figures.told(), *figures.wrong, sep="\n")
+    print(figures.describe(), *figures.wrong, sep="\n")
     if figures.wrong or figures.failed:
         return 1
     shutil.rmtree(root)

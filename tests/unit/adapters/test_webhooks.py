@@ -106,12 +106,12 @@ def test_only_2xx_counts_as_delivery(status):
 def test_target_that_closes_connections_or_sends_long_responses_gets_events():
     with Hook() as hook:
         webhooks = WebhookClient()
-        for answer in (
+        for response in (
             lambda handler: hook.say(handler, 200, b"", Connection="close"),
             lambda handler: hook.say(handler, 200, b"x" * 1_000_000),
             lambda handler: hook.say(handler, 204, b""),
         ):
-            hook.answer = answer
+            hook.answer = response
             for _ in range(2):
                 webhooks.post(hook.target, b"x")
         assert len(hook.taken) == 6

@@ -15,9 +15,9 @@ def origin(peers, remote, **headers):
 
 
 def test_forwarding_headers_are_ignored_without_trusted_proxy():
-    told = {"x_forwarded_for": "203.0.113.9", "x_forwarded_proto": "https"}
-    assert origin(TrustedProxies(), "192.0.2.1", **told) == ("192.0.2.1", False)
-    assert origin(PROXIES, "192.0.2.1", **told) == ("192.0.2.1", False)
+    headers = {"x_forwarded_for": "203.0.113.9", "x_forwarded_proto": "https"}
+    assert origin(TrustedProxies(), "192.0.2.1", **headers) == ("192.0.2.1", False)
+    assert origin(PROXIES, "192.0.2.1", **headers) == ("192.0.2.1", False)
 
 
 @pytest.mark.parametrize(

@@ -63,8 +63,8 @@ def test_user_without_policy_is_denied_and_learns_nothing(env):
 
 
 def test_last_key_use_is_reported_if_known(env):
-    told = env.ask("GetAccessKeyLastUsed", AccessKeyId="AKIAMIA")
-    assert (told["UserName"], told["AccessKeyLastUsed"]["LastUsedDate"]) == ("mia", "1970-01-01T00:00:05.000Z")
+    document = env.ask("GetAccessKeyLastUsed", AccessKeyId="AKIAMIA")
+    assert (document["UserName"], document["AccessKeyLastUsed"]["LastUsedDate"]) == ("mia", "1970-01-01T00:00:05.000Z")
     assert "LastUsedDate" not in env.ask("GetAccessKeyLastUsed", AccessKeyId="AKIATOM")["AccessKeyLastUsed"]
 
 

@@ -16,7 +16,7 @@ from app.core import limits
 from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.runtime.tasks import ThreadPool
 from app.services.auth.authentication import Authenticator
-from app.services.context import NOBODY
+from app.services.context import ANONYMOUS_CALLER
 from tests.support.identities import Identities
 
 FORM = "application/x-www-form-urlencoded; charset=utf-8"
@@ -55,7 +55,7 @@ class Asked:
         named = {name.lower(): value for name, value in headers.items()}
         request = Request(method, target, named, BufferedBody(memoryview(body)), "", False)
         assert self.query.is_query_request(request)
-        response = self.query.answer(request, self.env.call_of(NOBODY), self.noted.append)
+        response = self.query.answer(request, self.env.call_of(ANONYMOUS_CALLER), self.noted.append)
         return response.status, ElementTree.fromstring(b"".join(response.pieces))
 
     def sign(self, action, key="AKIAMIA", service="sts", version=VERSION, **more):

@@ -25,7 +25,7 @@ from app.core.errors import (
 from app.core.s3.xml import DECLARATION
 from app.runtime.tasks import ThreadPool
 from app.services.auth.authentication import Authenticator, CredentialStore
-from app.services.context import NOBODY, ClockAndIds
+from app.services.context import ANONYMOUS_CALLER, ClockAndIds
 from tests.support import signing
 
 
@@ -60,7 +60,7 @@ def ask():
         sources = ClockAndIds(lambda: int(signing.NOW * 1000), lambda: bytes(range(16)))
         names = ("GetObject", "HeadObject", "PutObject", "CopyObject", "ListObjects")
         bugs = seen.bugs
-        door = S3Application(
+        application = S3Application(
             HandlerTable(dict.fromkeys(names, handler)),
             access,
             sources,
@@ -80,7 +80,7 @@ def ask():
         def start_response(status, headers):
             seen.status, seen.headers = status, dict(headers)
 
-        pieces = door(environ, start_response)
+        pieces = application(environ, start_response)
         try:
             seen.body = b"".join(bytes(piece) for piece in pieces)
         finally:
@@ -123,7 +123,7 @@ def test_record_counts_received_bytes_with_or_without_declared_length(ask, lengt
 
 def test_unsigned_request_is_anonymous(ask):
     def handler(request):
-        assert request.call.caller is NOBODY
+        assert request.call.caller is ANONYMOUS_CALLER
         raise S3Error("AccessDenied", reason="nobody")
 
     seen = ask(handler, sign=False)

@@ -103,11 +103,11 @@ def test_a_broken_source_is_an_incomplete_body():
     assert caught.value.code == "IncompleteBody"
 
 
-@pytest.mark.parametrize(("status", "line", "told"), [(200, "200 OK", True), (204, "204 No Content", False)])
-def test_content_length_is_sent_when_status_allows_it(status, line, told):
+@pytest.mark.parametrize(("status", "line", "has_length"), [(200, "200 OK", True), (204, "204 No Content", False)])
+def test_content_length_is_sent_when_status_allows_it(status, line, has_length):
     seen = []
-    wsgi.send_head(Response(status, [("A", "b")], (b"xy",), 2), lambda *answer: seen.append(answer))
-    assert seen == [(line, [("A", "b"), *([("Content-Length", "2")] if told else [])])]
+    wsgi.send_head(Response(status, [("A", "b")], (b"xy",), 2), lambda *response: seen.append(response))
+    assert seen == [(line, [("A", "b"), *([("Content-Length", "2")] if has_length else [])])]
 
 
 def test_a_span_is_read_for_workers_that_cannot_send_one(tmp_path):

@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.bench.client import MIB, Body, Load, Run, WrongAnswer
+from tests.bench.client import MIB, Body, Load, Run, WrongResponse
 from tests.bench.crew import Shot, heads_of
 from tests.bench.layouts import report
 from tests.bench.turns import Found
@@ -44,7 +44,7 @@ def test_the_verifying_pass_rejects_wrong_bytes():
         threading.Thread(target=answer).start()
         digests, port = [hashlib.md5(b"yes").hexdigest()], listener.getsockname()[1]
         load = Load("127.0.0.1", port, [b"GET / HTTP/1.1\r\n\r\n"], 1, 60.0, digests=digests, checks_all=True)
-        with pytest.raises(WrongAnswer, match="wrong bytes"):
+        with pytest.raises(WrongResponse, match="wrong bytes"):
             Run(load).go()
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench.client import Load, Run, WrongAnswer
+from tests.bench.client import Load, Run, WrongResponse
 from tests.bench.peers import Guest, guests, tables
 from tests.bench.stores import Kind, Peer
 from tests.bench.turns import Found, Side, in_turn
@@ -92,7 +92,7 @@ def test_chunked_response_ends_at_last_chunk(pieces):
 
 
 def test_chunked_response_is_rejected_if_truncated_or_length_is_required():
-    with answering(HEAD, b"3\r\nabc\r\n") as port, pytest.raises(WrongAnswer, match="closed"):
+    with answering(HEAD, b"3\r\nabc\r\n") as port, pytest.raises(WrongResponse, match="closed"):
         ask(port)
-    with answering(HEAD, b"3\r\nabc\r\n0\r\n\r\n") as port, pytest.raises(WrongAnswer, match="200"):
+    with answering(HEAD, b"3\r\nabc\r\n0\r\n\r\n") as port, pytest.raises(WrongResponse, match="200"):
         ask(port, answer_bytes=3)

@@ -213,14 +213,14 @@ def address(listener):
     return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
-def answering(listener, answer):
+def answering(listener, response):
     """Answers one connection with these bytes."""
 
     def serve():
         connection, _ = listener.accept()
         with connection:
             connection.recv(1 << 16)
-            connection.sendall(answer)
+            connection.sendall(response)
 
     Thread(target=serve, daemon=True).start()
 
@@ -231,7 +231,7 @@ def http(status, content, *headers):
 
 
 @pytest.mark.parametrize(
-    ("answer", "code", "words"),
+    ("response", "code", "words"),
     [
         (b"SSH-2.0-OpenSSH_9.2\r\n", 3, "is not an HTTP server"),
         (http("200 OK", "{}").replace(b": 2", b": 20"), 3, "closed the connection"),
@@ -248,13 +248,13 @@ def http(status, content, *headers):
         (http("200 OK", "{}"), 0, ""),
     ],
 )
-def test_response_from_other_service_is_reported_in_one_line(listener, monkeypatch, capsys, answer, code, words):
+def test_response_from_other_service_is_reported_in_one_line(listener, monkeypatch, capsys, response, code, words):
     monkeypatch.setenv("ZAPFS_TOKEN", "any")
-    answering(listener, answer)
+    answering(listener, response)
     assert main(["admin", "user", "list", "--endpoint", address(listener)]) == code
-    told = capsys.readouterr().err
-    assert words in told
-    assert len(told.splitlines()) == (code != 0)
+    text = capsys.readouterr().err
+    assert words in text
+    assert len(text.splitlines()) == (code != 0)
 
 
 def started(listener, *words, **kept):
@@ -269,8 +269,8 @@ def test_ctrl_c_ends_a_command_in_a_line_and_leaves_no_half_backup(tmp_path, lis
         assert connection.recv(1)
         wait_until(lambda: Path(f"/proc/{command.pid}/stat").read_text().rpartition(")")[2].split()[0] == "S")
         command.send_signal(signal.SIGINT)
-        told = command.communicate(timeout=20)[1]
-    assert (command.returncode, len(told.splitlines())) == (130, 1)
+        text = command.communicate(timeout=20)[1]
+    assert (command.returncode, len(text.splitlines())) == (130, 1)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -285,18 +285,18 @@ def test_output_failure_is_not_a_usage_error(listener, out, code, words):
         writer = os.open(out, os.O_WRONLY)
     try:
         with started(listener, "user", "list", stdout=writer) as command:
-            told = command.communicate(timeout=20)[1]
+            text = command.communicate(timeout=20)[1]
     finally:
         os.close(writer)
     assert command.returncode == code
-    assert told.startswith(f"zapfs: {words}" if words else "")
-    assert len(told.splitlines()) == bool(words)
+    assert text.startswith(f"zapfs: {words}" if words else "")
+    assert len(text.splitlines()) == bool(words)
 
 
 def test_tables_format_sizes_and_timestamps():
     rows = [{"name": "a", "bytes_live": 3 << 20, "bytes_per_s": 2048, "last_ms": 1_000, "on": True, "all": ["x", "y"]}]
-    told = format_table(rows, ("name", "bytes_live", "bytes_per_s", "last_ms", "on", "all"))[1]
-    assert re.split(r" {2,}", told) == ["a", "3.0 MiB", "2.0 KiB/s", "1970-01-01T00:00:01Z", "yes", "x,y"]
+    text = format_table(rows, ("name", "bytes_live", "bytes_per_s", "last_ms", "on", "all"))[1]
+    assert re.split(r" {2,}", text) == ["a", "3.0 MiB", "2.0 KiB/s", "1970-01-01T00:00:01Z", "yes", "x,y"]
     assert format_fields({"trust": {"A": 1}, "deep": {"x": ""}}) == [
         "trust",
         "  {",
@@ -308,8 +308,8 @@ def test_tables_format_sizes_and_timestamps():
 
 def answers(*transitions):
     """One answer after the other, the last for ever."""
-    told = [None if one is None else {"complete_percent": one, "groups_pending": 100 - one} for one in transitions]
-    return lambda: {"transition": told.pop(0) if len(told) > 1 else told[0]}
+    text = [None if one is None else {"complete_percent": one, "groups_pending": 100 - one} for one in transitions]
+    return lambda: {"transition": text.pop(0) if len(text) > 1 else text[0]}
 
 
 def test_wait_needs_consecutive_confirmations_and_prints_each_step_once(capsys):

@@ -68,14 +68,14 @@ def test_invalid_secrets_file_is_rejected(tmp_path: Path, what: str) -> None:
 def test_systemd_credentials_are_found_with_lowest_precedence(tmp_path: Path) -> None:
     secret_file(tmp_path / "iam_master_key", text(OLD) + "\n", 0o440)
     secret_file(tmp_path / "iam_master_keys_decrypt_only", f"{text(NEW)},{text(OLD)}")
-    told = {"CREDENTIALS_DIRECTORY": str(tmp_path)}
-    settings = resolve_settings({}, told)
+    values = {"CREDENTIALS_DIRECTORY": str(tmp_path)}
+    settings = resolve_settings({}, values)
     assert (settings.iam_master_key, settings.iam_master_keys_decrypt_only) == (OLD, (NEW, OLD))
     assert credentials.node_master_keys(settings) == (OLD, NEW)
-    assert resolve_settings({}, told | {"ZAPFS_IAM_MASTER_KEY": text(NEW)}).iam_master_key == NEW
+    assert resolve_settings({}, values | {"ZAPFS_IAM_MASTER_KEY": text(NEW)}).iam_master_key == NEW
     secret_file(tmp_path / "cluster_secret", "short")
     with pytest.raises(SettingsError, match="credential cluster_secret: must be 32 bytes"):
-        resolve_settings({}, told)
+        resolve_settings({}, values)
 
 
 def test_a_master_key_file_has_a_key_a_line_and_the_first_seals(tmp_path: Path) -> None:

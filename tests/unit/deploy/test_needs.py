@@ -123,5 +123,5 @@ def test_make_takes_the_best_python_of_the_path(tmp_path):
     environment = {"PATH": ":".join([*folders, "/usr/bin", "/bin"])}
     found = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True).stdout
     assert found == "/new place/python3.12\n"
-    told = subprocess.run([*command, "PYTHON=python3.11"], cwd=ROOT, env=environment, capture_output=True, text=True)
-    assert told.stdout == "python3.11\n"
+    result = subprocess.run([*command, "PYTHON=python3.11"], cwd=ROOT, env=environment, capture_output=True, text=True)
+    assert result.stdout == "python3.11\n"

@@ -19,12 +19,12 @@ def test_blocking_call_continues_concurrently_with_caller():
         seen.append(f"{name} ends")
         return name.upper()
 
-    answers = [run_beside(call, name) for name in ("a", "b")]
+    responses = [run_beside(call, name) for name in ("a", "b")]
     seen.append("caller goes on")
     gevent.sleep(0)
-    assert not any(answer.ready() for answer in answers)
+    assert not any(response.ready() for response in responses)
     go.set()
-    assert [answer.get(timeout=5) for answer in answers] == ["A", "B"]
+    assert [response.get(timeout=5) for response in responses] == ["A", "B"]
     assert seen == ["caller goes on", "a begins", "b begins", "a ends", "b ends"]
 
 
@@ -35,9 +35,9 @@ def test_exception_is_raised_when_result_is_requested():
         raise LookupError("lost")
 
     for late in (False, True):
-        answer = run_beside(lambda late=late: fail(late))
+        response = run_beside(lambda late=late: fail(late))
         with pytest.raises(LookupError, match="lost"):
-            answer.get(timeout=5)
+            response.get(timeout=5)
 
 
 def test_a_greenlet_serves_again_and_keeps_nothing_of_a_call():
@@ -52,9 +52,9 @@ def test_a_greenlet_serves_again_and_keeps_nothing_of_a_call():
     for _ in range(2):  # in a new greenlet, then in the same one
         body = Body()
         gone = weakref.ref(body)
-        answer = run_beside(use, body)
-        seen.append(answer.get()[0])
-        del body, answer
+        response = run_beside(use, body)
+        seen.append(response.get()[0])
+        del body, response
         gevent.sleep(0)  # gevent is still signalling that the response is there
         assert gone() is None
     assert seen[0] == seen[1]
@@ -62,9 +62,9 @@ def test_a_greenlet_serves_again_and_keeps_nothing_of_a_call():
 
 def test_many_calls_at_once_are_all_made_and_leave_few_greenlets():
     count, go = 3 * greenlets._IDLE_MAX, Event()
-    answers = [run_beside(lambda number=number: (go.wait(), number)[1]) for number in range(count)]
+    responses = [run_beside(lambda number=number: (go.wait(), number)[1]) for number in range(count)]
     go.set()
-    assert [answer.get(timeout=5) for answer in answers] == list(range(count))
+    assert [response.get(timeout=5) for response in responses] == list(range(count))
     gevent.sleep(0)
     assert len(greenlets._of_thread.idle) == greenlets._IDLE_MAX
 

@@ -165,7 +165,7 @@ def test_a_child_that_never_runs_hangs_and_one_that_wakes_up_does_not(manager: s
         try:
             watchdog = Watchdog(1.0)
             deadline = time.monotonic() + 60
-            while (found := watchdog.look([alive.pid, hanging.pid])) is None and time.monotonic() < deadline:
+            while (found := watchdog.poll([alive.pid, hanging.pid])) is None and time.monotonic() < deadline:
                 time.sleep(0.05)
             assert found == hanging.pid
             assert heard(manager) == (["WATCHDOG=1"], [])

@@ -58,14 +58,14 @@ class KeyAccount:
     """The control state of one account, with keys of its own and of the service "corp"."""
 
     def __init__(self):
-        self.now, self.seconds, self.told = (
+        self.now, self.seconds, self.reports = (
             build_state(1, [Account(TEAM, "c" * 64, "root", "", 5, root=True)], (), {}),
             0,
             [],
         )
         self.service = Service()
         self.services = ConfiguredKeyServices(
-            {"corp": self.service}, lambda: self.seconds, lambda *about: self.told.append(about)
+            {"corp": self.service}, lambda: self.seconds, lambda *about: self.reports.append(about)
         )
         ids = iter(range(1000))
         made = CredentialGenerator(str, str, os.urandom)
@@ -106,7 +106,7 @@ def test_reads_outlive_the_service_for_minutes_and_writes_do_not(env):
     env.service.sick = None
     env.seconds += limits.KEY_RETRY_SECONDS
     assert env.keyring.kms_key("a").material == material
-    assert [event for event, _ in env.told] == ["key service does not answer", "key service answers again"]
+    assert [event for event, _ in env.reports] == ["key service does not answer", "key service answers again"]
 
 
 def test_key_rejected_by_service_is_evicted_immediately(env):
@@ -352,11 +352,11 @@ def test_rejected_credentials_are_an_outage_and_keep_the_cached_key():
 def test_a_token_that_is_no_longer_extended_is_reported_before_it_expires():
     env = KeyAccount()
     for left in (3600, 3600, 3000):
-        assert env.told == []
+        assert env.reports == []
         env.seconds += limits.KEY_ACCESS_SECONDS
         env.service.keep_access = lambda left=left: left
         env.services.keep_access()
-    assert env.told == [("key service token expires", "corp: in 3000 s; replace the token in its file")]
+    assert env.reports == [("key service token expires", "corp: in 3000 s; replace the token in its file")]
     assert env.services.token_seconds() == {"corp": 3000}
 
 
@@ -364,13 +364,13 @@ def test_a_token_that_is_no_longer_extended_is_reported_before_it_expires():
 def test_a_rejected_token_is_an_outage_and_has_no_time_left(tmp_path, error):
     token = tmp_path / "token"
     token.write_text("token")
-    answers = [(200, {"auth": {"lease_duration": 86_400}})]
-    with Answering(lambda *_: answers[-1]) as vault:
+    responses = [(200, {"auth": {"lease_duration": 86_400}})]
+    with Answering(lambda *_: responses[-1]) as vault:
         service = VaultTransit(parse_service_url(f"vault+http://{vault.address}/transit"), str(token))
         services = ConfiguredKeyServices({"corp": service}, lambda: 0, lambda *_: None)
         services.keep_access()
         assert services.token_seconds() == {"corp": 86_400}
-        answers.append((403, {"errors": [error]}))
+        responses.append((403, {"errors": [error]}))
         services.keep_access()
         assert services.token_seconds() == {"corp": 0}
         with pytest.raises(CredentialsRefused):

@@ -33,8 +33,8 @@ class Worker:
         self.now_s = 0.0
         self.refused: list[tuple[str, str]] = []
         self.tally = MappedCounters(path)
-        told = lambda kind, what: self.refused.append((kind, what))  # noqa: E731 -- said in place
-        self.rates = RateLimiter(lambda: state, self.tally, lambda: self.now_s, told)
+        refusal = lambda kind, what: self.refused.append((kind, what))  # noqa: E731 -- said in place
+        self.rates = RateLimiter(lambda: state, self.tally, lambda: self.now_s, refusal)
 
     def asks(self, size: int = 0, account: str = ALICE.account_id, bucket: str = "bucket") -> bool:
         """Whether it is admitted."""
@@ -175,7 +175,7 @@ def test_worker_adds_own_writes_to_usage_cached_within_last_second() -> None:
 def test_quota_of_bucket_owner_applies_to_every_writer() -> None:
     refused: list[tuple[str, str]] = []
     state = state_of(account=Limits(objects=6))
-    quotas = Quotas(Holds(Usage(6, 0)), lambda: state, lambda *told: refused.append(told))
+    quotas = Quotas(Holds(Usage(6, 0)), lambda: state, lambda *refusal: refused.append(refusal))
     with pytest.raises(S3Error, match="QuotaExceeded"):
         quotas.check(call_at(0, Caller("222222222222", "b" * 64, "", "BK")), BUCKET, 0, 1)
     assert refused == [("account", "objects")]

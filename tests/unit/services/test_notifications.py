@@ -28,10 +28,10 @@ def document(*rules: str) -> bytes:
 
 
 def queue(events: str, filters: str = "", arn: str = ARN, name: str = "") -> str:
-    told = "".join(f"<Event>s3:{event}</Event>" for event in events.split())
+    event_names = "".join(f"<Event>s3:{event}</Event>" for event in events.split())
     named = f"<Id>{name}</Id>" if name else ""
     chosen = f"<Filter><S3Key>{filters}</S3Key></Filter>" if filters else ""
-    return f"<QueueConfiguration>{named}<Queue>{arn}</Queue>{told}{chosen}</QueueConfiguration>"
+    return f"<QueueConfiguration>{named}<Queue>{arn}</Queue>{event_names}{chosen}</QueueConfiguration>"
 
 
 def side(name: str, value: str) -> str:
@@ -47,7 +47,7 @@ def version(key: bytes = b"k", marker: bool = False) -> Version:
     return Version(bytes(16), key, bytes(15) + b"1", 7, b"r" * 16, 3, "e", CALL.now_ms, "o", delete_marker=marker)
 
 
-def told(rules: str, event: str, made: Version) -> list[str]:
+def event_names(rules: str, event: str, made: Version) -> list[str]:
     announce = event_tasks(CALL, bucket(rules), event)
     return [] if announce is None else [json.loads(t.body)["record"]["eventName"] for t in announce(made)[EVENT_QUEUE]]
 
@@ -70,14 +70,14 @@ def test_a_bucket_without_notifications_pays_nothing() -> None:
     ],
 )
 def test_rules_choose_by_event_and_key(rules: str, event: str, key: bytes, wanted: bool) -> None:
-    assert told(rules, event, version(key)) == ([event] if wanted else [])
+    assert event_names(rules, event, version(key)) == ([event] if wanted else [])
 
 
 def test_delete_event_type_reflects_its_effect() -> None:
     asked = "ObjectRemoved:DeleteMarkerCreated"
-    assert told(queue("ObjectRemoved:*"), asked, version(marker=True)) == [asked]
-    assert told(queue("ObjectRemoved:*"), asked, version()) == ["ObjectRemoved:Delete"]
-    assert told(queue("ObjectRemoved:Delete"), asked, version(marker=True)) == []
+    assert event_names(queue("ObjectRemoved:*"), asked, version(marker=True)) == [asked]
+    assert event_names(queue("ObjectRemoved:*"), asked, version()) == ["ObjectRemoved:Delete"]
+    assert event_names(queue("ObjectRemoved:Delete"), asked, version(marker=True)) == []
 
 
 @pytest.mark.parametrize(

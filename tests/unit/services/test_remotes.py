@@ -115,11 +115,11 @@ def test_a_remote_is_tried_before_it_is_added() -> None:
     assert remotes.check(added) == (2, 60)
     assert remotes.change("site-b", replace(GOOD, secret_key="", requests=3)).sealed_secret == added.sealed_secret
     assert "secret" not in repr(GOOD)
-    for answer, code in (
+    for response, code in (
         (RemoteRefusal("InvalidAccessKeyId", 403, ""), "RemoteRefused"),
         (Unavailable("x"), "RemoteUnavailable"),
     ):
-        refusing, kept = settings(answer)
+        refusing, kept = settings(response)
         with pytest.raises(CommandRefused) as refused:
             refusing.add("site-c", GOOD)
         assert (refused.value.code, kept.state().remotes) == (code, {})

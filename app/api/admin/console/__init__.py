@@ -3,7 +3,7 @@
 The console has no permissions of its own. It calls the admin API and S3 with the credentials of the signed-in user,
 like any other client, so policies, rate limits and the audit log apply to it.
 
-- `visit.py`: one request of a signed-in user. Pages call the APIs only through it.
+- `context.py`: one request of a signed-in user. Pages call the APIs only through it.
 - `site.py`: routing, sessions, protection against cross-site requests, and error pages.
 - `pages.py`: the table of all pages, and the menu. Each section has its own modules.
 - `texts/en/`: all user-visible text. `formats.py` formats sizes, numbers and times.

@@ -122,9 +122,9 @@ def _path(span: Span, times: Sequence[int], values: Sequence[float | None], top:
     return "".join(parts)
 
 
-def usage_charts(answer: Mapping[str, Any]) -> list[Chart]:
+def usage_charts(response: Mapping[str, Any]) -> list[Chart]:
     """The size and the number of objects, from the response of GET /v1/buckets/{bucket}/usage or /v1/usage."""
-    step_s, steps = answer["step_s"], answer["steps"]
+    step_s, steps = response["step_s"], response["steps"]
     times = [int(datetime.fromisoformat(step["time"]).timestamp()) for step in steps]
     begin_s = times[0] if times else 0
     span = Span(begin_s, (times or [0])[-1] + step_s, step_s)

@@ -11,8 +11,8 @@ from typing import Any
 
 from flask import g, request
 
+from app.api.admin.console.context import ApiError
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError
 from app.core.limits import CONSOLE_FORM_BYTES_MAX
 from app.core.typed_text import decode_text, parse_json
 

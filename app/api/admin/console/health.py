@@ -6,9 +6,9 @@ from typing import Final
 import gevent
 
 from app.api.admin.console import machines
+from app.api.admin.console.context import ConsoleContext
 from app.api.admin.console.machines import Headline
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import Visit
 
 _FRESH_MS: Final = 5_000
 _WAIT_SECONDS: Final = 1.0
@@ -18,27 +18,29 @@ _OVERDUE_MS: Final = 10_000
 class Banner:
     """Checks the health at most every few seconds, so that pages stay fast even while a disk hangs."""
 
-    def __init__(self, check: Callable[[Visit], Headline] = lambda visit: machines.status(visit).verdict) -> None:
+    def __init__(
+        self, check: Callable[[ConsoleContext], Headline] = lambda console: machines.status(console).verdict
+    ) -> None:
         self._check = check
         self._problem: Headline | None = None
         self._begun_ms = 0
         self._running: gevent.Greenlet[..., None] | None = None
 
-    def problem(self, visit: Visit) -> Headline | None:
+    def problem(self, console: ConsoleContext) -> Headline | None:
         """None if there is no problem, or the user may not see the nodes."""
-        if not machines.is_visible(visit):
+        if not machines.is_visible(console):
             return None
-        now_ms = visit.parts.now_ms()
+        now_ms = console.parts.now_ms()
         if (self._running is None or self._running.dead) and abs(now_ms - self._begun_ms) > _FRESH_MS:
-            self._begun_ms, self._running = now_ms, gevent.spawn(self._update, visit)
+            self._begun_ms, self._running = now_ms, gevent.spawn(self._update, console)
             self._running.join(_WAIT_SECONDS)
         if self._running is not None and not self._running.dead and now_ms - self._begun_ms > _OVERDUE_MS:
             return _unchecked()
         return self._problem
 
-    def _update(self, visit: Visit) -> None:
+    def _update(self, console: ConsoleContext) -> None:
         try:
-            verdict = self._check(visit)
+            verdict = self._check(console)
         except Exception:  # noqa: BLE001 -- the Nodes page shows the cause
             self._problem = _unchecked()
         else:

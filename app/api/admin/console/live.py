@@ -10,8 +10,8 @@ from flask import request
 
 from app.api.admin.console import formats
 from app.api.admin.console.charts import SIZES, Chart, Scale, Span, draw, usage_charts
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.runtime.telemetry.activity import LATENCY_BOUNDS_S, latency
 
 # The overview.
@@ -40,53 +40,55 @@ class _Activity(NamedTuple):
     classes: Sequence[int]
 
 
-def is_visible(visit: Visit) -> bool:
+def is_visible(console: ConsoleContext) -> bool:
     """Whether the person may see a page of this section."""
-    return any(visit.may(action) for action in ("GetHistory", "ListRequests", "SearchAuditLog", "ListWork", "GetUsage"))
+    return any(
+        console.may(action) for action in ("GetHistory", "ListRequests", "SearchAuditLog", "ListWork", "GetUsage")
+    )
 
 
-def show_overview(visit: Visit) -> Any:
+def show_overview(console: ConsoleContext) -> Any:
     """Charts. A script asks for this page again to move them."""
-    if not visit.may("GetHistory"):
-        return visit.go("/console/live/requests")
+    if not console.may("GetHistory"):
+        return console.go("/console/live/requests")
     last = request.args.get("last", "")
     last = last if last in _RANGES else "5m"
-    answers = [answer for _, answer in visit.admin_of_each(f"/v1/history?last={last}")]
-    activity = _add_up(answers)
-    return visit.page(
+    responses = [response for _, response in console.admin_of_each(f"/v1/history?last={last}")]
+    activity = _add_up(responses)
+    return console.page(
         "live/overview.html",
         ranges=_RANGES,
         last=last,
-        charts=_draw_all(activity, visit.parts.now_ms() / 1000, last),
+        charts=_draw_all(activity, console.parts.now_ms() / 1000, last),
         total=activity.total,
         half=_took(latency(activity.classes, 0.5)),
         most=_took(latency(activity.classes, 0.99)),
         moving=last == "5m",
-        nodes=len(answers),
+        nodes=len(responses),
     )
 
 
-def last_hour(visit: Visit) -> Mapping[str, Any]:
+def last_hour(console: ConsoleContext) -> Mapping[str, Any]:
     """For the overview: the `total` counts of all nodes, and the `chart` of their requests."""
-    activity = _add_up([answer for _, answer in visit.admin_of_each("/v1/history?last=1h")])
-    return {"total": activity.total, "chart": _draw_all(activity, visit.parts.now_ms() / 1000, "1h")[0]}
+    activity = _add_up([response for _, response in console.admin_of_each("/v1/history?last=1h")])
+    return {"total": activity.total, "chart": _draw_all(activity, console.parts.now_ms() / 1000, "1h")[0]}
 
 
-def _add_up(answers: Sequence[Mapping[str, Any]]) -> _Activity:
+def _add_up(responses: Sequence[Mapping[str, Any]]) -> _Activity:
     """The histories of all nodes as one. Their steps begin at the same times."""
     points: dict[int, _Point] = defaultdict(_Point)
     total: dict[str, int] = dict.fromkeys(_COUNTS, 0)
-    for answer in answers:
-        for number, (at_s, covered_s) in enumerate(zip(answer["times"], answer["covered_s"], strict=True)):
+    for response in responses:
+        for number, (at_s, covered_s) in enumerate(zip(response["times"], response["covered_s"], strict=True)):
             point = points[at_s]
-            for kind, counts in answer["operations"].items():
+            for kind, counts in response["operations"].items():
                 for name in _COUNTS:
                     total[name] += counts[name][number]
                     point.rates[name] += counts[name][number] / covered_s
                 point.rates[_LINES[kind]] += counts["requests"][number] / covered_s
                 point.classes = [sum(both) for both in zip(point.classes, counts["latencies"][number], strict=True)]
     classes = [sum(counts) for counts in zip(*(point.classes for point in points.values()), strict=True)]
-    step_s = max((answer["step_s"] for answer in answers), default=1)
+    step_s = max((response["step_s"] for response in responses), default=1)
     return _Activity(step_s, dict(sorted(points.items())), total, classes)
 
 
@@ -110,26 +112,28 @@ def _draw_all(activity: _Activity, now_s: float, last: str) -> list[Chart]:
 _STORAGE_RANGES: Final = ("24h", "7d", "30d", "400d")
 
 
-def show_storage(visit: Visit) -> Any:
+def show_storage(console: ConsoleContext) -> Any:
     """What all buckets together held over time."""
     last = request.args.get("last", "")
     last = last if last in _STORAGE_RANGES else "30d"
-    charts = usage_charts(visit.admin("GET", f"/v1/usage?last={last}"))
-    return visit.page("live/storage.html", ranges=_STORAGE_RANGES, last=last, charts=charts, savings=_savings(visit))
+    charts = usage_charts(console.admin("GET", f"/v1/usage?last={last}"))
+    return console.page(
+        "live/storage.html", ranges=_STORAGE_RANGES, last=last, charts=charts, savings=_savings(console)
+    )
 
 
-def _savings(visit: Visit) -> str:
+def _savings(console: ConsoleContext) -> str:
     """A sentence; "" if the person may not see them, or the gateway runs an earlier release."""
     try:
-        told = visit.admin("GET", "/v1/savings")["savings"]
+        savings = console.admin("GET", "/v1/savings")["savings"]
     except ApiError as error:
         if error.status not in (403, 404):
             raise
         return ""
-    if told is None:
+    if savings is None:
         return say("live.savings_unknown")
-    sizes = {name: formats.size(told[f"{name}_bytes"]) for name in ("object", "deduplication", "compression")}
-    return say("live.savings_estimated", **sizes) if told["estimated"] else say("live.savings", **sizes)
+    sizes = {name: formats.size(savings[f"{name}_bytes"]) for name in ("object", "deduplication", "compression")}
+    return say("live.savings_estimated", **sizes) if savings["estimated"] else say("live.savings", **sizes)
 
 
 def _rate(value: float | None) -> str:
@@ -144,7 +148,7 @@ def _took(seconds: float | None) -> str:
     return f"{value:.{0 if value >= 100 else 1}f} {unit}"
 
 
-def _names_for(visit: Visit) -> Callable[[str], str]:
+def _names_for(console: ConsoleContext) -> Callable[[str], str]:
     """Makes names of ARNs: "maria". Callers of other accounts have the account's number too."""
 
     def name(arn: str) -> str:
@@ -153,7 +157,7 @@ def _names_for(visit: Visit) -> Callable[[str], str]:
             return arn or say("live.anonymous")
         kind, _, path = parts[5].partition("/")
         short = path.partition("/")[0] if kind == "assumed-role" else path.rpartition("/")[2] or kind
-        return short if parts[4] == visit.caller.account_id else f"{short} ({parts[4]})"
+        return short if parts[4] == console.caller.account_id else f"{short} ({parts[4]})"
 
     return name
 
@@ -177,32 +181,32 @@ class Part(NamedTuple):
     place: int
 
 
-def show_requests(visit: Visit) -> Any:
+def show_requests(console: ConsoleContext) -> Any:
     """Recent requests of all nodes: failed ones, slow ones, or those that a form asks for."""
     given = {name: request.args.get(name, "").strip() for name in _FILTERS}
     order = request.args.get("order", "newest")
     older = request.args.get("older", "")
     asked = {name: value for name, value in {**given, "order": order, "older": older}.items() if value}
-    answers = [
-        answer for _, answer in visit.admin_of_each(f"/v1/requests?{urlencode({**asked, 'limit': _LISTED_MAX})}")
+    responses = [
+        response for _, response in console.admin_of_each(f"/v1/requests?{urlencode({**asked, 'limit': _LISTED_MAX})}")
     ]
-    found = [one for answer in answers for one in answer["requests"]]
+    found = [one for response in responses for one in response["requests"]]
     if order == "slowest":
         found, older = sorted(found, key=lambda one: -float(one["seconds"]))[:_LISTED_MAX], ""
     else:
         # Every node has responded completely from this time on.
-        reached = max((int(answer["older"]) for answer in answers if answer["older"]), default=0)
+        reached = max((int(response["older"]) for response in responses if response["older"]), default=0)
         found = sorted((one for one in found if one["time_ms"] >= reached), key=lambda one: -int(one["time_ms"]))
         older = f"?{urlencode(asked | {'older': str(reached)})}" if reached else ""
-    return visit.page(
+    return console.page(
         "live/requests.html",
         requests=[(one, _parts(one), _took(one["seconds"])) for one in found],
-        who=_names_for(visit),
+        who=_names_for(console),
         given=given,
         order=order,
         older=older,
         stages=(*_STAGES, _REST),
-        searched=min((answer["searched_since"] for answer in answers if answer["searched_since"]), default=""),
+        searched=min((response["searched_since"] for response in responses if response["searched_since"]), default=""),
     )
 
 
@@ -227,30 +231,33 @@ def _parts(trace: Mapping[str, Any]) -> list[Part]:
 _SINCE: Final = {"": 0, "1h": 3_600, "24h": 86_400, "7d": 7 * 86_400, "30d": 30 * 86_400}
 
 
-def show_audit(visit: Visit) -> Any:
+def show_audit(console: ConsoleContext) -> Any:
     """The audit logs of all nodes, searched."""
     given = {name: request.args.get(name, "").strip() for name in ("caller", "action", "resource", "status", "since")}
     reading = "reading" in request.args
     asked = {name: value for name, value in given.items() if value and name != "since"}
     if seconds := _SINCE.get(given["since"], 0):
-        asked["since"] = str(visit.parts.now_ms() - seconds * 1000)
+        asked["since"] = str(console.parts.now_ms() - seconds * 1000)
     asked |= {} if reading else {"changes": "true"}
     place = {"older": request.args["older"]} if request.args.get("older") else {}
-    answers = [
-        answer for _, answer in visit.admin_of_each(f"/v1/audit?{urlencode({**asked, **place, 'limit': _LISTED_MAX})}")
+    responses = [
+        response
+        for _, response in console.admin_of_each(f"/v1/audit?{urlencode({**asked, **place, 'limit': _LISTED_MAX})}")
     ]
-    older = ",".join(answer["older"] for answer in answers if answer["older"])
+    older = ",".join(response["older"] for response in responses if response["older"])
     again = {name: value for name, value in given.items() if value} | ({"reading": "on"} if reading else {})
-    return visit.page(
+    return console.page(
         "live/audit.html",
-        lines=sorted((line for answer in answers for line in answer["lines"]), key=lambda line: line["time"])[::-1],
-        kept={answer["kept"] for answer in answers},
-        several=len(answers) > 1,
+        lines=sorted((line for response in responses for line in response["lines"]), key=lambda line: line["time"])[
+            ::-1
+        ],
+        kept={response["kept"] for response in responses},
+        several=len(responses) > 1,
         given=given,
         reading=reading,
         spans=_SINCE,
-        who=_names_for(visit),
-        searched=min((answer["searched_since"] for answer in answers if answer["searched_since"]), default=""),
+        who=_names_for(console),
+        searched=min((response["searched_since"] for response in responses if response["searched_since"]), default=""),
         older=f"?{urlencode(again | {'older': older})}" if older else "",
     )
 
@@ -258,6 +265,6 @@ def show_audit(visit: Visit) -> Any:
 # Background work.
 
 
-def show_work(visit: Visit) -> Any:
+def show_work(console: ConsoleContext) -> Any:
     """What the tasks of each node did last."""
-    return visit.page("live/work.html", nodes=visit.admin_of_each("/v1/work"), took=_took)
+    return console.page("live/work.html", nodes=console.admin_of_each("/v1/work"), took=_took)

@@ -7,9 +7,9 @@ from flask import request
 from werkzeug.datastructures import MultiDict
 from werkzeug.wrappers import Response
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.machines import redundancy_level, tabs
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 _OF_CLUSTER: Final = ("add", "drain", "remove", "replace")
 _OF_MACHINE: Final = ("disk-add", "disk-replace", "disk-remove")
@@ -28,41 +28,41 @@ class Step(NamedTuple):
     subjects: list[str]
 
 
-def show_step(visit: Visit) -> Response:
+def show_step(console: ConsoleContext) -> Response:
     """What a change would mean, with the button that makes it. A change that is refused says why."""
     step = _step(request.args)
     missing, waiting = _missing(step), []
     if step.what == "replace":
-        waiting = [one for one in visit.admin("GET", "/v1/cluster/devices")["devices"] if one["state"] == "waiting"]
-    told, refusal = None, ""
+        waiting = [one for one in console.admin("GET", "/v1/cluster/devices")["devices"] if one["state"] == "waiting"]
+    preview, refusal = None, ""
     if not missing:
         try:
-            told = visit.admin("POST", step.path, {**step.body, "dry_run": True})
+            preview = console.admin("POST", step.path, {**step.body, "dry_run": True})
         except ApiError as error:
             if error.status == 403:
                 raise
             refusal = error.message or error.code
-    level = redundancy_level(visit) if told and step.what in _TAKING_AWAY else "full"
-    return visit.page(
+    level = redundancy_level(console) if preview and step.what in _TAKING_AWAY else "full"
+    return console.page(
         "machines/step.html",
-        tabs=tabs(visit),
+        tabs=tabs(console),
         step=step,
         fields=list(request.args.items(multi=True)),
-        told=told,
+        preview=preview,
         refusal=refusal,
         offers_loss=step.what in _GIVING_UP and "--lost" in refusal,
         missing=missing,
         level=level,
         waiting=waiting,
-        candidates=visit.admin("GET", "/v1/disks/candidates")["candidates"] if missing == "path" else [],
+        candidates=console.admin("GET", "/v1/disks/candidates")["candidates"] if missing == "path" else [],
     )
 
 
-def make_step(visit: Visit) -> Response:
+def make_step(console: ConsoleContext) -> Response:
     """Make the change. The overview shows its progress."""
     step = _step(request.form)
-    visit.admin("POST", step.path, step.body)
-    return visit.go("/console/machines", f"machines_{step.what.replace('-', '_')}")
+    console.admin("POST", step.path, step.body)
+    return console.go("/console/machines", f"machines_{step.what.replace('-', '_')}")
 
 
 def _missing(step: Step) -> str:

@@ -13,8 +13,8 @@ from flask import request
 from werkzeug.wrappers import Response
 
 from app.api.admin.console import edits
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say, texts_below
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import CRITICAL
@@ -25,7 +25,7 @@ from app.core.sizes import parse_size
 Row = Mapping[str, Any]
 _HOME: Final = "/machines"
 _DISKS_LARGE: Final = 60  # from more disks on, the picture is drawn smaller
-_MOOD: Final = {"full": "good", "reduced": "warn", "critical": "bad", "lost": "bad", "unknown": "plain"}
+_BADGE_KINDS: Final = {"full": "good", "reduced": "warn", "critical": "bad", "lost": "bad", "unknown": "plain"}
 """Level of redundancy -> the colour that goes with its word."""
 
 
@@ -61,11 +61,11 @@ class Headline(NamedTuple):
 
 
 class Status(NamedTuple):
-    """What the overview, the Nodes page and the banner say. `told`: GET /v1/cluster in a cluster, otherwise /v1/disks.
-    `nodes`, `devices`: of a cluster."""
+    """What the overview, the Nodes page and the banner say. `report`: GET /v1/cluster in a cluster, otherwise
+    /v1/disks. `nodes`, `devices`: of a cluster."""
 
     verdict: Headline
-    told: Row
+    report: Row
     bytes_used: int
     bytes_total: int
     nodes: list[Row]
@@ -90,54 +90,54 @@ class Host(NamedTuple):
     disks: list[Disk]
 
 
-def is_visible(visit: Visit) -> bool:
+def is_visible(console: ConsoleContext) -> bool:
     """Whether the person may see the machines."""
-    return visit.operator and (visit.may("GetCluster") or visit.may("ListDisks"))
+    return console.operator and (console.may("GetCluster") or console.may("ListDisks"))
 
 
-def tabs(visit: Visit) -> list[tuple[str, str]]:
+def tabs(console: ConsoleContext) -> list[tuple[str, str]]:
     """The pages of this section, for a cluster or a server with disks of its own."""
-    names = ["overview", "redundancy", "work", *(["managers"] if visit.parts.cluster else [])]
+    names = ["overview", "redundancy", "work", *(["managers"] if console.parts.cluster else [])]
     return [(_HOME if name == "overview" else f"{_HOME}/{name}", say(f"machines.tab.{name}")) for name in names]
 
 
 # --- the overview
 
 
-def show_overview(visit: Visit) -> Response:
+def show_overview(console: ConsoleContext) -> Response:
     """How everything is: in words, then as a picture."""
-    return _show_cluster(visit) if visit.parts.cluster else _show_disks(visit)
+    return _show_cluster(console) if console.parts.cluster else _show_disks(console)
 
 
-def status(visit: Visit) -> Status:
+def status(console: ConsoleContext) -> Status:
     """Raises ApiError, Unavailable."""
-    return _cluster_status(visit) if visit.parts.cluster else _server_status(visit)
+    return _cluster_status(console) if console.parts.cluster else _server_status(console)
 
 
-def _cluster_status(visit: Visit) -> Status:
-    summary = visit.admin("GET", "/v1/cluster")
-    nodes, devices = (visit.admin("GET", f"/v1/cluster/{name}")[name] for name in ("nodes", "devices"))
+def _cluster_status(console: ConsoleContext) -> Status:
+    summary = console.admin("GET", "/v1/cluster")
+    nodes, devices = (console.admin("GET", f"/v1/cluster/{name}")[name] for name in ("nodes", "devices"))
     alone = len({device["node_id"] for device in devices if device["state"] == "in"}) < 2
     shown = headline(summary["health"], summary["redundancy"], "disks" if alone else "hosts", is_cluster=True)
     total, free = summary["devices"]["bytes_total"], summary["devices"]["bytes_free"]
     return Status(shown, summary, total - free, total, nodes, devices)
 
 
-def _server_status(visit: Visit) -> Status:
-    told = visit.admin("GET", "/v1/disks")
-    shown = headline(told["health"], told, "disks", is_cluster=False)
-    measured = [disk for disk in told["disks"] if disk["bytes_total"] and disk["status"] == "up"]
+def _server_status(console: ConsoleContext) -> Status:
+    report = console.admin("GET", "/v1/disks")
+    shown = headline(report["health"], report, "disks", is_cluster=False)
+    measured = [disk for disk in report["disks"] if disk["bytes_total"] and disk["status"] == "up"]
     total, free = (sum(disk[name] for disk in measured) for name in ("bytes_total", "bytes_free"))
-    return Status(shown, told, total - free, total, [], [])
+    return Status(shown, report, total - free, total, [], [])
 
 
-def _show_cluster(visit: Visit) -> Response:
-    shown, summary, *_, nodes, devices = _cluster_status(visit)
+def _show_cluster(console: ConsoleContext) -> Response:
+    shown, summary, *_, nodes, devices = _cluster_status(console)
     hosts = [node for node in nodes if node["role"] == "file" and node["devices"]]
     zones = _zones(hosts, devices)
-    return visit.page(
+    return console.page(
         "machines/cluster.html",
-        tabs=tabs(visit),
+        tabs=tabs(console),
         verdict=shown,
         redundancy=summary["redundancy"],
         summary=summary,
@@ -151,26 +151,26 @@ def _show_cluster(visit: Visit) -> Response:
     )
 
 
-def _show_disks(visit: Visit) -> Response:
-    shown, told, *_ = _server_status(visit)
+def _show_disks(console: ConsoleContext) -> Response:
+    shown, report, *_ = _server_status(console)
     # otherwise objects are stored in the data directory
-    several = bool(told["disks"] and told["disks"][0]["device_id"])
-    return visit.page(
+    several = bool(report["disks"] and report["disks"][0]["device_id"])
+    return console.page(
         "machines/disks.html",
-        tabs=tabs(visit) if several else [],
+        tabs=tabs(console) if several else [],
         verdict=shown,
-        redundancy=told,
-        disks=[{**disk, "kind": _disk_mood(disk)[0], "word": _disk_mood(disk)[1]} for disk in told["disks"]],
+        redundancy=report,
+        disks=[{**disk, "kind": _disk_badge(disk)[0], "word": _disk_badge(disk)[1]} for disk in report["disks"]],
         several=several,
-        summary=visit.admin("GET", "/v1/cluster") if several else None,
+        summary=console.admin("GET", "/v1/cluster") if several else None,
     )
 
 
-def redundancy_level(visit: Visit) -> str:
+def redundancy_level(console: ConsoleContext) -> str:
     """The worst level of all objects."""
-    if visit.parts.cluster:
-        return str(visit.admin("GET", "/v1/cluster")["redundancy"]["level"])
-    return str(visit.admin("GET", "/v1/disks")["redundancy"])
+    if console.parts.cluster:
+        return str(console.admin("GET", "/v1/cluster")["redundancy"]["level"])
+    return str(console.admin("GET", "/v1/disks")["redundancy"])
 
 
 def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> Headline:
@@ -199,11 +199,11 @@ def _zones(hosts: Iterable[Row], devices: Iterable[Row]) -> dict[str, list[Host]
     """The hosts of each zone, with their disks."""
     disks: dict[str, list[Disk]] = {}
     for device in devices:
-        kind, word = _disk_mood(device)
+        kind, word = _disk_badge(device)
         disks.setdefault(device["node_id"], []).append(Disk(device["number"], kind, word, device["filled_percent"]))
     zones: dict[str, list[Host]] = {}
     for host in sorted(hosts, key=lambda each: _by_number(each["node_id"])):
-        kind, word = _host_mood(host)
+        kind, word = _host_badge(host)
         zones.setdefault(host["zone"], []).append(Host(host["node_id"], kind, word, disks.get(host["node_id"], [])))
     return dict(sorted(zones.items()))
 
@@ -234,13 +234,13 @@ def _by_number(name: str) -> list[tuple[int, str]]:
     return [(int(part), "") if part.isdigit() else (-1, part) for part in re.split(r"(\d+)", name)]
 
 
-def _host_mood(host: Row) -> tuple[str, str]:
+def _host_badge(host: Row) -> tuple[str, str]:
     if host["up"] is None:
         return "plain", say("machines.state.unknown")
     return ("good", "") if host["up"] else ("bad", say("machines.state.down"))
 
 
-def _disk_mood(disk: Row) -> tuple[str, str]:
+def _disk_badge(disk: Row) -> tuple[str, str]:
     """(colour, word) of a device."""
     state = disk["state"].partition(" ")[0]
     if disk.get("groups") == 0 and state == "draining" and _is_removable(disk):
@@ -252,60 +252,63 @@ def _disk_mood(disk: Row) -> tuple[str, str]:
     return ("good", "") if disk["status"] == "up" else ("plain", say("machines.state.unknown"))
 
 
-def show_host(visit: Visit, node_id: str) -> Response:
+def show_host(console: ConsoleContext, node_id: str) -> Response:
     """A file host with its disks, and what can be done with them."""
-    node = next((one for one in visit.admin("GET", "/v1/cluster/nodes")["nodes"] if one["node_id"] == node_id), None)
+    node = next((one for one in console.admin("GET", "/v1/cluster/nodes")["nodes"] if one["node_id"] == node_id), None)
     if node is None:
         raise ApiError(404, "NoSuchEntity", say("machines.no_such_host", name=node_id[:80]))
-    devices = [one for one in visit.admin("GET", "/v1/cluster/devices")["devices"] if one["node_id"] == node_id]
-    rows = [{**one, "kind": _disk_mood(one)[0], "word": _disk_mood(one)[1]} for one in devices]
-    return visit.page("machines/host.html", tabs=tabs(visit), node=node, mood=_host_mood(node), devices=rows)
+    devices = [one for one in console.admin("GET", "/v1/cluster/devices")["devices"] if one["node_id"] == node_id]
+    rows = [{**one, "kind": _disk_badge(one)[0], "word": _disk_badge(one)[1]} for one in devices]
+    return console.page("machines/host.html", tabs=tabs(console), node=node, badge=_host_badge(node), devices=rows)
 
 
 # --- redundancy
 
 
-def show_redundancy(visit: Visit) -> Response:
+def show_redundancy(console: ConsoleContext) -> Response:
     """Every profile, and the buckets, whose chunks are counted on demand."""
-    summary = visit.admin("GET", "/v1/cluster")
+    summary = console.admin("GET", "/v1/cluster")
     counts = {profile["number"]: profile for profile in summary["profiles"]}
-    rows = [{**counts[one["number"]], **one, "kind": _MOOD[one["level"]]} for one in summary["redundancy"]["profiles"]]
+    rows = [
+        {**counts[one["number"]], **one, "kind": _BADGE_KINDS[one["level"]]}
+        for one in summary["redundancy"]["profiles"]
+    ]
     listed, why_none = {"buckets": [], "next": ""}, ""
     try:
-        listed = visit.admin("GET", f"/v1/buckets?after={quote(request.args.get('after', ''), safe='')}")
+        listed = console.admin("GET", f"/v1/buckets?after={quote(request.args.get('after', ''), safe='')}")
     except (Unavailable, ApiError) as error:
         why_none = getattr(error, "message", str(error))
     chosen = request.args.get("bucket", "")
-    return visit.page(
+    return console.page(
         "machines/redundancy.html",
-        tabs=tabs(visit),
+        tabs=tabs(console),
         profiles=sorted(rows, key=lambda row: (not row["in_force"], row["storage_class"])),
         buckets=listed["buckets"],
         more=listed.get("next") or "",
         why_none=why_none,
         chosen=chosen,
-        counted=_count(visit, chosen) if chosen else None,
+        counted=_count(console, chosen) if chosen else None,
         texts=texts_below("machines.count") | texts_below("machines.script"),
     )
 
 
-def count_bucket(visit: Visit) -> Any:
+def count_bucket(console: ConsoleContext) -> Any:
     """For scripts: the redundancy of a bucket's next chunks, as JSON."""
-    return _count(visit, request.args.get("bucket", ""), request.args.get("after", ""))
+    return _count(console, request.args.get("bucket", ""), request.args.get("after", ""))
 
 
-def _count(visit: Visit, bucket: str, after: str = "") -> Any:
-    return visit.admin("GET", f"/v1/cluster/redundancy?bucket={quote(bucket, safe='')}&after={quote(after, safe='')}")
+def _count(console: ConsoleContext, bucket: str, after: str = "") -> Any:
+    return console.admin("GET", f"/v1/cluster/redundancy?bucket={quote(bucket, safe='')}&after={quote(after, safe='')}")
 
 
 # --- work under way
 
 
-def show_work(visit: Visit) -> Response:
+def show_work(console: ConsoleContext) -> Response:
     """What moves, heals and is verified: how fast, until when."""
-    summary = visit.admin("GET", "/v1/cluster")
+    summary = console.admin("GET", "/v1/cluster")
     edits.remember(_rates(summary))
-    return visit.page("machines/work.html", tabs=tabs(visit), summary=summary, rates=_rates(summary))
+    return console.page("machines/work.html", tabs=tabs(console), summary=summary, rates=_rates(summary))
 
 
 def _rates(summary: Row) -> dict[str, str]:
@@ -314,7 +317,7 @@ def _rates(summary: Row) -> dict[str, str]:
     return {kind: f"{rate} B" if rate % MIB else str(rate // MIB or "") for kind, rate in limits.items()}
 
 
-def change_work(visit: Visit) -> Response:
+def change_work(console: ConsoleContext) -> Response:
     """Pause or resume one kind of work, or limit its rate."""
     form = request.form
     kind = form.get("kind", "")
@@ -326,10 +329,10 @@ def change_work(visit: Visit) -> Response:
     elif form.get("do") == "now":
         content["now"] = True
     else:
-        edits.require_unchanged(_rates(visit.admin("GET", "/v1/cluster")))
+        edits.require_unchanged(_rates(console.admin("GET", "/v1/cluster")))
         content["rate"] = _rate(form.get("rate", ""))
-    visit.admin("POST", f"/v1/cluster/{kind}", content)
-    return visit.go("/console/machines/work", "machines_work")
+    console.admin("POST", f"/v1/cluster/{kind}", content)
+    return console.go("/console/machines/work", "machines_work")
 
 
 def _rate(text: str) -> int:
@@ -343,20 +346,20 @@ def _rate(text: str) -> int:
 # --- managers and releases
 
 
-def show_managers(visit: Visit) -> Response:
+def show_managers(console: ConsoleContext) -> Response:
     """The managers, and the release of every node."""
-    told, summary = visit.admin("GET", "/v1/cluster/managers"), visit.admin("GET", "/v1/cluster")
+    report, summary = console.admin("GET", "/v1/cluster/managers"), console.admin("GET", "/v1/cluster")
     releases = summary["releases"]
     newest = max((text for text in releases.values() if text != "unknown"), key=_by_number, default="")
-    leader = next((one for one in told["managers"] if one["leader"]), None)
-    return visit.page(
+    leader = next((one for one in report["managers"] if one["leader"]), None)
+    return console.page(
         "machines/managers.html",
-        tabs=tabs(visit),
-        managers=told["managers"],
+        tabs=tabs(console),
+        managers=report["managers"],
         releases=releases,
         newest=newest,
         behind=sorted((name for name, text in releases.items() if text != newest), key=_by_number),
-        join=_join_line(told["managers"], leader) if leader else "",
+        join=_join_line(report["managers"], leader) if leader else "",
     )
 
 
@@ -369,7 +372,7 @@ def _join_line(managers: list[Row], leader: Row) -> str:
     )
 
 
-def remove_manager(visit: Visit) -> Response:
+def remove_manager(console: ConsoleContext) -> Response:
     """Take a manager out of the cluster."""
-    visit.admin("POST", "/v1/cluster/managers/remove", {"node_id": request.form.get("node_id", "")})
-    return visit.go("/console/machines/managers", "machines_manager")
+    console.admin("POST", "/v1/cluster/managers/remove", {"node_id": request.form.get("node_id", "")})
+    return console.go("/console/machines/managers", "machines_manager")

@@ -10,10 +10,10 @@ import gevent
 
 from app.api.admin.console import live, machines
 from app.api.admin.console.charts import usage_charts
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.operations.backups import with_attempts
 from app.api.admin.console.operations.replication import routes_of
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import StoreError
 
 _SECONDS_MAX: Final = 8
@@ -26,66 +26,66 @@ class Panel(NamedTuple):
     error: str = ""
 
 
-def is_visible(visit: Visit) -> bool:
+def is_visible(console: ConsoleContext) -> bool:
     """Whether the user may see the page."""
-    return machines.is_visible(visit)
+    return machines.is_visible(console)
 
 
-def show_overview(visit: Visit) -> Any:
+def show_overview(console: ConsoleContext) -> Any:
     """The panels are loaded concurrently, so that one unreachable node delays the page only once."""
-    if not is_visible(visit):
-        return visit.go("/console/buckets")
-    loading = {name: gevent.spawn(_load, read, visit) for name, read in _PANELS.items()}
+    if not is_visible(console):
+        return console.go("/console/buckets")
+    loading = {name: gevent.spawn(_load, read, console) for name, read in _PANELS.items()}
     gevent.joinall(list(loading.values()), _SECONDS_MAX)
     late = Panel(error=say("overview.late", seconds=_SECONDS_MAX))
     panels = {name: one.get() if one.ready() else late for name, one in loading.items()}
     shown = {name: panel for name, panel in panels.items() if panel is not None}
-    return visit.page("overview.html", panels=shown, endpoint=visit.parts.s3_url(visit.host))
+    return console.page("overview.html", panels=shown, endpoint=console.parts.s3_url(console.host))
 
 
-def _load(read: Callable[[Visit], Any], visit: Visit) -> Panel | None:
+def _load(read: Callable[[ConsoleContext], Any], console: ConsoleContext) -> Panel | None:
     try:
-        return Panel(read(visit))
+        return Panel(read(console))
     except ApiError as error:
         return None if error.status == 403 else Panel(error=error.message or error.code)
     except StoreError as error:
         return Panel(error=str(error) or type(error).__name__)
 
 
-def _usage(visit: Visit) -> Mapping[str, Any] | None:
+def _usage(console: ConsoleContext) -> Mapping[str, Any] | None:
     """The trend, None until there are two measurements. `growth`: bytes between the first and the last."""
-    answer = visit.admin("GET", "/v1/usage?last=30d")
-    steps = answer["steps"]
+    response = console.admin("GET", "/v1/usage?last=30d")
+    steps = response["steps"]
     if len(steps) < 2:
         return None
     return {
-        "chart": usage_charts(answer)[0],
+        "chart": usage_charts(response)[0],
         "growth": steps[-1]["bytes"] - steps[0]["bytes"],
         "since": steps[0]["time"],
     }
 
 
-def _buckets(visit: Visit) -> Mapping[str, Any]:
-    answer = visit.admin_all("/v1/buckets")
-    buckets = answer["buckets"]
+def _buckets(console: ConsoleContext) -> Mapping[str, Any]:
+    response = console.admin_all("/v1/buckets")
+    buckets = response["buckets"]
     return {
         "count": len(buckets),
-        "partial": bool(answer["next"]),
+        "partial": bool(response["next"]),
         "objects": sum(bucket["objects"] for bucket in buckets),
         "bytes": sum(bucket["bytes"] + bucket["part_bytes"] for bucket in buckets),
     }
 
 
-def _backup(visit: Visit) -> Mapping[str, Any]:
+def _backup(console: ConsoleContext) -> Mapping[str, Any]:
     """Of the whole server or, in a cluster, of its database. `last_ms`: 0 for none, None if unknown."""
-    if not visit.parts.cluster:
-        return with_attempts(visit.admin("GET", "/v1/server-backups"))
-    return {"last_ms": None, "destination": "", **(visit.admin("GET", "/v1/cluster")["metadata"].get("backup") or {})}
+    if not console.parts.cluster:
+        return with_attempts(console.admin("GET", "/v1/server-backups"))
+    return {"last_ms": None, "destination": "", **(console.admin("GET", "/v1/cluster")["metadata"].get("backup") or {})}
 
 
-def _replication(visit: Visit) -> Mapping[str, Any] | None:
+def _replication(console: ConsoleContext) -> Mapping[str, Any] | None:
     """None without rules. `problems`: the destinations that rejected versions, or at which sending fails."""
-    routes = [route for route in routes_of(visit.admin("GET", "/v1/replication")) if route["active"]]
+    routes = [route for route in routes_of(console.admin("GET", "/v1/replication")) if route["active"]]
     if not routes:
         return None
     return {
@@ -95,9 +95,9 @@ def _replication(visit: Visit) -> Mapping[str, Any] | None:
     }
 
 
-def _tiers(visit: Visit) -> Mapping[str, Any] | None:
+def _tiers(console: ConsoleContext) -> Mapping[str, Any] | None:
     """None without tiers. `problems`: those that have had an error and have versions left to move."""
-    tiers = visit.admin("GET", "/v1/tiers")["tiers"]
+    tiers = console.admin("GET", "/v1/tiers")["tiers"]
     if not tiers:
         return None
     return {
@@ -106,15 +106,15 @@ def _tiers(visit: Visit) -> Mapping[str, Any] | None:
     }
 
 
-_PANELS: Final[Mapping[str, Callable[[Visit], Any]]] = {
+_PANELS: Final[Mapping[str, Callable[[ConsoleContext], Any]]] = {
     "status": machines.status,
     "buckets": _buckets,
     "usage": _usage,
-    "savings": lambda visit: visit.admin("GET", "/v1/savings")["savings"],
+    "savings": lambda console: console.admin("GET", "/v1/savings")["savings"],
     "traffic": live.last_hour,
     "backup": _backup,
-    "snapshots": lambda visit: visit.admin("GET", "/v1/snapshots"),
+    "snapshots": lambda console: console.admin("GET", "/v1/snapshots"),
     "replication": _replication,
     "tiers": _tiers,
-    "jobs": lambda visit: visit.admin("GET", "/v1/jobs?unfinished=true")["jobs"],
+    "jobs": lambda console: console.admin("GET", "/v1/jobs?unfinished=true")["jobs"],
 }

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 from app.api.admin.console import jobs, live, machine_steps, machines, overview
 from app.api.admin.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
 from app.api.admin.console.buckets import index as buckets
+from app.api.admin.console.context import ConsoleContext
 from app.api.admin.console.objects import changes, contents, details, searches, uploads
 from app.api.admin.console.objects import index as objects
 from app.api.admin.console.operations import backups, keys, migrations, remotes, replication, tiers
@@ -15,13 +16,12 @@ from app.api.admin.console.people import index as people
 from app.api.admin.console.snapshots import contents as snapshot_contents
 from app.api.admin.console.snapshots import index as snapshots
 from app.api.admin.console.snapshots import restores
-from app.api.admin.console.visit import Visit
 
 
 class Page(NamedTuple):
     """A route of the console.
 
-    `rule`: below /console, in Flask's notation. `show(visit, **parameters of the rule)` returns a response. A POST
+    `rule`: below /console, in Flask's notation. `show(console, **parameters of the rule)` returns a response. A POST
     has been checked to come from a page of this console.
     """
 
@@ -31,13 +31,13 @@ class Page(NamedTuple):
 
 
 class Section(NamedTuple):
-    """An entry of the menu. `name`: its text is menu.<name>. `path`: below /console. `visible(visit)`: for whom.
+    """An entry of the menu. `name`: its text is menu.<name>. `path`: below /console. `visible(console)`: for whom.
     `more`: further paths that belong to it. `group`: its heading is menu.group.<group>; "" for none. The icon has the
     entry's name."""
 
     name: str
     path: str
-    visible: Callable[[Visit], bool] = lambda _: True
+    visible: Callable[[ConsoleContext], bool] = lambda _: True
     more: tuple[str, ...] = ()
     group: str = ""
 
@@ -48,13 +48,13 @@ class Section(NamedTuple):
         return path.startswith(tuple(f"/console{each}" for each in (self.path, *self.more)))
 
 
-def show_start(visit: Visit) -> Any:
+def show_start(console: ConsoleContext) -> Any:
     """The first section that the person may see."""
-    return visit.go(f"/console{next(section.path for section in MENU if section.visible(visit))}")
+    return console.go(f"/console{next(section.path for section in MENU if section.visible(console))}")
 
 
-def _may(action: str) -> Callable[[Visit], bool]:
-    return lambda visit: visit.may(action)
+def _may(action: str) -> Callable[[ConsoleContext], bool]:
+    return lambda console: console.may(action)
 
 
 PAGES: Final[Sequence[Page]] = (

@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping
 from hmac import compare_digest
 from typing import Final, NamedTuple
 
+from app.api.admin.console.context import ApiError
 from app.api.admin.console.sign_in import SignIn
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError
 from app.core.errors import Corrupt
 from app.ports.identity import IdentityRefused, SignInAttempt, SignInProvider
 from app.services.auth.viewers import Viewer

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from app.api.admin.console.visit import SessionKey
+from app.api.admin.console.context import SessionKey
 from app.core.cluster.sessions import Session
 from app.core.errors import Corrupt
 

@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 from defusedxml import ElementTree
 
-from app.api.admin.console.visit import ApiError, s3_error
+from app.api.admin.console.context import ApiError, s3_error
 from app.core.limits import KIB
 from app.ports.nodes import ConsoleNodes, NodeHttp
 from app.services.auth.viewers import HEADER, Viewer, ViewerSeal
@@ -79,13 +79,13 @@ class SignIn:
             "content-length": str(len(body)),
             HEADER: self._viewers.write(viewer),
         }
-        answer = self._http.send(self._nodes.s3(), "POST", "/", headers, body)
+        response = self._http.send(self._nodes.s3(), "POST", "/", headers, body)
         try:
-            document = answer.read(64 * KIB)
+            document = response.read(64 * KIB)
         finally:
-            answer.close()
-        if answer.status >= 400:
-            raise s3_error(answer.status, document, answer.headers.get("x-amz-request-id", ""))
+            response.close()
+        if response.status >= 400:
+            raise s3_error(response.status, document, response.headers.get("x-amz-request-id", ""))
         token = ElementTree.fromstring(document).findtext(f".//{_STS}SessionToken")
         if not token:
             raise ApiError(502, "BadAnswer", "The STS response contains no session token.")

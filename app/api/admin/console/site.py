@@ -23,6 +23,7 @@ from jinja2 import StrictUndefined
 from werkzeug.exceptions import HTTPException
 
 from app.api.admin.console import formats, pages, provider_sign_in
+from app.api.admin.console.context import ApiError, ConsoleContext, ConsoleParts, SessionKey, done_text
 from app.api.admin.console.health import Banner
 from app.api.admin.console.pages import Page
 from app.api.admin.console.provider_sign_in import ProviderSignIn
@@ -31,7 +32,6 @@ from app.api.admin.console.sign_in import SignIn
 from app.api.admin.console.snapshots.contents import READING_PAGES, show_alias
 from app.api.admin.console.sub_path import serve_below
 from app.api.admin.console.texts import LANGUAGE, say, texts_below
-from app.api.admin.console.visit import ApiError, ConsoleParts, SessionKey, Visit, done_text
 from app.core.errors import CommandRefused, S3Error, StoreError
 from app.core.limits import CONSOLE_FORM_BYTES_MAX, CONSOLE_SESSION_SECONDS
 from app.core.snapshot_rules import ALIAS_SUFFIX
@@ -57,7 +57,7 @@ _ENDED: Final = frozenset({"ExpiredToken", "InvalidToken", "InvalidAccessKeyId"}
 """Errors of a session that has ended: its time is over, or its user or key was disabled or deleted."""
 
 
-class Doors(NamedTuple):
+class Authenticators(NamedTuple):
     """How people come in. `caller_of(access_key, token)`: raises S3Error when the session has ended. `provider`: None
     without an OIDC provider."""
 
@@ -67,9 +67,11 @@ class Doors(NamedTuple):
     provider: ProviderSignIn | None = None
 
 
-def add_console(flask: Flask, parts: ConsoleParts, doors: Doors, report: Callable[[BaseException], None]) -> None:
+def add_console(
+    flask: Flask, parts: ConsoleParts, auth: Authenticators, report: Callable[[BaseException], None]
+) -> None:
     """Add the console to the admin application. `report` gets unexpected exceptions."""
-    site = _Site(parts, doors, report)
+    site = _Site(parts, auth, report)
     blueprint = Blueprint("console", __name__, template_folder="templates")
     flask.jinja_env.undefined = StrictUndefined
     flask.jinja_env.trim_blocks = flask.jinja_env.lstrip_blocks = True
@@ -90,9 +92,9 @@ def add_console(flask: Flask, parts: ConsoleParts, doors: Doors, report: Callabl
     blueprint.add_url_rule(f"{PREFIX}/static/<version>/<path:name>", "static", _send_static)
     blueprint.add_url_rule(f"{PREFIX}/sign-in", "sign-in", site.show_sign_in)
     blueprint.add_url_rule(f"{PREFIX}/sign-in", "signed-in", site.sign_in, methods=["POST"])
-    if doors.provider is not None:
-        blueprint.add_url_rule(f"{PREFIX}/sign-in/provider", "to-provider", partial(site.to_provider, doors.provider))
-        blueprint.add_url_rule(provider_sign_in.CALLBACK, "back", partial(site.back_from_provider, doors.provider))
+    if auth.provider is not None:
+        blueprint.add_url_rule(f"{PREFIX}/sign-in/provider", "to-provider", partial(site.to_provider, auth.provider))
+        blueprint.add_url_rule(provider_sign_in.CALLBACK, "back", partial(site.back_from_provider, auth.provider))
     blueprint.add_url_rule(f"{PREFIX}/sign-out", "sign-out", site.sign_out, methods=["POST"])
     for number, page in enumerate(pages.PAGES):
         blueprint.add_url_rule(PREFIX + page.rule, f"page {number}", partial(site.show, page), methods=[page.method])
@@ -106,9 +108,9 @@ def add_console(flask: Flask, parts: ConsoleParts, doors: Doors, report: Callabl
 
 
 class _Site:
-    def __init__(self, parts: ConsoleParts, doors: Doors, report: Callable[[BaseException], None]) -> None:
+    def __init__(self, parts: ConsoleParts, auth: Authenticators, report: Callable[[BaseException], None]) -> None:
         self._parts = parts
-        self._doors = doors
+        self._auth = auth
         self._report = report
 
     def show(self, page: Page, **parameters: str) -> Any:
@@ -119,8 +121,8 @@ class _Site:
         if request.method not in ("GET", "HEAD") and not compare_digest(_sent_csrf(), key.csrf):
             raise ApiError(403, "AccessDenied", say("site.form_too_old"))
         if parameters.get("bucket", "").endswith(ALIAS_SUFFIX) and page.rule not in READING_PAGES:
-            return show_alias(self._visit(key), page.rule, parameters["bucket"])
-        return page.show(self._visit(key), **parameters)
+            return show_alias(self._context(key), page.rule, parameters["bucket"])
+        return page.show(self._context(key), **parameters)
 
     def show_unknown(self, rest: str) -> Any:
         """The page for addresses that do not exist."""
@@ -128,14 +130,16 @@ class _Site:
 
     def _session_key(self) -> SessionKey | None:
         value = _cookie(NAME)
-        return self._doors.cookies.read(value) if value else None
+        return self._auth.cookies.read(value) if value else None
 
-    def _visit(self, key: SessionKey) -> Visit:
-        caller = self._doors.caller_of(key.access_key, key.token)
+    def _context(self, key: SessionKey) -> ConsoleContext:
+        caller = self._auth.caller_of(key.access_key, key.token)
         viewer = Viewer(request.remote_addr or "", request.is_secure)
-        visit: Visit = Visit(self._parts, key, caller, viewer, urlsplit(f"//{request.host}").hostname or "")
-        g.visit = visit
-        return visit
+        console: ConsoleContext = ConsoleContext(
+            self._parts, key, caller, viewer, urlsplit(f"//{request.host}").hostname or ""
+        )
+        g.console = console
+        return console
 
     # --- signing in and out
 
@@ -148,7 +152,7 @@ class _Site:
         request.max_content_length = CONSOLE_FORM_BYTES_MAX
         viewer = Viewer(request.remote_addr or "", request.is_secure)
         try:
-            token = self._doors.sign_in.begin(request.form, viewer)
+            token = self._auth.sign_in.begin(request.form, viewer)
         except (S3Error, CommandRefused, ApiError) as error:
             response = self._sign_in_page(error.message or error.code)
             response.status_code = getattr(error, "status", 403)
@@ -162,9 +166,9 @@ class _Site:
             address, value = provider.begin(origin, following, request.args.get("role", ""))
         except ApiError as error:
             return self._sign_in_page(error.message)
-        answer = redirect(address, 303)
-        _set_cookie(answer, provider_sign_in.COOKIE, value, provider_sign_in.SECONDS_MAX)
-        return answer
+        response = redirect(address, 303)
+        _set_cookie(response, provider_sign_in.COOKIE, value, provider_sign_in.SECONDS_MAX)
+        return response
 
     def back_from_provider(self, provider: ProviderSignIn) -> Any:
         """Begin a session for a person whom the provider sent back."""
@@ -172,26 +176,26 @@ class _Site:
         try:
             token, following = provider.finish(_cookie(provider_sign_in.COOKIE), request.args, viewer)
         except ApiError as error:
-            answer = self._sign_in_page(error.message)
+            response = self._sign_in_page(error.message)
         else:
-            answer = self._begin(token, following)
-        _set_cookie(answer, provider_sign_in.COOKIE, "", 0)
-        return answer
+            response = self._begin(token, following)
+        _set_cookie(response, provider_sign_in.COOKIE, "", 0)
+        return response
 
     def _begin(self, token: str, following: str) -> Any:
         """Begin a session in this browser, and show the page asked for."""
-        value = self._doors.cookies.write(token)
+        value = self._auth.cookies.write(token)
         if len(value) > COOKIE_CHARS_MAX:
             return self._sign_in_page(say("site.session_too_large"))
-        answer = redirect(_local_path(following), 303)
-        _set_cookie(answer, NAME, value, CONSOLE_SESSION_SECONDS)
-        return answer
+        response = redirect(_local_path(following), 303)
+        _set_cookie(response, NAME, value, CONSOLE_SESSION_SECONDS)
+        return response
 
     def sign_out(self) -> Any:
         """End the session in this browser."""
-        answer = redirect(f"{PREFIX}/sign-in", 303)
-        _set_cookie(answer, NAME, "", 0)
-        return answer
+        response = redirect(f"{PREFIX}/sign-in", 303)
+        _set_cookie(response, NAME, "", 0)
+        return response
 
     def _to_sign_in(self, reason: str = "") -> Any:
         if wants_json():
@@ -206,7 +210,7 @@ class _Site:
                 error=error,
                 ended="ended" in request.args,
                 next=_local_path(request.values.get("next", "")),
-                options=self._doors.sign_in.options(),
+                options=self._auth.sign_in.options(),
                 access_key=request.form.get("access_key", ""),
             ),
             mimetype="text/html",
@@ -221,8 +225,8 @@ class _Site:
             return self._to_sign_in("&ended")
         if wants_json():
             return _json_error(failure.status, failure.code, failure.message, failure.request_id)
-        visit = g.get("visit")
-        text = render_template("error.html", visit=visit, error=failure)
+        console = g.get("console")
+        text = render_template("error.html", console=console, error=failure)
         return Response(text, failure.status, mimetype="text/html")
 
     def _as_api_error(self, error: Exception) -> ApiError:
@@ -232,9 +236,9 @@ class _Site:
             return ApiError(error.status, error.code, error.message)
         if isinstance(error, StoreError):
             return ApiError(503, type(error).__name__, str(error))
-        told = getattr(error, "response", None)  # botocore's ClientError
-        if isinstance(told, Mapping) and "Error" in told:
-            about, more = told["Error"], told.get("ResponseMetadata", {})
+        details = getattr(error, "response", None)  # botocore's ClientError
+        if isinstance(details, Mapping) and "Error" in details:
+            about, more = details["Error"], details.get("ResponseMetadata", {})
             status = int(more.get("HTTPStatusCode", 500))
             return ApiError(status, about.get("Code", ""), about.get("Message", ""), more.get("RequestId", ""))
         if isinstance(error, HTTPException) and error.code and error.code < 500:
@@ -248,13 +252,13 @@ def _refuse_foreign_page() -> None:
     send."""
     if request.method in ("GET", "HEAD"):
         return
-    told = request.headers.get("Sec-Fetch-Site")  # browsers send it over HTTPS and on loopback
+    details = request.headers.get("Sec-Fetch-Site")  # browsers send it over HTTPS and on loopback
     origin = request.headers.get("Origin")
-    if told is not None:
-        foreign = told != "same-origin"
+    if details is not None:
+        foreign = details != "same-origin"
     else:
         foreign = origin is not None and urlsplit(origin).netloc != request.host
-    if foreign and told is None and urlsplit(origin or "").hostname == urlsplit(f"//{request.host}").hostname:
+    if foreign and details is None and urlsplit(origin or "").hostname == urlsplit(f"//{request.host}").hostname:
         raise ApiError(403, "AccessDenied", say("site.other_port", origin=origin, host=request.host))
     if foreign:
         raise ApiError(403, "AccessDenied", say("site.foreign_page"))
@@ -295,9 +299,9 @@ def _cookie_name(name: str) -> str:
     return f"__Host-{name}" if request.is_secure else name
 
 
-def _set_cookie(answer: Any, name: str, value: str, seconds: int) -> None:
+def _set_cookie(response: Any, name: str, value: str, seconds: int) -> None:
     """Set a cookie that no script can read, for `seconds`; 0 deletes it."""
-    answer.set_cookie(
+    response.set_cookie(
         _cookie_name(name), value, seconds, path="/", secure=request.is_secure, httponly=True, samesite="Lax"
     )
 

@@ -112,10 +112,10 @@ class Session:
         resource = endpoint.arn(self._account_id(endpoint), parameters, shape)
         with self._recorded(endpoint.action, resource, is_change=endpoint.method != "GET"):
             call = self.require(operation, shape, **parameters)
-            answer = endpoint.handler(AdminRequest(call, self.account.name, parameters, {}, shape))
+            response = endpoint.handler(AdminRequest(call, self.account.name, parameters, {}, shape))
         if endpoint.method != "GET":
             self._calls.append(lambda session: session.admin(operation, body, **parameters))
-        return None if answer is None or isinstance(answer, tuple) else answer.model_dump(mode="json")
+        return None if response is None or isinstance(response, tuple) else response.model_dump(mode="json")
 
     def require(self, operation: str, shape: Any = None, **parameters: str) -> RequestContext:
         """Authorize a call of an endpoint. Raises AccessDenied."""

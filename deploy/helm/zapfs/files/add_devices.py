@@ -48,8 +48,8 @@ def missing_hosts(devices: list[dict[str, Any]], hosts: list[str], number: int) 
 
 def known_devices() -> list[dict[str, Any]]:
     """All devices that the managers know; none without a response."""
-    told = admin("devices", "--json", stdout=subprocess.PIPE)
-    return json.loads(told.stdout)["devices"] if told.returncode == 0 else []
+    result = admin("devices", "--json", stdout=subprocess.PIPE)
+    return json.loads(result.stdout)["devices"] if result.returncode == 0 else []
 
 
 def admin(*words: str, stdout: int | None = None) -> "subprocess.CompletedProcess[bytes]":

@@ -18,7 +18,7 @@ from pathlib import Path
 
 NEW = b"new\n"
 """What a pod with a new volume responds at its control address. A manager says nothing before its client does."""
-ANSWER_SECONDS = 2.0
+RESPONSE_SECONDS = 2.0
 PAUSE_SECONDS = 1.0
 
 
@@ -85,7 +85,7 @@ def ask(address: str) -> str:
     """What a control address responds: "new", "runs" for a manager, "silent"."""
     host, _, port = address.rpartition(":")
     try:
-        with socket.create_connection((host, int(port)), ANSWER_SECONDS) as connection:
+        with socket.create_connection((host, int(port)), RESPONSE_SECONDS) as connection:
             try:
                 return "new" if connection.recv(len(NEW)) == NEW else "silent"
             except TimeoutError:

@@ -52,8 +52,8 @@ def send(method: str, url: str, region: str, body: bytes = b"") -> bytes:
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     sent = urllib.request.Request(url, body or None, signed, method=method)  # noqa: S310 -- the chart's own URL
-    with urllib.request.urlopen(sent, timeout=60, context=context) as answer:  # noqa: S310
-        content: bytes = answer.read()
+    with urllib.request.urlopen(sent, timeout=60, context=context) as response:  # noqa: S310
+        content: bytes = response.read()
         return content
 
 

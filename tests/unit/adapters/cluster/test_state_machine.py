@@ -31,10 +31,10 @@ def test_an_entry_gives_the_version_it_made_and_its_outcome():
 
 def test_repeated_entry_has_same_outcome_without_new_version_or_delta():
     made = ControlStateMachine(no_halt)
-    told: list[int] = []
-    made.watch(lambda: told.append(made.state().version))
+    reported: list[int] = []
+    made.watch(lambda: reported.append(made.state().version))
     assert made.apply(entry(1)) == made.apply(entry(1))
-    assert (told, len(made.entries_since(0) or made.document())) == ([1], 2)
+    assert (reported, len(made.entries_since(0) or made.document())) == ([1], 2)
     assert made.entries_since(1) == []
 
 

@@ -29,7 +29,7 @@ class Database:
             self.writer.execute("REPLACE INTO note (name, document) VALUES (?, randomblob(3000))", (f"{row}",))
         self.writer.execute("COMMIT")
 
-    def goes_on_beside_commits(self, checkpointer: Checkpointer, seconds: float = 30) -> bool:
+    def continues_during_commits(self, checkpointer: Checkpointer, seconds: float = 30) -> bool:
         """Whether a step ends within `seconds` while the test holds the lock that commits take turns by."""
         fcntl.flock(self.turn, fcntl.LOCK_EX)
         job = checkpointer._native.submit(checkpointer._step)
@@ -55,11 +55,11 @@ def test_fully_copied_log_is_not_copied_again_during_commits(database: Database)
     database.commit(20)
     one._step()
     # Nothing was committed since, so the next commit restarts the log.
-    assert not database.goes_on_beside_commits(another, seconds=0.1)
+    assert not database.continues_during_commits(another, seconds=0.1)
     database.commit()
-    assert database.goes_on_beside_commits(another)
+    assert database.continues_during_commits(another)
     database.commit(5)
-    assert database.goes_on_beside_commits(one)
+    assert database.continues_during_commits(one)
     one.close()
     another.close()
 
@@ -71,9 +71,9 @@ def test_a_log_that_a_reader_keeps_from_starting_over_is_copied_beside_commits(d
     reader.execute("BEGIN")
     reader.execute("SELECT count(*) FROM note").fetchall()
     checkpointer._step()
-    assert not database.goes_on_beside_commits(checkpointer, seconds=0.1)
+    assert not database.continues_during_commits(checkpointer, seconds=0.1)
     database.commit()  # behind what was copied
-    assert database.goes_on_beside_commits(checkpointer)
+    assert database.continues_during_commits(checkpointer)
     reader.execute("COMMIT")
     reader.close()
     checkpointer.close()
@@ -105,7 +105,7 @@ def test_commits_continue_while_busy_log_is_copied(database: Database) -> None:
             gevent.sleep(0)
         begun.wait()
         database.commit()
-        assert database.goes_on_beside_commits(checkpointer)
+        assert database.continues_during_commits(checkpointer)
         database.commit()
     checkpointer.close()
 

@@ -15,10 +15,10 @@ class Table:
 
     def __init__(self) -> None:
         self.buckets: dict[str, Bucket] = {}
-        self.looks = 0
+        self.lookups = 0
 
     def look_up(self, name: str) -> Bucket:
-        self.looks += 1
+        self.lookups += 1
         if name not in self.buckets:
             raise Missing(name)
         return self.buckets[name]
@@ -37,7 +37,7 @@ def test_a_bucket_is_looked_up_once(pair: tuple[BucketCache, BucketCache]) -> No
     table = Table()
     table.buckets["name"] = bucket(1)
     assert [pair[0].get("name", table.look_up) for _ in range(3)] == [bucket(1)] * 3
-    assert table.looks == 1
+    assert table.lookups == 1
 
 
 def test_a_change_by_another_process_is_seen_at_once(pair: tuple[BucketCache, BucketCache]) -> None:
@@ -84,4 +84,4 @@ def test_cache_size_is_bounded(pair: tuple[BucketCache, BucketCache], monkeypatc
     for _ in range(3):
         assert pair[0].get("name", table.look_up) == bucket(1)
         assert pair[0].get("other", table.look_up) == bucket(2)
-    assert table.looks == 4
+    assert table.lookups == 4

@@ -37,7 +37,7 @@ def said(device: RemoteDevice, what: str) -> object:
 
 
 @pytest.mark.parametrize(
-    ("what", "answer"),
+    ("what", "response"),
     [
         ("stats", answered(b"", length="9" * 5_000)),
         ("stats", answered(b"", length="9" * 19)),
@@ -50,8 +50,8 @@ def said(device: RemoteDevice, what: str) -> object:
         ("verify", answered(b"", "zapfs-size: -1")),
     ],
 )
-def test_invalid_response_makes_host_unavailable(offload: ThreadPool, what: str, answer: bytes) -> None:
-    server = StreamServer(("127.0.0.1", 0), lambda sock, _: (sock.recv(65_536), sock.sendall(answer), sock.close()))
+def test_invalid_response_makes_host_unavailable(offload: ThreadPool, what: str, response: bytes) -> None:
+    server = StreamServer(("127.0.0.1", 0), lambda sock, _: (sock.recv(65_536), sock.sendall(response), sock.close()))
     server.start()
     peer = FileHostClient(f"127.0.0.1:{server.server_port}", NodeIdentity(b"k" * 32, "n", lambda: 1, time.monotonic))
     with pytest.raises(Unavailable):

@@ -64,9 +64,9 @@ class AdminService(Identities):
         headers = {"Authorization": f"Bearer {token}"}
         kept = {"environ_overrides": {"RAW_URI": path}, "headers": headers}
         given = {"json": body} if body else {}
-        answer = self.face.test_client().open(path, method=method, **kept, **given)
+        response = self.face.test_client().open(path, method=method, **kept, **given)
         assert not self.bugs
-        return answer.status_code
+        return response.status_code
 
     def mia_may(self, policy):
         self.set_user("mia", inline={"all": policy})
@@ -174,8 +174,8 @@ def test_a_token_that_is_good_pays_for_no_guesses_at_keys(env):
     env.now_ms += 5_000
     assert env.ask("AKIAMIA", "GET", "/v1/iam/users") == 200
     for _ in range(2):
-        answer = env.face.test_client().get("/v1/iam/users", **asked, **raw)
-    assert answer.status_code == 429
+        response = env.face.test_client().get("/v1/iam/users", **asked, **raw)
+    assert response.status_code == 429
 
 
 def test_invalid_or_expired_token_is_challenged(env):
@@ -185,6 +185,6 @@ def test_invalid_or_expired_token_is_challenged(env):
     invalid, expired = "InvalidBearerToken", "ExpiredBearerToken"
     for token, code in (("", invalid), ("abc", invalid), (over, expired), (gone, expired)):
         headers = {"Authorization": f"Bearer {token}"}
-        answer = env.face.test_client().get("/v1/iam/users", headers=headers, environ_overrides={"RAW_URI": "/"})
-        assert (answer.status_code, answer.json["error"]) == (401, code)
-        assert answer.headers["WWW-Authenticate"].startswith("Bearer")
+        response = env.face.test_client().get("/v1/iam/users", headers=headers, environ_overrides={"RAW_URI": "/"})
+        assert (response.status_code, response.json["error"]) == (401, code)
+        assert response.headers["WWW-Authenticate"].startswith("Bearer")

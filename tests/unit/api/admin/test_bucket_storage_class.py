@@ -44,8 +44,8 @@ def asked(client: FlaskClient, method: str, bucket: str, body: object, key: Cred
     content = b"" if body is None else json.dumps(body).encode()
     path = f"/v1/buckets/{bucket}/profile"
     head = Signer(key, service="zapfs").sign(method, path, {"Host": "localhost"}, sha256(content).hexdigest())
-    answer = client.open(path, method=method, data=content, headers=head)
-    return answer.status_code, json.loads(answer.data or b"{}")
+    response = client.open(path, method=method, data=content, headers=head)
+    return response.status_code, json.loads(response.data or b"{}")
 
 
 def test_bucket_storage_class_is_set_and_deleted(ask: Ask) -> None:

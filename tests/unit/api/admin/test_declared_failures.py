@@ -66,15 +66,15 @@ def test_failure_stops_the_rest_and_is_reported_and_audited(store: FailingStore,
     request = AdminRequest(call, "root", {}, {}, body)
 
     store.refused = "two"
-    answer = applier.apply(request).model_dump()
+    response = applier.apply(request).model_dump()
     assert APPLY.shown is not None
-    assert APPLY.shown(answer) == [
+    assert APPLY.shown(response) == [
         "+ bucket one",
         "+ bucket two  (FAILED)",
         "+ bucket three  (not applied)",
         "Applied 1 of 3 changes.",
     ]
-    assert APPLY.failure(answer).startswith("bucket two: the disk is full")
+    assert APPLY.failure(response).startswith("bucket two: the disk is full")
     assert store.names() == ["one"]
     assert [(resource, error) for _, resource, _, error in audited] == [
         ("arn:aws:s3:::one", ""),

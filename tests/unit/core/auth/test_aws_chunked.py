@@ -31,9 +31,9 @@ ANNOUNCED = frozenset({CHECKSUM})
 class Bytes:
     """A body held whole, which may or may not say how long it is."""
 
-    def __init__(self, data: bytes, *, tells_length: bool = True) -> None:
+    def __init__(self, data: bytes, *, declares_length: bool = True) -> None:
         self.data = data
-        self.length: int | None = len(data) if tells_length else None
+        self.length: int | None = len(data) if declares_length else None
         self.received = 0
 
     def receive(self, view: memoryview) -> int:
@@ -162,7 +162,7 @@ def test_content_is_the_same_however_it_is_framed_and_pulled(
 ) -> None:
     content = bytes(index * 31 % 251 for index in range(size))
     data = encode(content, framing, SEED, frame, trailer)
-    decoder = body(data, size, framing, announced_by(trailer), tells_length=tells)
+    decoder = body(data, size, framing, announced_by(trailer), declares_length=tells)
     out = bytearray()
     turn = 0
     while not decoder.ended:
@@ -182,7 +182,7 @@ def test_every_truncation_is_an_error(framing: AwsChunkedFraming, trailer: bytes
     data = encode(content, framing, SEED, AWS_FRAME_BYTES_MIN, trailer)
     interesting = {*range(300), *range(8100, 8700), *range(len(data) - 500, len(data))}
     for end in sorted(point for point in interesting if 0 <= point < len(data)):
-        decoder = body(data[:end], len(content), framing, announced_by(trailer), tells_length=tells)
+        decoder = body(data[:end], len(content), framing, announced_by(trailer), declares_length=tells)
         assert code(decoder) in ("IncompleteBody", "MalformedTrailerError", "InvalidRequest"), end
 
 
@@ -278,7 +278,7 @@ def test_a_malformed_frame_size_is_refused(size: bytes) -> None:
 
 @pytest.mark.parametrize("tells", [True, False])
 def test_an_endless_frame_head_is_refused_without_reading_it_all(tells: bool) -> None:
-    source = Bytes(b"0" * 10_000_000, tells_length=tells)
+    source = Bytes(b"0" * 10_000_000, declares_length=tells)
     decoder = AwsChunkedBody(source, 1, AwsChunkedFraming.UNSIGNED_TRAILER)
     assert code(decoder) == "InvalidRequest"
     assert source.received <= AWS_READ_AHEAD_BYTES
@@ -346,7 +346,7 @@ FRAGMENTS = st.sampled_from(
 def test_any_bytes_at_all_decode_or_are_refused(
     framing: AwsChunkedFraming, pieces: list[bytes], length: int, tells: bool
 ) -> None:
-    decoder = body(b"".join(pieces), length, framing, ANNOUNCED, tells_length=tells)
+    decoder = body(b"".join(pieces), length, framing, ANNOUNCED, declares_length=tells)
     try:
         received = read(decoder, 7)
     except S3Error:

@@ -58,8 +58,8 @@ class Plane:
 
     def register(self, *nodes: int, devices: int = 1, capacity: int = 1_000, zone: str = "z") -> None:
         for node in nodes:
-            told = {device_id(node, one): capacity for one in range(devices)}
-            self.done(RegisterNode, f"n{node}", f"10.0.0.{node}:1", zone, told, 5)
+            reported = {device_id(node, one): capacity for one in range(devices)}
+            self.done(RegisterNode, f"n{node}", f"10.0.0.{node}:1", zone, reported, 5)
 
     def move_all(self) -> None:
         """Report every group complete, until no transition is in flight."""

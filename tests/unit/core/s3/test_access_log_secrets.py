@@ -5,11 +5,11 @@ import pytest
 from app.api.s3.request import AccessLogDetails
 from app.api.wsgi import InputBody, Request
 from app.core.s3.operations import Operation
-from app.services.auth.authentication import ANONYMOUS_CALLER
+from app.services.auth.authentication import VERIFIED_ANONYMOUS
 
 
 @pytest.mark.parametrize(
-    ("query", "told"),
+    ("query", "expected"),
     [
         ("X-Amz-Signature=abc&X-Amz-Expires=9", "X-Amz-Signature=-&X-Amz-Expires=9"),
         ("AWSAccessKeyId=AK&Signature=a%2Fb%3D&Expires=1", "AWSAccessKeyId=AK&Signature=-&Expires=1"),
@@ -27,7 +27,7 @@ from app.services.auth.authentication import ANONYMOUS_CALLER
         ("prefix=Signature&x-amz-server-side-encryption-customer-algorithm=AES256",) * 2,
     ],
 )
-def test_access_log_has_no_signature_or_key(query: str, told: str) -> None:
+def test_access_log_has_no_signature_or_key(query: str, expected: str) -> None:
     request = Request("GET", f"/bucket/k?{query}", {}, InputBody(None, 0), "192.0.2.1", False)
-    details = AccessLogDetails.of(request, Operation("GetObject", "bucket", b"k", {}), ANONYMOUS_CALLER, "")
-    assert details.target == f"/bucket/k?{told}"
+    details = AccessLogDetails.of(request, Operation("GetObject", "bucket", b"k", {}), VERIFIED_ANONYMOUS, "")
+    assert details.target == f"/bucket/k?{expected}"

@@ -71,8 +71,8 @@ def test_not_modified_includes_cache_headers():
     kept = version(cache_control="max-age=60", expires=LATER, content_type="text/plain")
     with pytest.raises(S3Error) as caught:
         conditions.check_read(found, kept, {"cache-control": "no-store"})
-    told = {"ETag": GOOD, "Last-Modified": SAME, "Cache-Control": "no-store", "Expires": LATER}
-    assert caught.value.headers == told
+    headers = {"ETag": GOOD, "Last-Modified": SAME, "Cache-Control": "no-store", "Expires": LATER}
+    assert caught.value.headers == headers
 
 
 @pytest.mark.parametrize(

@@ -67,18 +67,18 @@ def test_a_hundred_rules_are_taken() -> None:
 )
 def test_an_origin_is_matched_by_at_most_one_star(origin: str, allowed: bool) -> None:
     rules = website.parse_cors_rules(configured(rule("*suffix"), rule("start*end"), rule("prefix*"), rule("exact")))
-    answer = dict(website.cors_headers(rules, origin, "GET"))
-    assert answer.get("Access-Control-Allow-Origin") == (origin if allowed else None)
-    assert ("Access-Control-Allow-Credentials" in answer) == allowed
-    assert answer["Vary"].startswith("Origin")
+    response = dict(website.cors_headers(rules, origin, "GET"))
+    assert response.get("Access-Control-Allow-Origin") == (origin if allowed else None)
+    assert ("Access-Control-Allow-Credentials" in response) == allowed
+    assert response["Vary"].startswith("Origin")
 
 
 def test_wildcard_origin_returns_star_without_credentials() -> None:
     more = "<ExposeHeader>ETag</ExposeHeader><ExposeHeader>x-a</ExposeHeader><MaxAgeSeconds>30</MaxAgeSeconds>"
-    answer = dict(
+    response = dict(
         website.cors_headers(website.parse_cors_rules(configured(rule("*", "GET", "PUT", more=more))), "o", "PUT")
     )
-    assert answer == {
+    assert response == {
         "Access-Control-Allow-Origin": "*",
         "Access-Control-Allow-Methods": "GET, PUT",
         "Access-Control-Expose-Headers": "ETag, x-a",
@@ -100,9 +100,9 @@ def test_preflight_uses_first_fully_matching_rule() -> None:
             "access-control-request-headers": "X-One, Content-Type",
         }
     )
-    answer = dict(website.preflight_headers(rules, preflight, "OBJECT"))
-    assert answer["Access-Control-Allow-Origin"] == "o"
-    assert answer["Access-Control-Allow-Headers"] == "x-one, content-type"
+    response = dict(website.preflight_headers(rules, preflight, "OBJECT"))
+    assert response["Access-Control-Allow-Origin"] == "o"
+    assert response["Access-Control-Allow-Headers"] == "x-one, content-type"
 
 
 @pytest.mark.parametrize(

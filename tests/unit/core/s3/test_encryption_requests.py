@@ -132,11 +132,11 @@ def test_response_has_headers_of_its_encryption_scheme():
     assert encryption_headers(None) == []
     assert encryption_headers(Encryption("AES256", b"w")) == [(SSE, "AES256")]
     kms = Encryption("aws:kms", b"w", "arn", context='{"a":"b"}', bucket_key=True)
-    told = dict(encryption_headers(kms))
-    assert told == {SSE: "aws:kms", SSE + "-aws-kms-key-id": "arn", SSE + "-bucket-key-enabled": "true"}
+    headers = dict(encryption_headers(kms))
+    assert headers == {SSE: "aws:kms", SSE + "-aws-kms-key-id": "arn", SSE + "-bucket-key-enabled": "true"}
     assert dict(encryption_headers(kms, with_context=True))[SSE + "-context"] == b64encode(b'{"a":"b"}').decode()
-    told = dict(encryption_headers(Encryption("SSE-C", b"w", key_md5="m")))
-    assert told == {CUSTOMER_KEY_PREFIX + "algorithm": "AES256", CUSTOMER_KEY_PREFIX + "key-MD5": "m"}
+    headers = dict(encryption_headers(Encryption("SSE-C", b"w", key_md5="m")))
+    assert headers == {CUSTOMER_KEY_PREFIX + "algorithm": "AES256", CUSTOMER_KEY_PREFIX + "key-MD5": "m"}
 
 
 def configuration(rule):

@@ -57,10 +57,10 @@ def test_a_url_says_where_events_go(url, hosts, user, path, options):
 def test_a_mistake_is_named_in_one_line_without_the_url(target, reason):
     with pytest.raises(ValueError, match="arn:") as refused:
         notification_targets([f"{ARN} {target}"])
-    told = str(refused.value)
-    assert reason in told
-    assert "secret" not in told
-    assert "\n" not in told
+    description = str(refused.value)
+    assert reason in description
+    assert "secret" not in description
+    assert "\n" not in description
 
 
 def test_commas_separate_targets_and_hosts():

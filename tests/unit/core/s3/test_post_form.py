@@ -14,14 +14,14 @@ BOUNDARY = b"xYz"
 class Arriving:
     """A body of bytes. `length` None: not declared; `lost` of them never come."""
 
-    def __init__(self, data: bytes, told: bool = True, lost: int = 0) -> None:
+    def __init__(self, data: bytes, has_length: bool = True, lost: int = 0) -> None:
         self._left = data[: len(data) - lost]
         self._lost = lost
-        self._told = told
+        self._has_length = has_length
 
     @property
     def length(self) -> int | None:
-        return len(self._left) + self._lost if self._told else None
+        return len(self._left) + self._lost if self._has_length else None
 
     def receive(self, view: memoryview) -> int:
         count = min(len(view), len(self._left))
@@ -78,13 +78,13 @@ def test_no_bytes_of_a_file_end_it_but_the_boundary(value: bytes, data: bytes, s
 
 @settings(max_examples=150, deadline=None)
 @given(st.integers(0, 280), st.booleans(), st.integers(0, 3))
-def test_a_stream_cut_anywhere_is_refused(cut: int, told: bool, kind: int) -> None:
+def test_a_stream_cut_anywhere_is_refused(cut: int, has_length: bool, kind: int) -> None:
     body = field("key", b"k") + field("policy", b"p" * 40) + file_part(b"data" * 10) + END
     cut = min(cut, len(body) - 1)
     if cut >= len(body) - 2 - len(b"--\r\n"):
         return  # the last boundary is there
     with pytest.raises(S3Error) as caught:
-        drained(read_posted_form(Arriving(body[:cut], told, lost=min(kind, cut)), BOUNDARY).file, 7)
+        drained(read_posted_form(Arriving(body[:cut], has_length, lost=min(kind, cut)), BOUNDARY).file, 7)
     assert caught.value.code in ("MalformedPOSTRequest", "IncompleteBody", "InvalidArgument")
 
 
@@ -141,7 +141,7 @@ def test_malformed_form_is_rejected(body: bytes, code: str) -> None:
 def test_large_file_of_unknown_length_is_rejected() -> None:
     with pytest.raises(S3Error) as caught:
         read_posted_form(
-            Arriving(file_part(b"d" * (limits.POST_BUFFERED_BYTES_MAX + 50_000)) + END, told=False), BOUNDARY
+            Arriving(file_part(b"d" * (limits.POST_BUFFERED_BYTES_MAX + 50_000)) + END, has_length=False), BOUNDARY
         )
     assert caught.value.code == "MissingContentLength"
 

@@ -33,7 +33,7 @@ SILENT = logging.getLogger("http1.session.test")
 SILENT.setLevel(logging.CRITICAL)
 
 
-class Visit:
+class Exchange:
     """One connection served to its end. `served`: (method, target, body or the code it failed with) in order."""
 
     def __init__(self, pieces, *, read=True, zapfs=None):
@@ -121,7 +121,7 @@ def split(raw, cuts):
 @settings(deadline=None, max_examples=150)
 @given(SOUP, CUTS, st.booleans())
 def test_the_requests_served_do_not_depend_on_how_the_bytes_are_split(raw, cuts, read):
-    whole, parts = Visit([raw], read=read), Visit(split(raw, cuts), read=read)
+    whole, parts = Exchange([raw], read=read), Exchange(split(raw, cuts), read=read)
     assert whole.ended
     assert parts.ended
     assert whole.served == parts.served
@@ -133,9 +133,9 @@ def test_the_requests_served_do_not_depend_on_how_the_bytes_are_split(raw, cuts,
 @settings(deadline=None, max_examples=100)
 @given(st.binary(max_size=300))
 def test_any_input_leads_to_response_or_closed_connection(raw):
-    visit = Visit([raw])
-    assert visit.ended
-    assert visit.heard == b"" or visit.heard.startswith(b"HTTP/1.1 ")
+    exchange = Exchange([raw])
+    assert exchange.ended
+    assert exchange.heard == b"" or exchange.heard.startswith(b"HTTP/1.1 ")
 
 
 @settings(deadline=None, max_examples=60)
@@ -147,21 +147,21 @@ def test_a_body_of_any_bytes_is_a_body_and_the_next_request_the_next(payload, ch
         framed += b"0\r\n\r\n"
     else:
         framing, framed = b"Content-Length: %d\r\n\r\n" % len(payload), payload
-    visit = Visit(
+    exchange = Exchange(
         [b"PUT /x HTTP/1.1\r\nHost: h\r\n" + framing + framed + b"GET /next HTTP/1.1\r\nHost: h\r\n\r\n"], read=read
     )
-    assert visit.served == [("PUT", "/x", payload if read else b""), ("GET", "/next", b"")]
+    assert exchange.served == [("PUT", "/x", payload if read else b""), ("GET", "/next", b"")]
 
 
 def test_every_connection_releases_its_slot():
-    visit = Visit([b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n"])
-    assert (visit.zapfs.taken, visit.zapfs.idle) == (0, {})
+    exchange = Exchange([b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n"])
+    assert (exchange.zapfs.taken, exchange.zapfs.idle) == (0, {})
 
 
 @pytest.mark.parametrize("raw", [b"", b"\r\n", b"GET / HT", b"GET / HTTP/1.1\r\nHost: h\r\n"])
 def test_connection_closed_during_request_gets_no_response(raw):
-    visit = Visit([raw])
-    assert (visit.ended, visit.heard, visit.served) == (True, b"", [])
+    exchange = Exchange([raw])
+    assert (exchange.ended, exchange.heard, exchange.served) == (True, b"", [])
 
 
 def test_stopping_worker_serves_pending_request_with_connection_close():
@@ -169,8 +169,8 @@ def test_stopping_worker_serves_pending_request_with_connection_close():
         lambda environ, start: start("200 OK", [("Content-Length", "0")]) and [], LIMITS, SILENT, lambda: None, 9
     )
     zapfs.alive = False
-    visit = Visit([b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n" * 2], zapfs=zapfs)
-    assert visit.heard.count(b"HTTP/1.1 200 OK") == visit.heard.count(b"Connection: close\r\n") == 1
+    exchange = Exchange([b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n" * 2], zapfs=zapfs)
+    assert exchange.heard.count(b"HTTP/1.1 200 OK") == exchange.heard.count(b"Connection: close\r\n") == 1
 
 
 def test_a_request_that_arrives_while_its_idle_connection_is_ended_is_served_whole():
@@ -191,9 +191,9 @@ def test_a_request_that_arrives_while_its_idle_connection_is_ended_is_served_who
         yield b"PUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nhello"
         yield b"again"
 
-    visit = Visit(pieces(), zapfs=zapfs)
+    exchange = Exchange(pieces(), zapfs=zapfs)
     assert received == b"helloagain"
-    assert visit.heard.count(b"HTTP/1.1 200 OK") == visit.heard.count(b"Connection: close\r\n") == 1
+    assert exchange.heard.count(b"HTTP/1.1 200 OK") == exchange.heard.count(b"Connection: close\r\n") == 1
 
 
 def test_an_idle_connection_can_be_ended():

@@ -42,10 +42,10 @@ class Wire:
             data += fresh
 
     def send(self, headers, pieces, *, status="200 OK", method="GET", minor_version=1, persist=True):
-        answer = ResponseWriter(self.connection, method, minor_version, lambda: persist)
-        answer.start_response(status, [("Date", "today"), *headers])
-        answer.send(pieces)
-        return answer
+        response = ResponseWriter(self.connection, method, minor_version, lambda: persist)
+        response.start_response(status, [("Date", "today"), *headers])
+        response.send(pieces)
+        return response
 
 
 @pytest.fixture
@@ -68,9 +68,9 @@ def length(count):
 
 class TestFraming:
     def test_head_and_body_leave_as_the_application_gave_them(self, wire):
-        answer = wire.send([("X-A", "caf\xe9"), length(3)], [b"abc"])
+        response = wire.send([("X-A", "caf\xe9"), length(3)], [b"abc"])
         assert wire.received() == b"HTTP/1.1 200 OK\r\nDate: today\r\nX-A: caf\xe9\r\nContent-Length: 3\r\n\r\nabc"
-        assert (answer.complete, answer.persists) == (True, True)
+        assert (response.complete, response.persists) == (True, True)
 
     def test_pieces_may_be_bytes_views_and_spans_of_a_file(self, wire, file):
         wire.send([length(9)], iter([b"ab", memoryview(b"cd"), FileSpan(file, 3, 4), b"", b"e"]))
@@ -93,9 +93,9 @@ class TestFraming:
         assert wire.received().endswith(b"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
 
     def test_a_stream_to_http_1_0_ends_with_the_connection(self, wire):
-        answer = wire.send([], iter([b"ab"]), minor_version=0)
+        response = wire.send([], iter([b"ab"]), minor_version=0)
         assert wire.received().endswith(b"Connection: close\r\n\r\nab")
-        assert not answer.persists
+        assert not response.persists
 
     def test_persistent_http_1_0_client_gets_keep_alive_header(self, wire):
         wire.send([length(0)], [], minor_version=0)
@@ -127,21 +127,21 @@ class TestFraming:
         assert (received + wire.received()).partition(b"\r\n\r\n")[2] == body
 
     def test_a_date_is_added_when_the_application_gave_none(self, wire):
-        answer = ResponseWriter(wire.connection, "GET", 1, lambda: True)
-        answer.start_response("200 OK", [length(0)])
-        answer.send([])
+        response = ResponseWriter(wire.connection, "GET", 1, lambda: True)
+        response.start_response("200 OK", [length(0)])
+        response.send([])
         assert b"\r\nDate: " in wire.received()
 
 
 class TestPersistence:
     @pytest.mark.parametrize(("headers", "persist"), [([], False), ([("connection", "Close")], True)])
     def test_either_side_may_end_the_connection(self, wire, headers, persist):
-        answer = wire.send([length(0), *headers], [], persist=persist)
+        response = wire.send([length(0), *headers], [], persist=persist)
         assert wire.received().count(b"Connection: close\r\n") == 1
-        assert not answer.persists
+        assert not response.persists
 
 
-class TestBrokenAnswers:
+class TestBrokenResponses:
     @pytest.mark.parametrize(
         "headers",
         [
@@ -195,16 +195,16 @@ class TestBrokenAnswers:
         assert wire.received() == b""
 
     def test_start_response_may_be_repeated_only_with_an_error_and_before_the_head(self, wire):
-        answer = ResponseWriter(wire.connection, "GET", 1, lambda: True)
-        answer.start_response("200 OK", [])
+        response = ResponseWriter(wire.connection, "GET", 1, lambda: True)
+        response.start_response("200 OK", [])
         with pytest.raises(BrokenResponse):
-            answer.start_response("200 OK", [])
+            response.start_response("200 OK", [])
         failure = ValueError("late")
-        answer.start_response("500 Failed", [length(0)], (ValueError, failure, None))
-        answer.send([])
+        response.start_response("500 Failed", [length(0)], (ValueError, failure, None))
+        response.send([])
         assert wire.received().startswith(b"HTTP/1.1 500 Failed")
         with pytest.raises(ValueError, match="late"):
-            answer.start_response("500 Failed", [], (ValueError, failure, None))
+            response.start_response("500 Failed", [], (ValueError, failure, None))
 
 
 class TestClients:

@@ -48,9 +48,9 @@ class Sink:
 
 
 def test_a_line_is_json_with_rfc_3339_time_and_every_field():
-    told = json.loads(audit_line(ENTRY))
-    assert told["time"] == "2023-11-14T22:13:20.123Z"
-    assert told.keys() == {"time", *ENTRY._fields} - {"at_ms"}
+    reported = json.loads(audit_line(ENTRY))
+    assert reported["time"] == "2023-11-14T22:13:20.123Z"
+    assert reported.keys() == {"time", *ENTRY._fields} - {"at_ms"}
     assert audit_line(ENTRY).endswith(b"}\n")
 
 
@@ -76,8 +76,8 @@ def test_full_queue_drops_new_records_and_reports_count_later():
     waiting.flush()
     numbers = [line for line in sink.lines if line.strip().isdigit()]
     assert numbers == [b"%d\n" % number for number in range(AUDIT_WAITING_MAX)]
-    [told] = [json.loads(line) for line in sink.lines if b"dropped" in line]
-    assert (told["event"], told["sink"], told["count"]) == ("dropped", FILE_SINK, 7)
+    [reported] = [json.loads(line) for line in sink.lines if b"dropped" in line]
+    assert (reported["event"], reported["sink"], reported["count"]) == ("dropped", FILE_SINK, 7)
     assert max(sink.batches) <= AUDIT_WRITE_BYTES_MAX + len(dropped_line(NOW_MS, FILE_SINK, 7, "n", 1))
     waiting.flush()
     assert len(sink.lines) == AUDIT_WAITING_MAX + 1

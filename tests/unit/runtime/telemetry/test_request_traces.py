@@ -10,12 +10,12 @@ from app.core.limits import TRACE_FILE_BYTES, TRACE_FILES_MAX
 from app.core.policy.evaluation import Decision, Effect
 from app.runtime.telemetry import traces as module
 from app.runtime.telemetry.traces import TraceFilter, TraceWriter, find_trace, list_traces
-from app.services.context import ALLOWED_AS_OWNER, NOBODY, Caller, RequestTrace
+from app.services.context import ALLOWED_AS_OWNER, ANONYMOUS_CALLER, Caller, RequestTrace
 
 NOW_MS = 1_700_000_000_123
 
 
-def record(request_id="A" * 16, caller=NOBODY, decision=None, key=b"key"):
+def record(request_id="A" * 16, caller=ANONYMOUS_CALLER, decision=None, key=b"key"):
     marks = RequestTrace()
     marks.decision = decision
     marks.chunks = 3
@@ -49,10 +49,10 @@ def test_anonymous_trace_without_decision_has_empty_fields(tmp_path):
     traces.add(record(), NOW_MS)
     traces.add(record("C" * 16, decision=ALLOWED_AS_OWNER), NOW_MS)
     traces.flush()
-    nobody, owners = find_trace(tmp_path, "A" * 16), find_trace(tmp_path, "C" * 16)
-    assert nobody is not None
+    anonymous, owners = find_trace(tmp_path, "A" * 16), find_trace(tmp_path, "C" * 16)
+    assert anonymous is not None
     assert owners is not None
-    assert (nobody["arn"], nobody["decision"], nobody["why"]) == ("", "", "")
+    assert (anonymous["arn"], anonymous["decision"], anonymous["why"]) == ("", "", "")
     assert owners["why"].startswith("allow: root credentials of the bucket owner")
 
 

@@ -21,7 +21,7 @@ from app.core.cluster import (
 from app.core.errors import S3Error
 from app.runtime.tasks import ThreadPool
 from app.services.auth.authentication import Authenticator, CredentialStore, VerifiedCaller
-from app.services.context import NOBODY
+from app.services.context import ANONYMOUS_CALLER
 from tests.support import signing
 
 TEXT = '{"Version":"2012-10-17","Statement":[]}'
@@ -85,7 +85,7 @@ def test_an_account_s_own_key_stands_for_the_account(access, cluster):
 
 def test_unsigned_request_is_anonymous(access):
     request = signing.signed("GET", "/bucket/key")._replace(headers={"host": signing.HOST})
-    assert access.authenticate(request, 0) == VerifiedCaller(NOBODY, None)
+    assert access.authenticate(request, 0) == VerifiedCaller(ANONYMOUS_CALLER, None)
 
 
 @pytest.mark.parametrize("value", ["AWS", "AWS x", "AWS4-HMAC-SHA256", "Bearer x", ""])

@@ -9,7 +9,7 @@ from app.core.model import Attributes, Version
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED, OBJECT_WRITER, PublicAccessBlock
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
-from app.services.context import NOBODY, SYSTEM
+from app.services.context import ANONYMOUS_CALLER, SYSTEM
 from tests.support.authorization import OPERATOR, OTHER, OWNER, Accounts, bucket, call, statement, user
 
 
@@ -54,13 +54,13 @@ def test_a_private_bucket_is_its_owners_and_the_operators(ownership):
         assert may(OWNER, where, action)
         assert may(OPERATOR, where, action)
         assert may(SYSTEM, where, action)
-        for stranger in (OTHER, NOBODY, user(OTHER), user(OWNER)):
+        for stranger in (OTHER, ANONYMOUS_CALLER, user(OTHER), user(OWNER)):
             assert not may(stranger, where, action), (stranger, action)
     for action in READS:
         assert may(OWNER, where, action, version())
         assert may(OPERATOR, where, action, version(OTHER))
         assert may(SYSTEM, where, action, version(OTHER))
-        for stranger in (OTHER, NOBODY, user(OTHER), user(OWNER)):
+        for stranger in (OTHER, ANONYMOUS_CALLER, user(OTHER), user(OWNER)):
             assert not may(stranger, where, action, version()), (stranger, action)
             assert not may(stranger, where, action, None), (stranger, action)
 
@@ -90,13 +90,13 @@ EVERY = [*" ".join(ON_BUCKETS.values()).split(), "s3:PutBucketPolicy", "s3:GetBu
 def test_bucket_acl_allows_actions_of_its_permission(acl, action):
     where = bucket(acl=acl)
     expected = action in ON_BUCKETS[acl].split()
-    assert may(NOBODY, where, action) is expected
+    assert may(ANONYMOUS_CALLER, where, action) is expected
     assert may(OTHER, bucket(acl=acl.replace("@all", "@authenticated")), action) is expected
     assert may(OTHER, bucket(acl=acl.replace("@all", OTHER.canonical_id)), action) is expected
-    assert not may(NOBODY, bucket(acl=acl.replace("@all", "@authenticated")), action)
+    assert not may(ANONYMOUS_CALLER, bucket(acl=acl.replace("@all", "@authenticated")), action)
     assert not may(OTHER, bucket(acl=acl.replace("@all", "@logs")), action)
-    assert not may(NOBODY, bucket(BUCKET_OWNER_ENFORCED, acl=acl), action)
-    assert not may(NOBODY, bucket(acl=acl, block=PublicAccessBlock(ignore_acls=True)), action)
+    assert not may(ANONYMOUS_CALLER, bucket(BUCKET_OWNER_ENFORCED, acl=acl), action)
+    assert not may(ANONYMOUS_CALLER, bucket(acl=acl, block=PublicAccessBlock(ignore_acls=True)), action)
 
 
 @pytest.mark.parametrize(
@@ -112,18 +112,18 @@ def test_object_acl_allows_actions_of_its_permission(acl, allowed):
     actions = {"s3:GetObject", "s3:GetObjectVersion", "s3:GetObjectAttributes", "s3:GetObjectAcl"}
     actions |= {"s3:GetObjectVersionAcl", "s3:PutObjectAcl", "s3:PutObjectVersionAcl", "s3:PutObjectTagging"}
     for action in actions | {"s3:GetObjectTagging", "s3:PutObjectRetention"}:
-        assert may(NOBODY, bucket(), action, version(acl=acl)) is (action in allowed), action
-        assert not may(NOBODY, bucket(BUCKET_OWNER_ENFORCED), action, version(acl=acl))
-        assert not may(NOBODY, bucket(block=PublicAccessBlock(ignore_acls=True)), action, version(acl=acl))
+        assert may(ANONYMOUS_CALLER, bucket(), action, version(acl=acl)) is (action in allowed), action
+        assert not may(ANONYMOUS_CALLER, bucket(BUCKET_OWNER_ENFORCED), action, version(acl=acl))
+        assert not may(ANONYMOUS_CALLER, bucket(block=PublicAccessBlock(ignore_acls=True)), action, version(acl=acl))
 
 
 def test_missing_object_is_revealed_only_with_list_permission():
     assert may(OWNER, bucket(), "s3:GetObject", None)
-    assert may(NOBODY, bucket(acl="r@all"), "s3:GetObject", None)
-    assert not may(NOBODY, bucket(acl="w@all"), "s3:GetObject", None)
+    assert may(ANONYMOUS_CALLER, bucket(acl="r@all"), "s3:GetObject", None)
+    assert not may(ANONYMOUS_CALLER, bucket(acl="w@all"), "s3:GetObject", None)
     marker = version()._replace(delete_marker=True)
-    assert not may(NOBODY, bucket(acl="w@all"), "s3:GetObject", marker)
-    assert may(NOBODY, bucket(acl="r@all"), "s3:GetObject", marker)
+    assert not may(ANONYMOUS_CALLER, bucket(acl="w@all"), "s3:GetObject", marker)
+    assert may(ANONYMOUS_CALLER, bucket(acl="r@all"), "s3:GetObject", marker)
 
 
 def test_acl_can_be_requested_for_own_object_only():
@@ -134,7 +134,7 @@ def test_acl_can_be_requested_for_own_object_only():
 
 def test_expected_bucket_owner_is_checked_for_every_caller():
     guard = Authorizer(OneBucket(bucket(acl="r@all")), AccountDirectory(Accounts()))
-    for caller in (OWNER, OTHER, OPERATOR, NOBODY):
+    for caller in (OWNER, OTHER, OPERATOR, ANONYMOUS_CALLER):
         guard.authorize(call(caller), "bucket", "s3:ListBucket", expected_owner=OWNER.account_id)
         with pytest.raises(S3Error) as error:
             guard.authorize(call(caller), "bucket", "s3:ListBucket", expected_owner=OTHER.account_id)
@@ -143,7 +143,9 @@ def test_expected_bucket_owner_is_checked_for_every_caller():
 
 def test_anonymous_caller_learns_that_bucket_is_missing():
     with pytest.raises(S3Error) as error:
-        Authorizer(OneBucket(bucket()), AccountDirectory(Accounts())).authorize(call(NOBODY), "none", "s3:ListBucket")
+        Authorizer(OneBucket(bucket()), AccountDirectory(Accounts())).authorize(
+            call(ANONYMOUS_CALLER), "none", "s3:ListBucket"
+        )
     assert error.value.code == "NoSuchBucket"
 
 
@@ -155,7 +157,7 @@ def test_requester_pays_needs_authentication_and_consent():
     assert may(OWNER, where, "s3:ListBucket")
     assert not may(OTHER, where, "s3:ListBucket")
     assert may(OTHER, where, "s3:ListBucket", x_amz_request_payer="requester")
-    assert not may(NOBODY, where, "s3:ListBucket", x_amz_request_payer="requester")
+    assert not may(ANONYMOUS_CALLER, where, "s3:ListBucket", x_amz_request_payer="requester")
     asked = call(OTHER, x_amz_request_payer="requester")
     Authorizer(OneBucket(where), AccountDirectory(Accounts())).authorize(asked, "bucket", "s3:ListBucket")
     assert asked.stages.charged
@@ -163,10 +165,10 @@ def test_requester_pays_needs_authentication_and_consent():
 
 def test_a_refusal_names_the_reason_to_the_owners_account_only():
     guard = Authorizer(OneBucket(bucket()), AccountDirectory(Accounts()))
-    for caller, told in ((user(OWNER), True), (user(OTHER), False), (OTHER, False), (NOBODY, False)):
+    for caller, expected in ((user(OWNER), True), (user(OTHER), False), (OTHER, False), (ANONYMOUS_CALLER, False)):
         with pytest.raises(S3Error) as error:
             guard.authorize(call(caller), "bucket", "s3:ListBucket")
-        assert ("s3:ListBucket" in error.value.message) is told
+        assert ("s3:ListBucket" in error.value.message) is expected
 
 
 def test_additional_permission_is_checked_by_same_rules():
@@ -214,7 +216,7 @@ def test_another_account_needs_both_sides():
     assert may(user(OTHER, MAY_READ), where, "s3:GetObject", version())
     assert not may(user(OTHER), where, "s3:GetObject", version())
     assert not may(user(OTHER, MAY_READ), bucket(), "s3:GetObject", version())
-    assert not may(NOBODY, where, "s3:GetObject", version())
+    assert not may(ANONYMOUS_CALLER, where, "s3:GetObject", version())
 
 
 def test_acl_grant_to_account_applies_to_users_that_account_permits():
@@ -226,15 +228,17 @@ def test_acl_grant_to_account_applies_to_users_that_account_permits():
 
 def test_a_bucket_policy_opens_no_object_of_another_account_and_closes_it():
     theirs = version(OTHER, acl="r@all")
-    assert not may(NOBODY, bucket(policy=allow("s3:GetObject")), "s3:GetObject", version(OTHER))
-    assert may(NOBODY, bucket(BUCKET_OWNER_ENFORCED, policy=allow("s3:GetObject")), "s3:GetObject", version(OTHER))
-    assert may(NOBODY, bucket(), "s3:GetObject", theirs)
-    assert not may(NOBODY, bucket(policy=deny("s3:GetObject")), "s3:GetObject", theirs)
+    assert not may(ANONYMOUS_CALLER, bucket(policy=allow("s3:GetObject")), "s3:GetObject", version(OTHER))
+    assert may(
+        ANONYMOUS_CALLER, bucket(BUCKET_OWNER_ENFORCED, policy=allow("s3:GetObject")), "s3:GetObject", version(OTHER)
+    )
+    assert may(ANONYMOUS_CALLER, bucket(), "s3:GetObject", theirs)
+    assert not may(ANONYMOUS_CALLER, bucket(policy=deny("s3:GetObject")), "s3:GetObject", theirs)
 
 
 def test_explicit_deny_applies_to_all_callers_except_system():
     where = bucket(policy=deny("s3:*"))
-    for caller in (OWNER, OTHER, OPERATOR, NOBODY, user(OWNER, statement("Allow", "*"))):
+    for caller in (OWNER, OTHER, OPERATOR, ANONYMOUS_CALLER, user(OWNER, statement("Allow", "*"))):
         assert not may(caller, where, "s3:ListBucket")
         assert not may(caller, where, "s3:GetObject", version(acl="r@all"))
         assert not may(caller, where, "s3:GetObject", None)
@@ -251,7 +255,7 @@ def test_the_owners_root_is_never_locked_out_of_the_policy(action):
 
 def test_a_policy_that_cannot_be_read_denies():
     where = bucket(policy='{"Version": "2012-10-17"}', acl="r@all")
-    for caller in (OWNER, OTHER, OPERATOR, NOBODY):
+    for caller in (OWNER, OTHER, OPERATOR, ANONYMOUS_CALLER):
         assert not may(caller, where, "s3:ListBucket")
 
 
@@ -266,7 +270,7 @@ def test_a_public_policy_of_a_restricted_bucket_is_for_its_own_account():
     public = bucket(policy=allow("s3:ListBucket"), block=RESTRICTED)
     assert may(OWNER, public, "s3:ListBucket")
     assert may(user(OWNER), public, "s3:ListBucket")
-    for caller in (OTHER, NOBODY, user(OTHER, statement("Allow", "*"))):
+    for caller in (OTHER, ANONYMOUS_CALLER, user(OTHER, statement("Allow", "*"))):
         assert not may(caller, public, "s3:ListBucket")
         assert may(caller, bucket(policy=allow("s3:ListBucket")), "s3:ListBucket")
     named = bucket(policy=allow("s3:ListBucket", {"AWS": OTHER.account_id}), block=RESTRICTED)
@@ -286,7 +290,7 @@ def test_a_public_policy_of_a_restricted_bucket_is_for_its_own_account():
 )
 def test_conditions_are_evaluated_on_request_and_object(condition, holds):
     where, tagged = bucket(policy=allow("s3:GetObject", Condition=condition)), version(team="red")
-    assert may(NOBODY, where, "s3:GetObject", tagged) is holds
+    assert may(ANONYMOUS_CALLER, where, "s3:GetObject", tagged) is holds
     closed = bucket(policy=deny("s3:GetObject", Condition=condition))
     assert may(OWNER, closed, "s3:GetObject", tagged) is not holds
 
@@ -295,13 +299,13 @@ def test_missing_object_is_revealed_within_listable_prefix():
     def where(prefix):
         return bucket(policy=allow("s3:ListBucket", Condition={"StringLike": {"s3:prefix": prefix}}))
 
-    assert may(NOBODY, where("ke*"), "s3:GetObject", None)
-    assert not may(NOBODY, where("other*"), "s3:GetObject", None)
+    assert may(ANONYMOUS_CALLER, where("ke*"), "s3:GetObject", None)
+    assert not may(ANONYMOUS_CALLER, where("other*"), "s3:GetObject", None)
 
 
 def test_write_with_acl_requires_acl_permission():
     where = bucket(BUCKET_OWNER_ENFORCED, policy=allow("s3:PutObject"))
-    assert may(NOBODY, where, "s3:PutObject")
+    assert may(ANONYMOUS_CALLER, where, "s3:PutObject")
     joe = user(OWNER, statement("Allow", "s3:PutObject"))
     assert may(joe, where, "s3:PutObject")
     assert not may(joe, where, "s3:PutObject", x_amz_acl="public-read")

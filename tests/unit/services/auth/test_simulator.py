@@ -9,7 +9,7 @@ from app.core.policy.evaluation import Decision, Effect
 from app.services.auth.authentication import AccountDirectory, CredentialStore
 from app.services.auth.authorization import Authorizer
 from app.services.auth.simulator import ANONYMOUS_PRINCIPAL, SimulationRequest
-from app.services.context import NOBODY, RequestContext, RequestFacts, RequestTrace
+from app.services.context import ANONYMOUS_CALLER, RequestContext, RequestFacts, RequestTrace
 from tests.support.policy_simulator import NOW_MS, OPERATOR, OTHER, TEAM, World, text
 
 POLICIES = {
@@ -52,7 +52,7 @@ def test_simulation_matches_real_authorization(name, block):
     callers = CredentialStore(world, lambda _, sealed: sealed.decode())
     for (arn, access_key), action in product(HOLDERS.items(), ACTIONS):
         known = callers.lookup(access_key) if access_key else None
-        caller = NOBODY if known is None else known.caller
+        caller = ANONYMOUS_CALLER if known is None else known.caller
         key = b"key" if "Object" in action else b""
         call = RequestContext(caller, "R", NOW_MS, RequestTrace(), RequestFacts())
         try:
@@ -63,27 +63,27 @@ def test_simulation_matches_real_authorization(name, block):
         except S3Error as error:
             served = error.code
         resource = "arn:aws:s3:::bucket/key" if key else "arn:aws:s3:::bucket"
-        told = world.foretold(arn, action, resource)
-        assert (told.decision == "allowed") is (served != "AccessDenied"), (arn, action, told)
-        assert world.foretold(arn, action.upper().replace("S3:", "s3:"), resource).decision == told.decision
+        result = world.simulated(arn, action, resource)
+        assert (result.decision == "allowed") is (served != "AccessDenied"), (arn, action, result)
+        assert world.simulated(arn, action.upper().replace("S3:", "s3:"), resource).decision == result.decision
 
 
 def test_result_names_deciding_policy_and_missing_permission():
     world = World()
     ann = f"arn:aws:iam::{TEAM}:user/ann"
-    told = world.foretold(ann, "s3:GetObject")
-    assert (told.decision, told.kind, told.policy, told.statement) == ("allowed", "inline", "reads", "It")
-    told = world.foretold(ann, "s3:PutObject")
-    assert (told.decision, told.kind, told.missing) == ("implicitDeny", "", "identity")
-    told = world.foretold(f"arn:aws:iam::{TEAM}:user/ben", "s3:DeleteObject")
-    assert (told.decision, told.kind, told.policy) == ("explicitDeny", "inline", "no")
-    told = world.foretold(f"arn:aws:iam::{TEAM}:user/cat", "s3:GetObject")
-    assert (told.decision, told.missing) == ("implicitDeny", "boundary")
-    assert [kind for kind, _ in told.considered] == ["group-inline", "boundary"]
-    told = world.foretold(ann, "s3:GetObject", session_policies=(text(action="s3:PutObject"),))
-    assert (told.decision, told.missing) == ("implicitDeny", "session")
-    told = world.foretold(f"arn:aws:iam::{TEAM}:role/r", "s3:GetObject")
-    assert (told.decision, told.policy) == ("allowed", "reads")
+    result = world.simulated(ann, "s3:GetObject")
+    assert (result.decision, result.kind, result.policy, result.statement) == ("allowed", "inline", "reads", "It")
+    result = world.simulated(ann, "s3:PutObject")
+    assert (result.decision, result.kind, result.missing) == ("implicitDeny", "", "identity")
+    result = world.simulated(f"arn:aws:iam::{TEAM}:user/ben", "s3:DeleteObject")
+    assert (result.decision, result.kind, result.policy) == ("explicitDeny", "inline", "no")
+    result = world.simulated(f"arn:aws:iam::{TEAM}:user/cat", "s3:GetObject")
+    assert (result.decision, result.missing) == ("implicitDeny", "boundary")
+    assert [kind for kind, _ in result.considered] == ["group-inline", "boundary"]
+    result = world.simulated(ann, "s3:GetObject", session_policies=(text(action="s3:PutObject"),))
+    assert (result.decision, result.missing) == ("implicitDeny", "session")
+    result = world.simulated(f"arn:aws:iam::{TEAM}:role/r", "s3:GetObject")
+    assert (result.decision, result.policy) == ("allowed", "reads")
 
 
 def test_given_context_overrides_request_values():
@@ -91,48 +91,50 @@ def test_given_context_overrides_request_values():
     world = World(policy=text(Principal="*", Condition=condition).encode())
     context = {"AWS:SourceIp": ("192.0.2.7",), "s3:prefix": ("home/",)}
     dan, bucket = f"arn:aws:iam::{OTHER}:user/dan", "arn:aws:s3:::bucket"
-    assert world.foretold(dan, "s3:ListBucket", bucket).decision == "implicitDeny"
-    assert world.foretold(dan, "s3:ListBucket", bucket, context=context).decision == "allowed"
+    assert world.simulated(dan, "s3:ListBucket", bucket).decision == "implicitDeny"
+    assert world.simulated(dan, "s3:ListBucket", bucket, context=context).decision == "allowed"
     deed = text("Deny", "iam:*", Condition={"StringEquals": {"iam:PolicyARN": "x"}})
     ben = f"arn:aws:iam::{TEAM}:user/ben"
     asked = {"session_policies": (text(action="*"), deed)}
-    assert world.foretold(ben, "iam:AttachUserPolicy", "*", **asked).missing == "identity"
-    told = world.foretold(ben, "iam:AttachUserPolicy", "*", context={"iam:PolicyARN": ("x",)}, **asked)
-    assert (told.decision, told.kind) == ("explicitDeny", "session")
+    assert world.simulated(ben, "iam:AttachUserPolicy", "*", **asked).missing == "identity"
+    result = world.simulated(ben, "iam:AttachUserPolicy", "*", context={"iam:PolicyARN": ("x",)}, **asked)
+    assert (result.decision, result.kind) == ("explicitDeny", "session")
 
 
 def test_missing_object_is_authorized_as_owned_by_bucket_owner():
     world = World()
     assert (
-        world.foretold(f"arn:aws:iam::{TEAM}:user/ann", "s3:GetObject", "arn:aws:s3:::bucket/none").decision
+        world.simulated(f"arn:aws:iam::{TEAM}:user/ann", "s3:GetObject", "arn:aws:s3:::bucket/none").decision
         == "allowed"
     )
-    assert world.foretold(ANONYMOUS_PRINCIPAL, "s3:GetObject", "arn:aws:s3:::bucket/none").decision == "implicitDeny"
+    assert world.simulated(ANONYMOUS_PRINCIPAL, "s3:GetObject", "arn:aws:s3:::bucket/none").decision == "implicitDeny"
 
 
 def test_bucket_policies_are_reported_unknown_without_database():
     simulating = World(policy=text("Deny", Principal="*").encode()).simulating(store=False)
     ann = f"arn:aws:iam::{TEAM}:user/ann"
-    told = simulating.simulate(SimulationRequest(ann, "s3:GetObject", "arn:aws:s3:::bucket/key"))
-    assert (told.decision, told.resource_policy) == ("allowed", "not known here")
+    result = simulating.simulate(SimulationRequest(ann, "s3:GetObject", "arn:aws:s3:::bucket/key"))
+    assert (result.decision, result.resource_policy) == ("allowed", "not known here")
     deny = text("Deny", Principal="*", Resource="arn:aws:s3:::bucket/*")
-    told = simulating.simulate(SimulationRequest(ann, "s3:GetObject", "arn:aws:s3:::bucket/key", resource_policy=deny))
-    assert (told.decision, told.kind, told.resource_policy) == ("explicitDeny", "resource", "given")
+    result = simulating.simulate(
+        SimulationRequest(ann, "s3:GetObject", "arn:aws:s3:::bucket/key", resource_policy=deny)
+    )
+    assert (result.decision, result.kind, result.resource_policy) == ("explicitDeny", "resource", "given")
 
 
 def test_buckets_to_be_are_the_callers_own():
     world = World()
     for principal, decision in ((f"arn:aws:iam::{TEAM}:user/ben", "allowed"), (ANONYMOUS_PRINCIPAL, "implicitDeny")):
-        assert world.foretold(principal, "s3:CreateBucket", "arn:aws:s3:::new").decision == decision
-        assert world.foretold(principal, "s3:ListAllMyBuckets", "*").decision == decision
+        assert world.simulated(principal, "s3:CreateBucket", "arn:aws:s3:::new").decision == decision
+        assert world.simulated(principal, "s3:ListAllMyBuckets", "*").decision == decision
 
 
 def test_an_account_asks_about_its_own_principals_and_learns_nothing_of_others_buckets():
     world = World(policy=text(Principal="*").encode())
     with pytest.raises(CommandRefused):
-        world.foretold(f"arn:aws:iam::{TEAM}:user/ann", "s3:GetObject", within=OTHER)
-    told = world.foretold(f"arn:aws:iam::{OTHER}:user/dan", "s3:GetObject", within=OTHER)
-    assert (told.decision, told.kind, told.policy, told.considered) == ("allowed", "", "", ())
+        world.simulated(f"arn:aws:iam::{TEAM}:user/ann", "s3:GetObject", within=OTHER)
+    result = world.simulated(f"arn:aws:iam::{OTHER}:user/dan", "s3:GetObject", within=OTHER)
+    assert (result.decision, result.kind, result.policy, result.considered) == ("allowed", "", "", ())
 
 
 @pytest.mark.parametrize(

@@ -156,7 +156,7 @@ def test_long_inventory_is_written_in_steps_and_resumes_after_restart(
         )
         again.run()
     latest = [(row[1], row[3]) for row in counting.rows()]
-    assert latest == [(f"k{number}", told) for number in range(5) for told in ("true", "false")]
+    assert latest == [(f"k{number}", expected) for number in range(5) for expected in ("true", "false")]
     assert len(counting.manifest()["files"]) == 5
 
 

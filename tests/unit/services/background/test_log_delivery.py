@@ -65,8 +65,8 @@ def zapfs(tmp_path: Path) -> Iterator[InProcessServer]:
 
 
 def entry(zapfs: InProcessServer) -> AccessLogEntry:
-    told = ("o", "source", "::1", "", "R", "GetObject", "GET", b"k", "/source/k", 200, "", 3, 1, *[""] * 7)
-    return AccessLogEntry(zapfs.now_ms, *told)  # type: ignore[arg-type]
+    fields = ("o", "source", "::1", "", "R", "GetObject", "GET", b"k", "/source/k", 200, "", 3, 1, *[""] * 7)
+    return AccessLogEntry(zapfs.now_ms, *fields)  # type: ignore[arg-type]
 
 
 def test_lines_are_kept_until_they_are_written_and_lost_with_the_permission(zapfs: InProcessServer) -> None:

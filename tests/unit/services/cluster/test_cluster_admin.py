@@ -81,9 +81,9 @@ class Rig:
 
     def __call__(self, *words: str) -> str:
         code = main(["admin", "cluster", *words, "--endpoint", self._endpoint])
-        told = self._capsys.readouterr()
-        assert code == 0, told.err
-        return told.out
+        reported = self._capsys.readouterr()
+        assert code == 0, reported.err
+        return reported.out
 
     def refused(self, *words: str) -> str:
         assert main(["admin", "cluster", *words, "--endpoint", self._endpoint]) in (1, 2)
@@ -102,9 +102,9 @@ class Rig:
             for device in placement.devices.values()
             if device.node_id == f"file-{node}"
         )
-        told = {str(number): ledger or RedundancyCounts(full=10) for number in placement.profiles}
+        reported = {str(number): ledger or RedundancyCounts(full=10) for number in placement.profiles}
         epoch = placement.current.epoch
-        self.heard.send_heartbeat(NodeReport(f"file-{node}", "file", 1_000, epoch, "", devices, told, work))
+        self.heard.send_heartbeat(NodeReport(f"file-{node}", "file", 1_000, epoch, "", devices, reported, work))
 
     def register(self, *nodes: int) -> None:
         for node in nodes:
@@ -165,11 +165,11 @@ def test_waiting_devices_are_added_and_the_cluster_is_healed_when_every_node_say
     assert rig("add", "--waiting") == "added: 1, 2, 3, 4, 5, 6\n"
     assert "node file-1 has not reported epoch 1 yet" in rig("status")
     rig.settle()
-    told = rig.json("status")
-    assert (told["healed"], told["epoch"], told["transition"]) == (True, 1, None)
-    assert told["nodes"] == {"file-1": "up", "file-2": "up", "file-3": "up"}
-    assert told["devices"]["filled_percent"] == 75
-    (profile,) = told["profiles"]
+    reported = rig.json("status")
+    assert (reported["healed"], reported["epoch"], reported["transition"]) == (True, 1, None)
+    assert reported["nodes"] == {"file-1": "up", "file-2": "up", "file-3": "up"}
+    assert reported["devices"]["filled_percent"] == 75
+    (profile,) = reported["profiles"]
     assert (profile["redundancy"], profile["full"], profile["in_force"]) == ("3 copies", 30, True)
     shown = rig("status")
     assert "healed      yes" in shown
@@ -230,9 +230,9 @@ def test_a_node_a_new_leader_has_not_heard_of_is_unknown_and_not_called_down(rig
     rig.settle()
     rig.heard.nodes.clear()
     rig.beat(1)
-    told = rig.json("status")
-    assert told["nodes"] == {"file-1": "up", "file-2": "unknown"}
-    assert told["not_healed_because"] == ["node file-2 is unknown"]
+    reported = rig.json("status")
+    assert reported["nodes"] == {"file-1": "up", "file-2": "unknown"}
+    assert reported["not_healed_because"] == ["node file-2 is unknown"]
     assert "1 up, 0 down, 1 unknown: file-2" in rig("status")
     assert {one["node_id"]: one["status"] for one in rig.json("devices")["devices"]}["file-2"] == "unknown"
     rig.heard.silence("file-1")
@@ -261,9 +261,9 @@ def test_a_lost_node_s_devices_go_out_at_once_and_are_forgotten_when_the_transit
     rig("add", "--waiting")
     rig.settle()
     rig.heard.silence("file-2")
-    told = rig("remove", "file-2")
-    assert told.startswith("out: 3, 4\n")
-    assert "after the transition" in told
+    reported = rig("remove", "file-2")
+    assert reported.startswith("out: 3, 4\n")
+    assert "after the transition" in reported
     assert {one["number"]: one["state"] for one in rig.json("devices")["devices"]}[3] == "out"
     rig.settle()
     assert rig("remove", "3", "4") == "removed: 3, 4\n"
@@ -287,9 +287,9 @@ def test_a_lost_node_s_devices_go_out_at_once_and_are_forgotten_when_the_transit
 )
 def test_invalid_change_is_rejected_in_one_line(rig, words, said):
     rig.register(1)
-    told = rig.refused(*words)
-    assert said in told
-    assert told.count("\n") == 1
+    reported = rig.refused(*words)
+    assert said in reported
+    assert reported.count("\n") == 1
 
 
 def test_unknown_compression_error_lists_choices(capsys):
@@ -319,8 +319,8 @@ def test_profile_too_wide_for_remaining_hosts_causes_warning(rig):
     rig("profile", "STANDARD", "2+1")
     rig.settle()
     assert rig.json("status")["warnings"] == []
-    told = rig("drain", "file-3").splitlines()[1]
-    assert told == "note: new objects of STANDARD survive the loss of no host instead of 1"
+    reported = rig("drain", "file-3").splitlines()[1]
+    assert reported == "note: new objects of STANDARD survive the loss of no host instead of 1"
     (warning,) = rig.json("status")["warnings"]
     assert warning == "STANDARD (2+1) does not survive the loss of one host: with 2 hosts it needs another profile"
     rig.settle()
@@ -401,9 +401,9 @@ def test_transition_reports_eta_at_current_rate(rig):
     quarter = len(pending) // 4
     assert rig.writer.submit(GroupsMoved("quarter", 2, 3, tuple(pending[:quarter]))) == Outcome()
     rig.clock[0] += 60_000
-    told = rig.json("status")["transition"]
-    assert (told["from_epoch"], told["to_epoch"], told["groups_pending"]) == (1, 2, len(pending) - quarter)
-    assert told["eta_s"] == (len(pending) - quarter) * 60 // quarter
+    reported = rig.json("status")["transition"]
+    assert (reported["from_epoch"], reported["to_epoch"], reported["groups_pending"]) == (1, 2, len(pending) - quarter)
+    assert reported["eta_s"] == (len(pending) - quarter) * 60 // quarter
 
 
 def test_full_maps_are_returned_only_to_root(rig, monkeypatch):
@@ -427,18 +427,18 @@ def test_dry_run_reports_effect_and_changes_nothing(rig):
     rig("add", "--waiting")
     rig.settle()
     before = rig.writer.state()
-    told = rig.json("drain", "file-3", "--dry-run")
-    assert told["draining"] == [5, 6]
-    assert told["effects"] == [
+    reported = rig.json("drain", "file-3", "--dry-run")
+    assert reported["draining"] == [5, 6]
+    assert reported["effects"] == [
         "new objects of STANDARD are stored as 2 copies instead of 3 copies",
         "new objects of STANDARD survive the loss of 1 host instead of 2",
         "the remaining devices do not have enough space for all data: add devices first",
     ]
-    new, stored = told["redundancy"]
+    new, stored = reported["redundancy"]
     assert (new["kept_as"], new["kept_as_after"], new["hosts_may_fail_after"]) == ("3 copies", "2 copies", 1)
     assert (stored["kept_as_after"], stored["hosts_may_fail"], stored["hosts_may_fail_after"]) == ("3 copies", 2, 1)
-    assert (told["space"]["filled_percent"], told["space"]["filled_percent_after"]) == (75, 112)
-    assert told["space"]["bytes_to_move"] == 2 * (TIB - TIB // 4)
+    assert (reported["space"]["filled_percent"], reported["space"]["filled_percent_after"]) == (75, 112)
+    assert reported["space"]["bytes_to_move"] == 2 * (TIB - TIB // 4)
     assert "3 copies -> 2 copies" in rig("drain", "file-3", "--dry-run")
     assert rig.writer.state() is before
 
@@ -467,36 +467,38 @@ def test_the_status_says_since_when_and_until_when_the_redundancy_is_reduced(rig
     rig("add", "--waiting")
     rig.settle()
 
-    def told() -> dict[str, object]:
+    def reported() -> dict[str, object]:
         rig.status.observe()
         return rig.status.redundancy()
 
-    full = told()
+    full = reported()
     assert (full["level"], full["since_ms"], full["data_hosts_may_fail"]) == ("full", 0, 2)
     rig.clock[0] = 10_000
     rig.heard.silence("file-3")
     rig.beat(1, RedundancyCounts(full=60, reduced=40))
-    reduced = told()
+    reduced = reported()
     assert (reduced["level"], reduced["since_ms"], reduced["data_hosts_may_fail"]) == ("reduced", 10_000, 1)
     rig.beat(1, RedundancyCounts(full=60, reduced=30))
-    assert (told()["restored_percent"], told()["done_ms"]) == (None, None), "nothing is restored to a host that is down"
+    assert (reported()["restored_percent"], reported()["done_ms"]) == (None, None), (
+        "nothing is restored to a host that is down"
+    )
     rig.beat(3)
     rig.beat(1, RedundancyCounts(full=60, reduced=40))
-    told()
+    reported()
     rig.clock[0] = 40_000
     rig.beat(1, RedundancyCounts(full=90, reduced=10))
-    after = told()
+    after = reported()
     assert (after["since_ms"], after["restored_percent"], after["done_ms"]) == (10_000, 75, 50_000)
     assert (
         after["profiles"][0] | {"level": "reduced", "kept_as": "3 copies", "since_ms": 10_000} == after["profiles"][0]
     )
     rig("repair", "--pause")
-    assert told()["done_ms"] is None
+    assert reported()["done_ms"] is None
     rig.heard.silence("file-2")
     rig.heard.silence("file-3")
-    assert told()["level"] == "critical"
+    assert reported()["level"] == "critical"
     rig.heard.silence("file-1")
-    assert told()["level"] == "lost"
+    assert reported()["level"] == "lost"
 
 
 @pytest.mark.parametrize(
@@ -515,8 +517,8 @@ def test_hosts_that_may_fail_follow_the_fragments_that_exist(rig, ledger, expect
     rig("add", "--waiting")
     rig.settle()
     rig.beat(2, ledger)
-    told = rig.status.redundancy()
-    assert (told["level"], told["data_hosts_may_fail"], told["may_fail_known"]) == expected
+    reported = rig.status.redundancy()
+    assert (reported["level"], reported["data_hosts_may_fail"], reported["may_fail_known"]) == expected
 
 
 @pytest.mark.parametrize(
@@ -566,10 +568,10 @@ def test_failed_device_is_replaced_in_one_epoch_once_all_nodes_know_that_command
     rig.register(4)
     rig.heard.silence("file-1")
     before = rig.writer.state().placement.current.epoch
-    told = rig("replace-devices", "1", "--by", "7")
-    assert "out: 1" in told
+    reported = rig("replace-devices", "1", "--by", "7")
+    assert "out: 1" in reported
     assert rig.writer.state().placement.current.epoch == before + epochs
-    assert "with `remove-devices`" in told
+    assert "with `remove-devices`" in reported
     rig.settle()
     assert "removed: 1" in rig("remove-devices", "1")
 

@@ -83,7 +83,7 @@ class Cluster:
         self.up = set(names)
         self.answering = {f"http://{name}:{port}" for name in names for port in (8082, 8085)}
         self.now = 0.0
-        self.looks = 0
+        self.lookups = 0
         self.gateways = Gateways(self.health, self.accepts, lambda: self.now)
 
     def health(self) -> dict[str, NodeHealth]:
@@ -93,14 +93,14 @@ class Cluster:
         return found | {"file-1": NodeHealth("file-1", True, 0, NodeReport("file-1", "file", 0))}
 
     def accepts(self, url: str) -> bool:
-        self.looks += 1
+        self.lookups += 1
         return url in self.answering
 
 
 def test_one_gateway_is_used_until_it_ends_and_then_the_next() -> None:
     cluster = Cluster("g1", "g2")
     assert [cluster.gateways.s3() for _ in range(9)] == [NodeAddress("http://g1:8082")] * 9
-    assert cluster.looks == 1
+    assert cluster.lookups == 1
     cluster.answering.remove("http://g1:8082")  # its heartbeats are not missed yet
     cluster.now = 5
     assert cluster.gateways.s3() == NodeAddress("http://g2:8082")

@@ -171,14 +171,14 @@ def test_names_that_went_away_make_room_for_others(env):
 
 
 def test_two_nodes_of_one_name_are_not_taken_for_one(env):
-    told = NodeReport("file-1", "file", 0, address="10.0.0.1:8081")
-    env.heartbeats.record(told)
-    for other in (replace(told, address="10.0.0.9:8081"), replace(told, role="metadata")):
+    report = NodeReport("file-1", "file", 0, address="10.0.0.1:8081")
+    env.heartbeats.record(report)
+    for other in (replace(report, address="10.0.0.9:8081"), replace(report, role="metadata")):
         with pytest.raises(Conflict, match=r"file-1 is up at 10\.0\.0\.1:8081"):
             env.heartbeats.record(other)
-    env.heartbeats.record(told)
+    env.heartbeats.record(report)
     env.now += HEARTBEAT_SECONDS_MAX + 1
-    env.heartbeats.record(replace(told, address="10.0.0.9:8081"))  # one that moved was down meanwhile
+    env.heartbeats.record(replace(report, address="10.0.0.9:8081"))  # one that moved was down meanwhile
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from tests.support.grpc_manager import ENTRIES, OwnLog, no_halt
 class Cut(Unavailable): ...
 
 
-class Seats:
+class FakeRegistry:
     """A leader's own use cases as the port, and a fault: after `steps` more steps of the log the caller is cut off.
 
     `done`: whether the step at which it is cut has happened; the caller does not know.
@@ -27,7 +27,7 @@ class Seats:
         self.authority = ControlPlane(self.log, self.book, ENTRIES, self._new_id)
         self.authority.submit(FoundCluster("f", "ab" * 16, DEFAULT_GROUP_COUNT))
         for number in (1, 2, 3):
-            self.add_manager(seat(number))
+            self.add_manager(manager_node(number))
         self.steps = -1
         self.done = False
         for name in ("propose", "add_member", "remove_member"):
@@ -50,8 +50,8 @@ class Seats:
 
     def managers(self) -> QuorumStatus:
         standing = self.authority.status()
-        seats = tuple(ManagerNode(one.node_id, one.grpc_address, one.raft_address) for one in standing.members)
-        return QuorumStatus("m1", standing.leader, standing.version, standing.term, standing.behind, seats, "")
+        nodes = tuple(ManagerNode(one.node_id, one.grpc_address, one.raft_address) for one in standing.members)
+        return QuorumStatus("m1", standing.leader, standing.version, standing.term, standing.behind, nodes, "")
 
     def add_manager(self, chosen: ManagerNode) -> QuorumStatus:
         self.authority.add(ManagerMember(chosen.node_id, chosen.grpc_address, chosen.raft_address))
@@ -66,14 +66,14 @@ class Seats:
         return set(self.log.members), set(self.book.state().managers)
 
 
-def seat(number: int) -> ManagerNode:
+def manager_node(number: int) -> ManagerNode:
     return ManagerNode(f"m{number}", f"10.0.0.{number}:8050", f"10.0.0.{number}:8051")
 
 
 CHANGES = {
-    "add": (lambda made: made.add(seat(4)), {"m1", "m2", "m3", "m4"}),
+    "add": (lambda made: made.add(manager_node(4)), {"m1", "m2", "m3", "m4"}),
     "remove": (lambda made: made.remove("m3"), {"m1", "m2"}),
-    "replace": (lambda made: made.replace("m3", seat(4)), {"m1", "m2", "m4"}),
+    "replace": (lambda made: made.replace("m3", manager_node(4)), {"m1", "m2", "m4"}),
 }
 
 
@@ -82,18 +82,18 @@ CHANGES = {
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_change_cut_short_at_any_step_is_finished_by_making_it_again(change, cut, done):
     act, wanted = CHANGES[change]
-    seats = Seats()
-    seats.steps, seats.done = cut, done
-    membership = ManagerMembership(seats)
+    nodes = FakeRegistry()
+    nodes.steps, nodes.done = cut, done
+    membership = ManagerMembership(nodes)
     try:
         act(membership)
     except Cut:
-        voting, known = seats.sitting()
+        voting, known = nodes.sitting()
         assert voting >= wanted - {"m4"}  # at no point fewer vote than before and after
         assert known >= {"m1", "m2"}
-        seats.steps = -1
+        nodes.steps = -1
         repeated(act, membership)
-    assert seats.sitting() == (wanted, wanted)
+    assert nodes.sitting() == (wanted, wanted)
 
 
 def repeated(act, membership: ManagerMembership) -> None:
@@ -105,29 +105,29 @@ def repeated(act, membership: ManagerMembership) -> None:
 
 
 def test_a_manager_at_the_address_of_another_is_refused():
-    membership = ManagerMembership(Seats())
+    membership = ManagerMembership(FakeRegistry())
     for chosen in (ManagerNode("m9", "10.0.0.1:8050", "10.0.0.9:8051"), ManagerNode("m9", "x:1", "10.0.0.2:8051")):
         with pytest.raises(Conflict, match="already uses the address 10"):
             membership.add(chosen)
 
 
 def test_a_manager_that_moved_is_added_under_its_own_name_again():
-    membership, moved = ManagerMembership(Seats()), ManagerNode("m2", "10.0.9.2:8050", "10.0.9.2:8051")
-    assert moved in membership.add(moved).seats
+    membership, moved = ManagerMembership(FakeRegistry()), ManagerNode("m2", "10.0.9.2:8050", "10.0.9.2:8051")
+    assert moved in membership.add(moved).nodes
 
 
 def test_unknown_manager_and_replacement_under_same_name_are_rejected():
-    membership = ManagerMembership(Seats())
+    membership = ManagerMembership(FakeRegistry())
     with pytest.raises(Missing, match="no manager m9"):
         membership.remove("m9")
     with pytest.raises(Missing, match="no manager m8"):
-        membership.replace("m8", seat(9))
+        membership.replace("m8", manager_node(9))
     with pytest.raises(Conflict, match="needs a new name"):
-        membership.replace("m1", seat(1))
+        membership.replace("m1", manager_node(1))
 
 
 def test_the_last_manager_stays_where_it_is():
-    membership = ManagerMembership(Seats())
+    membership = ManagerMembership(FakeRegistry())
     membership.remove("m3")
     membership.remove("m2")
     with pytest.raises(Conflict, match="last manager"):

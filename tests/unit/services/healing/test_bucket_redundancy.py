@@ -94,13 +94,13 @@ def test_report_is_bounded_and_resumes_at_cursor(store):
     world = calm_world()
     for number in range(5):
         store.commit(chunked(b"key%d" % number, entry(written(world))))
-    redundancy, after, answers = asked(world, store), "", []
+    redundancy, after, responses = asked(world, store), "", []
     while True:
-        answers.append(redundancy.check("bucket", after, chunks_max=2))
-        after = answers[-1]["after"]
+        responses.append(redundancy.check("bucket", after, chunks_max=2))
+        after = responses[-1]["after"]
         if not after:
             break
-    assert [found["chunks"] for found in answers] == [2, 2, 1]
+    assert [found["chunks"] for found in responses] == [2, 2, 1]
 
 
 def test_unknown_bucket_and_invalid_cursor_are_rejected(store):

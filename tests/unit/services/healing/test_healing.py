@@ -247,7 +247,7 @@ def test_a_stray_is_deleted_only_when_its_home_is_beyond_doubt(doubt):
     else:
         world.heal([member], ("rebalance",))
         world.tick(limits.HEAL_SWEEP_SECONDS)
-        member.told_s -= 60
+        member.reported_s -= 60
     world.heal([member], ("rebalance",))
     assert world.devices[away].held_by_id
     settle(world)

@@ -54,22 +54,22 @@ def test_blob_is_lost_only_when_no_device_can_have_more_fragments(seen, answered
     sighting = FragmentLocations(BlobName(bytes(16), bytes(32), bytes(16)))
     for index in range(seen):
         sighting.add_location(index, 10 + index)
-    assert redundancy_level(CODED, tuple(range(10, 16)), sighting, everybody_answered=answered) == expected
+    assert redundancy_level(CODED, tuple(range(10, 16)), sighting, all_responded=answered) == expected
 
 
 def test_fragments_away_from_home_make_a_blob_readable_and_not_full():
     sighting = FragmentLocations(BlobName(bytes(16), bytes(32), bytes(16)))
     for index in range(6):
         sighting.add_location(index, 20 + index)
-    assert redundancy_level(CODED, tuple(range(10, 16)), sighting, everybody_answered=True) == REDUCED
-    assert redundancy_level(CODED, (), sighting, everybody_answered=True) == REDUCED
+    assert redundancy_level(CODED, tuple(range(10, 16)), sighting, all_responded=True) == REDUCED
+    assert redundancy_level(CODED, (), sighting, all_responded=True) == REDUCED
 
 
 def test_where_devices_are_fewer_than_fragments_each_is_home_to_several():
     sighting = FragmentLocations(BlobName(bytes(16), bytes(32), bytes(16)))
     for index in range(6):
         sighting.add_location(index, 1 + index % 4)
-    assert redundancy_level(CODED, (1, 2, 3, 4), sighting, everybody_answered=True) == FULL
+    assert redundancy_level(CODED, (1, 2, 3, 4), sighting, all_responded=True) == FULL
 
 
 def test_throttle_enforces_configured_byte_rate():

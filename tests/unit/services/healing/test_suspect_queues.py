@@ -53,7 +53,7 @@ def test_gateway_reports_suspect_to_first_reachable_home(tmp_path: Path) -> None
         desk = RemoteRepairQueue(lambda: placement, hosts)
         desk.report([blob(1), fragment_id(blob(1), 1)], "corrupt")
         desk.send_waiting()
-        assert env.desk.told == [(blob(1), "corrupt")]
+        assert env.desk.reports == [(blob(1), "corrupt")]
         assert not hosts.is_node_up(first)
         assert hosts.is_node_up(second)
         hosts.close()

@@ -7,7 +7,7 @@ import pytest
 from app.api.iam.sts import StsActions
 from app.core import limits
 from app.services.auth.authorization import AuthorizationRequest, evaluate
-from app.services.context import NOBODY
+from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import SessionOptions
 from tests.support.identities import (
     GET,
@@ -70,8 +70,8 @@ def test_a_denial_of_either_side_is_final(env):
 
 def test_anonymous_and_root_callers_cannot_assume_role(env):
     env.set_role(trust=trust("*"))
-    nobody = env.call_of(NOBODY)
-    assert refused(env.sessions.assume_role, nobody, ROLE_ARN, SessionOptions("now")) == "MissingAuthenticationToken"
+    anonymous = env.call_of(ANONYMOUS_CALLER)
+    assert refused(env.sessions.assume_role, anonymous, ROLE_ARN, SessionOptions("now")) == "MissingAuthenticationToken"
     for access_key in ("AKIATEAM", "AKIAROOT"):
         assert refused(take, env, access_key) == "AccessDenied"
 

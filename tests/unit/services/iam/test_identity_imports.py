@@ -149,9 +149,9 @@ def test_unused_default_policies_of_minio_are_not_imported(cluster, identities):
 
 def test_dry_run_gives_same_report_and_changes_nothing(cluster, identities):
     before = cluster.state()
-    told = identities.run("root", archive(MINIO), dry_run=True)
+    result = identities.run("root", archive(MINIO), dry_run=True)
     assert cluster.state() is before
-    assert identities.run("root", archive(MINIO), dry_run=False) == told
+    assert identities.run("root", archive(MINIO), dry_run=False) == result
 
 
 def test_an_import_can_be_repeated(identities):

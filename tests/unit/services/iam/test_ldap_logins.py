@@ -8,7 +8,7 @@ from app.adapters.ldap_directory import LdapDirectory, LdapSettings
 from app.core import limits
 from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.services.auth.authentication import LoginThrottle
-from app.services.context import NOBODY
+from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import DirectoryLogin, DirectoryRole, SessionOptions
 from tests.support.certificates import certificate, contexts, pem
 from tests.support.identities import ROLE_ARN, TEAM, Identities, allow, trust
@@ -120,7 +120,7 @@ def env():
 def login(env, ldap, username, password, *roles, **wanted):
     given = roles or (DirectoryRole(STAFF.lower(), ROLE_ARN),)
     logins = DirectoryLogin(env, env.issuing, ldap, given, LoginThrottle(lambda: env.now_ms))
-    return logins.assume_role(env.call_of(NOBODY), username, password, SessionOptions(**wanted))
+    return logins.assume_role(env.call_of(ANONYMOUS_CALLER), username, password, SessionOptions(**wanted))
 
 
 def refused(*arguments, **wanted):
@@ -172,7 +172,7 @@ def test_password_guessing_is_throttled_before_reaching_directory(directory, env
 
     def code(password):
         try:
-            logins.assume_role(env.call_of(NOBODY), "ann", password, SessionOptions())
+            logins.assume_role(env.call_of(ANONYMOUS_CALLER), "ann", password, SessionOptions())
         except S3Error as error:
             return error.code
         return ""

@@ -12,7 +12,7 @@ from app.adapters.identity_providers import IssuerHttpClient, OidcIssuers
 from app.core import limits
 from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.ports.identity import IdentityRefused
-from app.services.context import NOBODY
+from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import SessionOptions, WebIdentityLogin
 from tests.support.identities import ROLE_ARN, TEAM, Identities, allow, trust
 from tests.support.oidc_issuer import PATH, Issuer, ec_key, edwards_key, public, rsa_key
@@ -42,13 +42,13 @@ def issuers(clock):
     return OidcIssuers(IssuerHttpClient(own_machine=True).get, clock, time.time, plain_http=True)
 
 
-def told(issuers, token, *audiences):
+def verified_claims(issuers, token, *audiences):
     return issuers.claims(token, issuers.issuer_of(token), audiences or ("app",))
 
 
 def code(issuers, token, *audiences):
     with pytest.raises(IdentityRefused) as caught:
-        told(issuers, token, *audiences)
+        verified_claims(issuers, token, *audiences)
     return caught.value.code
 
 
@@ -57,26 +57,26 @@ def code(issuers, token, *audiences):
 
 @pytest.mark.parametrize("algorithm", ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"])
 def test_an_rsa_signature_of_the_issuer_is_believed(issuer, issuers, algorithm):
-    assert told(issuers, issuer.token(algorithm=algorithm))["sub"] == "ann"
+    assert verified_claims(issuers, issuer.token(algorithm=algorithm))["sub"] == "ann"
 
 
 @pytest.mark.parametrize(("algorithm", "curve"), [("ES256", "P-256"), ("ES384", "P-384"), ("ES512", "P-521")])
 def test_an_elliptic_signature_of_the_issuer_is_believed(issuer, issuers, algorithm, curve):
     issuer.keys = [public(ec_key(curve), "ec")]
-    assert told(issuers, issuer.token(ec_key(curve), algorithm, "ec"))["sub"] == "ann"
+    assert verified_claims(issuers, issuer.token(ec_key(curve), algorithm, "ec"))["sub"] == "ann"
 
 
 @pytest.mark.parametrize("curve", ["Ed25519", "Ed448"])
 def test_an_edwards_signature_of_the_issuer_is_believed(issuer, issuers, curve):
     issuer.keys = [public(edwards_key(curve), "ed")]
-    assert told(issuers, issuer.token(edwards_key(curve), "EdDSA", "ed"))["sub"] == "ann"
+    assert verified_claims(issuers, issuer.token(edwards_key(curve), "EdDSA", "ed"))["sub"] == "ann"
 
 
 def test_keys_without_id_are_distinguished_by_type(issuer, issuers):
     keys = {"RS256": rsa_key(), "ES256": ec_key(), "ES512": ec_key("P-521"), "EdDSA": edwards_key()}
     issuer.keys = [{**public(key, ""), "kid": None} for key in keys.values()]
     for algorithm, key in keys.items():
-        assert told(issuers, issuer.token(key, algorithm, ""))["sub"] == "ann"
+        assert verified_claims(issuers, issuer.token(key, algorithm, ""))["sub"] == "ann"
 
 
 @pytest.mark.parametrize("algorithm", [["RS256"], {"a": 1}, 5, None])
@@ -84,7 +84,7 @@ def test_an_algorithm_that_is_no_text_is_refused(issuer, issuers, algorithm):
     head, claims, signature = issuer.token().split(".")
     head = urlsafe_b64encode(json.dumps({"alg": algorithm, "kid": "one"}).encode()).decode().rstrip("=")
     with pytest.raises(IdentityRefused):
-        told(issuers, f"{head}.{claims}.{signature}")
+        verified_claims(issuers, f"{head}.{claims}.{signature}")
 
 
 def test_a_token_without_or_with_a_shared_secret_is_refused(issuer, issuers):
@@ -138,8 +138,8 @@ def test_expired_token_is_reported_as_expired(issuer, issuers):
 
 
 def test_any_listed_audience_is_accepted_and_azp_takes_precedence(issuer, issuers):
-    assert told(issuers, issuer.token(aud=["x", "app"]))
-    assert told(issuers, issuer.token(aud="account", azp="app"))
+    assert verified_claims(issuers, issuer.token(aud=["x", "app"]))
+    assert verified_claims(issuers, issuer.token(aud="account", azp="app"))
     assert code(issuers, issuer.token(), "none") == "InvalidIdentityToken"
     with pytest.raises(IdentityRefused):
         issuers.claims(issuer.token(), issuer.url, ())
@@ -163,22 +163,22 @@ def test_an_issuer_is_named_by_an_https_url(issuer, name):
 
 def test_keys_are_fetched_once_and_refreshed_later(issuer, issuers, clock):
     for _ in range(3):
-        told(issuers, issuer.token())
+        verified_claims(issuers, issuer.token())
     assert issuer.asked == [f"{PATH}/.well-known/openid-configuration", f"{PATH}/certs"]
     clock.passed = limits.OIDC_KEYS_SECONDS
-    told(issuers, issuer.token())
+    verified_claims(issuers, issuer.token())
     assert len(issuer.asked) == 4
 
 
 def test_unknown_key_triggers_rate_limited_fetch(issuer, issuers, clock):
-    told(issuers, issuer.token())
+    verified_claims(issuers, issuer.token())
     issuer.keys = [public(rsa_key(1), "two")]
     fresh = issuer.token(rsa_key(1), key_id="two")
     for _ in range(5):
         assert code(issuers, fresh) == "InvalidIdentityToken"
     assert len(issuer.asked) == 2
     clock.passed = limits.OIDC_REFRESH_SECONDS_MIN
-    assert told(issuers, fresh)
+    assert verified_claims(issuers, fresh)
     assert len(issuer.asked) == 4
 
 
@@ -189,7 +189,7 @@ def test_unreachable_issuer_is_not_queried_for_every_request(issuer, issuers, cl
     assert len(issuer.asked) == 1
     issuer.documents.clear()
     clock.passed = limits.OIDC_RETRY_SECONDS
-    assert told(issuers, issuer.token())
+    assert verified_claims(issuers, issuer.token())
 
 
 def test_an_issuer_that_hangs_keeps_no_other_s_people_waiting(issuer, clock):
@@ -213,7 +213,7 @@ def test_an_issuer_that_hangs_keeps_no_other_s_people_waiting(issuer, clock):
         one.start()
     while len(outcomes) < 4:  # a caller is rejected immediately if too many are waiting
         time.sleep(0.001)
-    assert told(issuers, issuer.token())
+    assert verified_claims(issuers, issuer.token())
     silent.set()
     for one in people:
         one.join()
@@ -222,10 +222,10 @@ def test_an_issuer_that_hangs_keeps_no_other_s_people_waiting(issuer, clock):
 
 
 def test_cached_keys_stay_valid_while_issuer_is_unreachable(issuer, issuers, clock):
-    told(issuers, issuer.token())
+    verified_claims(issuers, issuer.token())
     issuer.documents[f"{PATH}/certs"] = (503, {}, b"")
     clock.passed = limits.OIDC_KEYS_SECONDS
-    assert told(issuers, issuer.token())
+    assert verified_claims(issuers, issuer.token())
 
 
 @pytest.mark.parametrize(
@@ -246,9 +246,9 @@ def test_invalid_issuer_response_is_rejected(issuer, issuers, status, headers, b
 
 
 def test_keys_are_fetched_over_https(issuer):
-    answer = {"issuer": issuer.url.replace("http", "https"), "jwks_uri": f"{issuer.url}/certs"}
-    strict = OidcIssuers(lambda url: json.dumps(answer).encode(), Clock(), time.time)
-    assert code(strict, issuer.token(iss=answer["issuer"])) == "IDPCommunicationError"
+    response = {"issuer": issuer.url.replace("http", "https"), "jwks_uri": f"{issuer.url}/certs"}
+    strict = OidcIssuers(lambda url: json.dumps(response).encode(), Clock(), time.time)
+    assert code(strict, issuer.token(iss=response["issuer"])) == "IDPCommunicationError"
 
 
 @pytest.mark.parametrize(
@@ -287,7 +287,7 @@ def env(issuer):
 
 def login(env, issuers, token, name="ann", **wanted):
     logins = WebIdentityLogin(env, env.issuing, lambda: issuers)
-    return logins.assume_role(env.call_of(NOBODY), ROLE_ARN, token, SessionOptions(name, **wanted))
+    return logins.assume_role(env.call_of(ANONYMOUS_CALLER), ROLE_ARN, token, SessionOptions(name, **wanted))
 
 
 def refused(env, issuers, token, **wanted):

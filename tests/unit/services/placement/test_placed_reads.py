@@ -75,8 +75,8 @@ def test_damaged_fragments_are_skipped_and_reported(env: MemoryCluster) -> None:
     for index, number in list(enumerate(env.homes(1)))[: tolerated(env.profile)]:
         env.devices[number].rotten.add(fragment_id(env.name(1).blob_id, index))
     assert env.read(1, length) == data
-    told = {why for _, why in env.suspects.told}
-    assert told == ({"corrupt"} if tolerated(env.profile) else set())
+    reported = {why for _, why in env.suspects.reports}
+    assert reported == ({"corrupt"} if tolerated(env.profile) else set())
 
 
 def test_a_chunk_of_which_all_is_damaged_is_corrupt(copied: MemoryCluster) -> None:
@@ -91,7 +91,7 @@ def test_fragment_absent_from_home_is_reported_missing(coded: MemoryCluster) -> 
     data = coded.put(1, 9000)
     coded.devices[coded.homes(1)[1]].store.close()
     assert coded.read(1, 9000) == data
-    assert (coded.name(1).blob_id, "missing") in coded.suspects.told
+    assert (coded.name(1).blob_id, "missing") in coded.suspects.reports
 
 
 def test_a_range_of_a_coded_chunk_fetches_only_the_bytes_it_needs(coded: MemoryCluster) -> None:
@@ -138,8 +138,8 @@ def test_read_range_is_announced_to_device_and_to_its_fallback(copied: MemoryClu
             if at == 2:
                 copied.stop(first)
             assert reader.read(start, limits.SLICE_BYTES) == data[start : start + limits.SLICE_BYTES]
-    told = [[call[2] // limits.SLICE_BYTES for call in copied.devices[one].calls] for one in (first, second)]
-    assert told == [[4, 1, 3, 1, 2, 1], [2, 1, 1]]
+    reported = [[call[2] // limits.SLICE_BYTES for call in copied.devices[one].calls] for one in (first, second)]
+    assert reported == [[4, 1, 3, 1, 2, 1], [2, 1, 1]]
 
 
 def test_erasure_coded_reads_from_one_device_are_batched(coded: MemoryCluster) -> None:
@@ -169,9 +169,9 @@ def test_reading_on_gives_the_same_bytes_with_and_without_memory_for_reading_ahe
         monkeypatch.setattr(limits, "READ_AHEAD_BYTES_MAX", room_ahead)
         with placed(profile, profile.width) as env:
             data = env.put(1, length)
-            for told in (True, False):
+            for reported in (True, False):
                 with env.store.open(env.name(1).blob_id, length) as reader:
-                    if told:
+                    if reported:
                         reader.span(0, length)
                     pieces = [reader.read(at, min(100_000, length - at)) for at in range(0, length, 100_000)]
                 assert b"".join(pieces) == data
@@ -218,6 +218,6 @@ def test_blob_of_previous_epoch_is_readable_before_it_moves(env: MemoryCluster) 
     after = placement_of(env.profile, len(env.devices), turn=2)
     env.placement = type(before)(**{**fields(after), "previous": before.current})
     assert env.read(1, 5000) == data
-    assert not env.suspects.told
+    assert not env.suspects.reports
     assert env.store.delete(env.name(1).blob_id)
     assert not env.holding(1)

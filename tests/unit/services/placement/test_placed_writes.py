@@ -33,7 +33,7 @@ def test_put_returns_at_durable_quorum_and_finishes_in_background(env: MemoryClu
     env.store.close()
     assert env.holding(1) == {number: [index] for index, number in enumerate(env.homes(1))}
     assert env.read(1, 70_000) == expected
-    assert not env.suspects.told
+    assert not env.suspects.reports
 
 
 def test_below_the_quorum_nothing_stays_and_the_reason_is_one_line(env: MemoryCluster) -> None:
@@ -81,7 +81,7 @@ def test_down_homes_get_handoffs_and_healing_is_notified(coded: MemoryCluster) -
     holding = coded.holding(1)
     assert sorted(index for indices in holding.values() for index in indices) == list(range(6))
     assert all(len(indices) == 1 for indices in holding.values())
-    assert (coded.name(1).blob_id, "partial") in coded.suspects.told
+    assert (coded.name(1).blob_id, "partial") in coded.suspects.reports
     coded.stop(homes[3], homes[4])  # of those at home only two are left; the handoffs have the rest
     assert coded.read(1, 50_000) == data
 

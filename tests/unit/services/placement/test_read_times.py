@@ -161,7 +161,7 @@ def test_reads_hedge_a_slow_device_then_avoid_it_and_return_to_it(profile, monke
         slow.calls.clear()
         assert env.read(1, 1000) == data
         assert slow.calls
-        assert env.suspects.told == []
+        assert env.suspects.reports == []
 
 
 @pytest.mark.parametrize("profile", PROFILES, ids=lambda one: one.storage_class)

@@ -89,5 +89,5 @@ def test_acknowledged_data_stays_readable_under_tolerated_failures(profile: Prof
             env.stop(*chance.sample(holding, len(holding) - profile.needed))
             assert env.read(blob, len(data)) == data
             env.start()
-        told = {name.blob_id for name in env.store.names()}
-        assert told >= {env.name(blob).blob_id for blob in kept}
+        reported = {name.blob_id for name in env.store.names()}
+        assert reported >= {env.name(blob).blob_id for blob in kept}

@@ -8,7 +8,7 @@ from app.core import limits
 from app.core.errors import Corrupt, S3Error
 from app.core.s3 import buckets
 from app.services.auth.acls import BucketRef
-from app.services.context import NOBODY
+from app.services.context import ANONYMOUS_CALLER
 from app.services.s3.buckets import BucketConfigs
 from app.services.s3.tags_and_locks import ObjectTags, TaggingTarget
 from tests.support.in_process_server import InProcessServer
@@ -28,11 +28,11 @@ def test_document_of_anonymous_caller_is_not_read(zapfs: InProcessServer) -> Non
         raise AssertionError("the body was read before the permission was known")
 
     for call in (
-        lambda: configs.put(zapfs.call(NOBODY), BUCKET, buckets.TAGGING, unread),
-        lambda: configs.put_named(zapfs.call(NOBODY), BUCKET, buckets.METRICS, "a", unread),
-        lambda: configs.get(zapfs.call(NOBODY), BUCKET, buckets.TAGGING),
-        lambda: configs.delete(zapfs.call(NOBODY), BUCKET, buckets.TAGGING),
-        lambda: configs.list_named(zapfs.call(NOBODY), BUCKET, buckets.METRICS, ""),
+        lambda: configs.put(zapfs.call(ANONYMOUS_CALLER), BUCKET, buckets.TAGGING, unread),
+        lambda: configs.put_named(zapfs.call(ANONYMOUS_CALLER), BUCKET, buckets.METRICS, "a", unread),
+        lambda: configs.get(zapfs.call(ANONYMOUS_CALLER), BUCKET, buckets.TAGGING),
+        lambda: configs.delete(zapfs.call(ANONYMOUS_CALLER), BUCKET, buckets.TAGGING),
+        lambda: configs.list_named(zapfs.call(ANONYMOUS_CALLER), BUCKET, buckets.METRICS, ""),
     ):
         with pytest.raises(S3Error) as caught:
             call()

@@ -30,7 +30,7 @@ from app.core.s3.replication import REPLICA_HEADER
 from app.services.auth.acls import BucketConfigEditor, BucketPolicies, BucketRef
 from app.services.auth.authorization import evaluate
 from app.services.auth.principals import PrincipalTranslator
-from app.services.context import NOBODY
+from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import SessionOptions
 from app.services.s3.buckets import NewBucket
 from tests.support.authorization import statement, user
@@ -82,7 +82,7 @@ class TestBucketPolicies:
 
     def test_stored_policy_grants_the_same_without_the_setting(self, server, policies):
         policies.put(minio_call(server), BUCKET, text(PUBLIC).encode, lock_out=False)
-        bucket, callers = server.store.bucket_get("bucket"), (NOBODY, user(OWNER))
+        bucket, callers = server.store.bucket_get("bucket"), (ANONYMOUS_CALLER, user(OWNER))
         allowed = [server.guard.is_allowed(server.call(each), bucket, "s3:GetObject", b"a") for each in callers]
         assert allowed == [True, False]
         assert policies.get(minio_call(server), BUCKET) == text(PUBLIC).encode()
@@ -241,7 +241,7 @@ def test_cors_rules_of_a_bucket_replace_the_default(server):
     bucket = server.store.bucket_get("bucket")
     ruled = replace(bucket, configs={"cors": b"<CORSConfiguration>%s</CORSConfiguration>" % rule})
     cors = CorsHandler({"plain": bucket, "ruled": ruled}.__getitem__, allows_by_default=True)
-    found = [dict(cors.answer_headers(name, "GET", {"origin": "https://other"})) for name in ("plain", "ruled")]
+    found = [dict(cors.response_headers(name, "GET", {"origin": "https://other"})) for name in ("plain", "ruled")]
     assert [headers.get("Access-Control-Allow-Origin") for headers in found] == ["https://other", None]
 
 

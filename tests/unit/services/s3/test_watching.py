@@ -10,7 +10,7 @@ from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import Full, S3Error
 from app.core.s3.headers import NO_WRITE_OPTIONS, parse_write_options
 from app.core.s3.minio_events import Watch, watch_queue
-from app.services.context import NOBODY, ObjectRef, UploadBody
+from app.services.context import ANONYMOUS_CALLER, ObjectRef, UploadBody
 from app.services.events import event_tasks
 from app.services.s3.buckets import NewBucket
 from app.services.s3.watching import Watcher
@@ -130,7 +130,7 @@ def test_upload_that_began_before_the_watcher_is_seen(server):
 
 
 @pytest.mark.parametrize("bucket", ["bucket", ""])
-@pytest.mark.parametrize("caller", [NOBODY, user(OWNER, statement("Allow", "s3:List*Bucket")), user(OTHER)])
+@pytest.mark.parametrize("caller", [ANONYMOUS_CALLER, user(OWNER, statement("Allow", "s3:List*Bucket")), user(OTHER)])
 def test_watching_needs_its_own_permission(server, bucket, caller):
     with pytest.raises(S3Error) as refusal:
         watch(server, bucket, caller=caller)

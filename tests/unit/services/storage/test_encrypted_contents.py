@@ -16,7 +16,7 @@ from app.core.model import NULL_VERSION, Attributes, Bucket, Encryption, Version
 from app.ports.metadata import Commit
 from app.runtime.buffers import BufferPool
 from app.runtime.tasks import ThreadPool
-from app.services.context import NOBODY, ClockAndIds, RequestContext, RequestTrace
+from app.services.context import ANONYMOUS_CALLER, ClockAndIds, RequestContext, RequestTrace
 from app.services.storage.reader import ObjectReader
 from app.services.storage.writer import ObjectWriter
 from migrations.run import migrate_sqlite
@@ -45,7 +45,7 @@ class ContentStores:
         self.data_key = DataKey(b"D" * 32, BUCKET)
 
     def put(self, data, key=b"key"):
-        call = RequestContext(NOBODY, "REQUEST", NOW, RequestTrace())
+        call = RequestContext(ANONYMOUS_CALLER, "REQUEST", NOW, RequestTrace())
         with self.blobs.write(call, BytesBody(data), ["MD5"], data_key=self.data_key) as intake:
             assert intake.digests["MD5"] == hashlib.md5(data).digest()
             assert intake.size == len(data)

@@ -20,7 +20,7 @@ from app.core.s3.encryption import (
 )
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.core.s3.multipart import RequestedPart
-from app.services.context import NOBODY, ObjectRef, RequestFacts, UploadBody
+from app.services.context import ANONYMOUS_CALLER, ObjectRef, RequestFacts, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.multipart import UploadTarget
@@ -146,7 +146,7 @@ def test_anonymous_caller_cannot_use_kms_key_of_public_object(zapfs):
     put(zapfs, {}, key=b"clear")
     put(zapfs, {"x-amz-server-side-encryption": "AES256"}, key=b"server")
     put(zapfs, {"x-amz-server-side-encryption": "aws:kms"}, key=b"kms")
-    nobody = call(zapfs)._replace(caller=NOBODY)
+    nobody = call(zapfs)._replace(caller=ANONYMOUS_CALLER)
     for key in (b"clear", b"server"):
         zapfs.objects.get(nobody, ObjectRef("bucket", key), ReadSelection()).pieces.close()
     assert refusal(lambda: zapfs.objects.get(nobody, ObjectRef("bucket", b"kms"), ReadSelection())) == "AccessDenied"

@@ -199,7 +199,7 @@ def test_stalled_node_does_not_reference_object_deleted_by_successor(tiers: Tier
     send, other = tiers.remote.call, tiers.make_worker("other")
 
     def stand_still(operation: str, *rest: object, **parameters: object) -> object:
-        answer = send(operation, *rest, **parameters)
+        response = send(operation, *rest, **parameters)
         if operation == "put_object":
             tiers.remote.call = refuse  # type: ignore[method-assign, assignment]
             tiers.zapfs.later(LEASE_MS // 1000 + 1)
@@ -207,7 +207,7 @@ def test_stalled_node_does_not_reference_object_deleted_by_successor(tiers: Tier
                 other.step()
                 other.wait()
             assert list(tiers.remote.objects()) == []
-        return answer
+        return response
 
     def refuse(operation: str, *rest: object, **parameters: object) -> object:
         if operation == "put_object":
@@ -229,11 +229,11 @@ def test_a_version_replaced_while_it_is_sent_leaves_nothing(tiers: Tiers) -> Non
     send = tiers.remote.call
 
     def replaced_meanwhile(operation: str, *rest: object, **parameters: object) -> object:
-        answer = send(operation, *rest, **parameters)
+        response = send(operation, *rest, **parameters)
         if operation == "put_object":
             tiers.remote.call = send  # type: ignore[method-assign]
             tiers.put(b"new", "STANDARD")
-        return answer
+        return response
 
     tiers.remote.call = replaced_meanwhile  # type: ignore[method-assign, assignment]
     tiers.work()

@@ -12,8 +12,8 @@ from flask import request
 
 from app.api.admin.console import edits
 from app.api.admin.console.buckets.bucket_fields import of_bucket
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import S3Error
 from app.core.policy.places import FaultPlace
 from app.core.s3 import access_log, buckets, encryption, headers, inventory, lifecycle, notifications, website
@@ -62,23 +62,23 @@ _NAMESPACE: Final = re.compile(r"\{[^}]*\}")
 
 
 @of_bucket
-def show_document(visit: Visit, bucket: str, kind: str) -> Any:
+def show_document(console: ConsoleContext, bucket: str, kind: str) -> Any:
     """The editor. Of a kind with several documents, ?id= chooses one."""
     _require_kind(kind)
     chosen = request.args.get("id", "")
     ids: list[str] = []
     if kind in NAMED:
-        listed = fromstring(read_document(visit, f"/{bucket}?{kind}"))
+        listed = fromstring(read_document(console, f"/{bucket}?{kind}"))
         ids = [one.text or "" for one in listed.iter() if _plain(one.tag) == "Id" and _is_top(listed, one)]
-        text = _spread(read_document(visit, f"/{bucket}?{kind}&id={quote(chosen, safe='')}")) if chosen in ids else ""
+        text = _spread(read_document(console, f"/{bucket}?{kind}&id={quote(chosen, safe='')}")) if chosen in ids else ""
     else:
-        text = _spread(read_document(visit, f"/{bucket}?{kind}"))
+        text = _spread(read_document(console, f"/{bucket}?{kind}"))
     edits.remember(text)
-    return _page(visit, bucket, kind, text, ids=ids)
+    return _page(console, bucket, kind, text, ids=ids)
 
 
 @of_bucket
-def save_document(visit: Visit, bucket: str, kind: str) -> Any:
+def save_document(console: ConsoleContext, bucket: str, kind: str) -> Any:
     """Store the document as it is, or show what is wrong with it."""
     _require_kind(kind)
     text, delete = edits.posted_text("document"), "delete" in request.form
@@ -86,17 +86,17 @@ def save_document(visit: Visit, bucket: str, kind: str) -> Any:
     named = chosen if delete and chosen else _id_in(text)
     target = f"/{bucket}?{kind}" + (f"&id={quote(named, safe='')}" if kind in NAMED else "")
     try:
-        stored = _spread(read_document(visit, target)) if named or kind not in NAMED else ""
+        stored = _spread(read_document(console, target)) if named or kind not in NAMED else ""
         if delete or not edits.is_same_text(text, stored):
             if not delete and document_fault(text, kind):
-                return _page(visit, bucket, kind, text)
+                return _page(console, bucket, kind, text)
             if stored or kind not in NAMED or named == chosen:  # otherwise a new Id, which replaces nothing
                 edits.require_unchanged(stored)
-            body, kept = (b"", {}) if delete else (text.encode(), _kept_headers(visit, target, kind, stored))
-            visit.send_to_s3("DELETE" if delete else "PUT", target, kept, body).close()
+            body, kept = (b"", {}) if delete else (text.encode(), _kept_headers(console, target, kind, stored))
+            console.send_to_s3("DELETE" if delete else "PUT", target, kept, body).close()
     except ApiError as error:
-        return _page(visit, bucket, kind, text, refused=error.message or error.code)
-    return visit.go(f"/console/buckets/{bucket}/settings", "bucket_setting_saved")
+        return _page(console, bucket, kind, text, refused=error.message or error.code)
+    return console.go(f"/console/buckets/{bucket}/settings", "bucket_setting_saved")
 
 
 def _id_in(text: str) -> str:
@@ -106,13 +106,13 @@ def _id_in(text: str) -> str:
         return ""
 
 
-def _kept_headers(visit: Visit, target: str, kind: str, stored: str) -> dict[str, str]:
+def _kept_headers(console: ConsoleContext, target: str, kind: str, stored: str) -> dict[str, str]:
     """The part of a lifecycle configuration that is not in its document."""
     if kind != "lifecycle" or not stored:
         return {}
-    answer = visit.send_to_s3("GET", target)
-    answer.close()
-    return {name: value for name, value in answer.headers.items() if name.lower() == _MINIMUM_SIZE}
+    response = console.send_to_s3("GET", target)
+    response.close()
+    return {name: value for name, value in response.headers.items() if name.lower() == _MINIMUM_SIZE}
 
 
 def document_fault(text: str, kind: str) -> FaultPlace | None:
@@ -146,8 +146,10 @@ def _element_place(text: str, message: str) -> FaultPlace:
     return FaultPlace(message, start, end, text.count("\n", 0, start) + 1, start - text.rfind("\n", 0, start))
 
 
-def _page(visit: Visit, bucket: str, kind: str, text: str, refused: str = "", ids: list[str] | None = None) -> Any:
-    return visit.page(
+def _page(
+    console: ConsoleContext, bucket: str, kind: str, text: str, refused: str = "", ids: list[str] | None = None
+) -> Any:
+    return console.page(
         "buckets/document.html",
         bucket=bucket,
         kind=kind,
@@ -164,18 +166,18 @@ def _require_kind(kind: str) -> None:
         raise ApiError(404, "NoSuchPage", say("site.no_such_page", path=kind[:200]))
 
 
-def read_document(visit: Visit, target: str) -> bytes:
+def read_document(console: ConsoleContext, target: str) -> bytes:
     """b"" for a configuration that the bucket does not have."""
     try:
-        answer = visit.send_to_s3("GET", target)
+        response = console.send_to_s3("GET", target)
     except ApiError as error:
         if error.status == 404 and error.code != "NoSuchBucket":
             return b""
         raise
     try:
-        return answer.read(_DOCUMENT_BYTES_MAX)
+        return response.read(_DOCUMENT_BYTES_MAX)
     finally:
-        answer.close()
+        response.close()
 
 
 def _is_top(listed: Element, one: Element) -> bool:

@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from flask import request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.edits import fits_input
 from app.api.admin.console.texts import say, texts
-from app.api.admin.console.visit import ApiError, Visit
 from app.core import sizes
 from app.core.errors import S3_ERRORS
 
@@ -31,10 +31,10 @@ def of_bucket(show: Callable[..., Any]) -> Callable[..., Any]:
     """A page about a bucket, which returns 404 for what no bucket can be called: boto3 would not send it."""
 
     @wraps(show)
-    def checked(visit: Visit, bucket: str, **others: str) -> Any:
+    def checked(console: ConsoleContext, bucket: str, **others: str) -> Any:
         if not _BUCKET.fullmatch(bucket):
             raise ApiError(404, "NoSuchBucket", S3_ERRORS["NoSuchBucket"][1])
-        return show(visit, bucket, **others)
+        return show(console, bucket, **others)
 
     return checked
 
@@ -59,7 +59,7 @@ class Field(NamedTuple):
     kind: str = TEXT
     options: tuple[str, ...] = ()
     plain: bool = False
-    suggest: Callable[[Visit], Sequence[str]] | None = None
+    suggest: Callable[[ConsoleContext], Sequence[str]] | None = None
     needed: bool = False
 
 

@@ -27,8 +27,8 @@ from app.api.admin.console.buckets.bucket_fields import (
     parse_pairs,
     written_pairs,
 )
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 _ABSENT: Final = frozenset(
     {
@@ -51,35 +51,35 @@ class Setting:
     """A bucket setting that the console can show and edit.
 
     `name`: its texts are buckets.<name>. `stored`: its configuration's name in GET /v1/buckets/NAME, "" if it is
-    always there. `read(visit, bucket)`: S3's document. `values(document)`: of the fields; of {} the defaults.
-    `sentence(document)`: how the bucket is set. `save(visit, bucket, values)`. `entries(document)`: (id, sentence) of
-    what the form adds to, and `remove(visit, bucket, id)`. `new`: a new bucket's form has it too. `subresource`: of S3,
-    for the editor of the document. `fits(document)`: false if the fields cannot represent it; a form that would change
-    a document by showing it is replaced by that editor. `save` keeps the parts of a document that have no field.
+    always there. `read(console, bucket)`: S3's document. `values(document)`: of the fields; of {} the defaults.
+    `sentence(document)`: how the bucket is set. `save(console, bucket, values)`. `entries(document)`: (id, sentence) of
+    what the form adds to, and `remove(console, bucket, id)`. `new`: a new bucket's form has it too. `subresource`: of
+    S3, for the editor of the document. `fits(document)`: false if the fields cannot represent it; a form that would
+    change a document by showing it is replaced by that editor. `save` keeps the parts of a document that have no field.
     """
 
     name: str
     group: str
-    read: Callable[[Visit, str], Any]
+    read: Callable[[ConsoleContext, str], Any]
     sentence: Callable[[Any], str]
     fields: tuple[Field, ...] = ()
     values: Callable[[Any], Values] = lambda _: {}
-    save: Callable[[Visit, str, Values], object] | None = None
+    save: Callable[[ConsoleContext, str, Values], object] | None = None
     stored: str = ""
     entries: Callable[[Any], list[tuple[str, str]]] | None = None
-    remove: Callable[[Visit, str, str], object] | None = None
+    remove: Callable[[ConsoleContext, str, str], object] | None = None
     new: bool = False
     subresource: str = ""
-    visible: Callable[[Visit], bool] = lambda _: True
+    visible: Callable[[ConsoleContext], bool] = lambda _: True
     fits: Callable[[Any], bool] = lambda _: True
 
 
-def read_s3(operation: str) -> Callable[[Visit, str], Any]:
+def read_s3(operation: str) -> Callable[[ConsoleContext, str], Any]:
     """Reads a document with an operation of boto3; {} if the bucket has none."""
 
-    def read(visit: Visit, bucket: str) -> Any:
+    def read(console: ConsoleContext, bucket: str) -> Any:
         try:
-            found = getattr(visit.s3, operation)(Bucket=bucket)
+            found = getattr(console.s3, operation)(Bucket=bucket)
         except ClientError as error:
             if error.response["Error"]["Code"] in _ABSENT:
                 return {}
@@ -96,11 +96,11 @@ def _versioning_sentence(found: Any) -> str:
     return say(f"buckets.versioning.is_{found.get('Status', 'off').lower()}")
 
 
-def _save_versioning(visit: Visit, bucket: str, values: Values) -> None:
-    before = read_s3("get_bucket_versioning")(visit, bucket).get("Status")
+def _save_versioning(console: ConsoleContext, bucket: str, values: Values) -> None:
+    before = read_s3("get_bucket_versioning")(console, bucket).get("Status")
     if values["on"] or before:
         status = {"Status": "Enabled" if values["on"] else "Suspended"}
-        visit.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration=status)
+        console.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration=status)
 
 
 def _lock_rule(found: Any) -> Any:
@@ -124,8 +124,8 @@ def _lock_sentence(found: Any) -> str:
     return say(f"buckets.lock.is_{values['mode'].lower()}", period=f"{values['period']} {unit}")
 
 
-def _save_lock(visit: Visit, bucket: str, values: Values) -> None:
-    before = read_s3("get_object_lock_configuration")(visit, bucket)
+def _save_lock(console: ConsoleContext, bucket: str, values: Values) -> None:
+    before = read_s3("get_object_lock_configuration")(console, bucket)
     if values["period"] and not values["mode"] and not _lock_rule(before):
         raise WrongField("period", say("buckets.lock.mode_missing"))
     if not values["on"] and not values["mode"]:
@@ -136,7 +136,7 @@ def _save_lock(visit: Visit, bucket: str, values: Values) -> None:
     if values["mode"]:
         rule = {"Mode": values["mode"], "Years" if values["unit"] == "years" else "Days": values["period"]}
         document["Rule"] = {"DefaultRetention": rule}
-    visit.s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=document)
+    console.s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=document)
 
 
 # --- encryption
@@ -159,9 +159,9 @@ def _encryption_sentence(found: Any) -> str:
     return say(f"buckets.encryption.is_{kind}", name=values["key"])
 
 
-def _save_encryption(visit: Visit, bucket: str, values: Values) -> None:
+def _save_encryption(console: ConsoleContext, bucket: str, values: Values) -> None:
     """Blocked encryption types stay, and so does the bucket key unless the algorithm changes."""
-    before = read_s3("get_bucket_encryption")(visit, bucket)
+    before = read_s3("get_bucket_encryption")(console, bucket)
     algorithm, rule = values["algorithm"], dict(_encryption_rule(before))
     rule.pop("ApplyServerSideEncryptionByDefault", None)
     changed = algorithm != _encryption_values(before)["algorithm"]
@@ -171,14 +171,14 @@ def _save_encryption(visit: Visit, bucket: str, values: Values) -> None:
         key = {"KMSMasterKeyID": values["key"]} if values["key"] and algorithm != "AES256" else {}
         rule["ApplyServerSideEncryptionByDefault"] = {"SSEAlgorithm": algorithm, **key}
     if algorithm or "BlockedEncryptionTypes" in rule:
-        visit.s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [rule]})
+        console.s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [rule]})
     elif changed:
-        visit.s3.delete_bucket_encryption(Bucket=bucket)
+        console.s3.delete_bucket_encryption(Bucket=bucket)
 
 
-def _kms_keys(visit: Visit) -> Sequence[str]:
+def _kms_keys(console: ConsoleContext) -> Sequence[str]:
     with suppress(ApiError):
-        keys = [key for key in visit.admin("GET", "/v1/kms/keys")["keys"] if key["state"] == "Enabled"]
+        keys = [key for key in console.admin("GET", "/v1/kms/keys")["keys"] if key["state"] == "Enabled"]
         return [*(alias for key in keys for alias in key["aliases"]), *(key["key_id"] for key in keys)]
     return ()
 
@@ -186,8 +186,8 @@ def _kms_keys(visit: Visit) -> Sequence[str]:
 # --- quotas and rates
 
 
-def _read_limits(visit: Visit, bucket: str) -> Any:
-    return visit.admin("GET", f"/v1/buckets/{bucket}")["limits"]
+def _read_limits(console: ConsoleContext, bucket: str) -> Any:
+    return console.admin("GET", f"/v1/buckets/{bucket}")["limits"]
 
 
 def _limits_sentence(found: Any) -> str:
@@ -201,16 +201,16 @@ def _limits_sentence(found: Any) -> str:
     return say("buckets.limits.is", parts=", ".join(parts)) if parts else say("buckets.limits.is_off")
 
 
-def _save_limits(visit: Visit, bucket: str, values: Values) -> None:
+def _save_limits(console: ConsoleContext, bucket: str, values: Values) -> None:
     path = f"/v1/limits/bucket/{bucket}"
     if any(values.values()):
-        visit.admin("PUT", path, dict(values))
+        console.admin("PUT", path, dict(values))
     else:
-        visit.admin("DELETE", path)
+        console.admin("DELETE", path)
 
 
-def _may_limit(visit: Visit) -> bool:
-    return visit.may("PutLimits", name="x")
+def _may_limit(console: ConsoleContext) -> bool:
+    return console.may("PutLimits", name="x")
 
 
 # --- who may come in
@@ -228,12 +228,12 @@ def _public_sentence(found: Any) -> str:
     return say(f"buckets.public.is_{'closed' if count == len(_BLOCKS) else 'partly' if count else 'open'}")
 
 
-def _save_public(visit: Visit, bucket: str, values: Values) -> None:
+def _save_public(console: ConsoleContext, bucket: str, values: Values) -> None:
     if not values["blocks"]:
-        visit.s3.delete_public_access_block(Bucket=bucket)
+        console.s3.delete_public_access_block(Bucket=bucket)
         return
     block = {name: name in values["blocks"] for name in _BLOCKS}
-    visit.s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block)
+    console.s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block)
 
 
 _OWNERSHIPS: Final = ("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter")
@@ -244,9 +244,9 @@ def _ownership_values(found: Any) -> Values:
     return {"ownership": rules[0].get("ObjectOwnership", "ObjectWriter")}
 
 
-def _save_ownership(visit: Visit, bucket: str, values: Values) -> None:
+def _save_ownership(console: ConsoleContext, bucket: str, values: Values) -> None:
     rules = [{"ObjectOwnership": values["ownership"]}]
-    visit.s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls={"Rules": rules})
+    console.s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls={"Rules": rules})
 
 
 def _policy_sentence(found: Any) -> str:
@@ -274,9 +274,9 @@ def _cors_sentence(found: Any) -> str:
     return say("buckets.cors.is_set", origins=", ".join(origins)) if origins else say("buckets.cors.is_off")
 
 
-def _save_cors(visit: Visit, bucket: str, values: Values) -> None:
+def _save_cors(console: ConsoleContext, bucket: str, values: Values) -> None:
     """The first rule; the others stay."""
-    first, *others = read_s3("get_bucket_cors")(visit, bucket).get("CORSRules") or [{}]
+    first, *others = read_s3("get_bucket_cors")(console, bucket).get("CORSRules") or [{}]
     rule = {
         **({"ID": first["ID"]} if "ID" in first else {}),
         "AllowedOrigins": values["origins"],
@@ -287,9 +287,9 @@ def _save_cors(visit: Visit, bucket: str, values: Values) -> None:
     }
     rules = [rule, *others] if values["origins"] else others
     if rules:
-        visit.s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": rules})
+        console.s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": rules})
     else:
-        visit.s3.delete_bucket_cors(Bucket=bucket)
+        console.s3.delete_bucket_cors(Bucket=bucket)
 
 
 def _website_values(found: Any) -> Values:
@@ -308,12 +308,12 @@ def _website_sentence(found: Any) -> str:
     return say("buckets.website.is_set", index=values["index"]) if found else say("buckets.website.is_off")
 
 
-def _save_website(visit: Visit, bucket: str, values: Values) -> None:
+def _save_website(console: ConsoleContext, bucket: str, values: Values) -> None:
     """Routing rules stay."""
     if not any(values.values()):
-        visit.s3.delete_bucket_website(Bucket=bucket)
+        console.s3.delete_bucket_website(Bucket=bucket)
         return
-    before = read_s3("get_bucket_website")(visit, bucket)
+    before = read_s3("get_bucket_website")(console, bucket)
     document: dict[str, Any]
     if values["redirect"]:
         if before.get("RoutingRules"):
@@ -325,7 +325,7 @@ def _save_website(visit: Visit, bucket: str, values: Values) -> None:
         document = {"IndexDocument": {"Suffix": values["index"]}}
         document |= {"ErrorDocument": {"Key": values["error"]}} if values["error"] else {}
         document |= {"RoutingRules": before["RoutingRules"]} if before.get("RoutingRules") else {}
-    visit.s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration=document)
+    console.s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration=document)
 
 
 # --- events, logs, inventories
@@ -346,14 +346,14 @@ _TARGETS: Final = {
 _TARGET_KINDS: Final = {"sns": "TopicConfigurations", "lambda": "LambdaFunctionConfigurations"}
 
 
-def _event_targets(visit: Visit) -> Sequence[str]:
-    return [target.split()[0] for target in configured(visit, "notification_targets")]
+def _event_targets(console: ConsoleContext) -> Sequence[str]:
+    return [target.split()[0] for target in configured(console, "notification_targets")]
 
 
-def configured(visit: Visit, name: str) -> Sequence[str]:
+def configured(console: ConsoleContext, name: str) -> Sequence[str]:
     """A setting of the server, () for people who may not see it."""
     with suppress(ApiError):
-        found: Sequence[str] = visit.admin("GET", "/v1/config")["settings"][name]
+        found: Sequence[str] = console.admin("GET", "/v1/config")["settings"][name]
         return found
     return ()
 
@@ -375,28 +375,28 @@ def _events_sentence(found: Any) -> str:
     return say("buckets.events.is_set", count=len(rules)) if rules else say("buckets.events.is_off")
 
 
-def _save_event(visit: Visit, bucket: str, values: Values) -> None:
-    found = read_s3("get_bucket_notification_configuration")(visit, bucket)
+def _save_event(console: ConsoleContext, bucket: str, values: Values) -> None:
+    found = read_s3("get_bucket_notification_configuration")(console, bucket)
     parts = [*values["target"].split(":"), "", "", ""]
     kind = _TARGET_KINDS.get(parts[2], "QueueConfigurations")
     sides = [{"Name": name, "Value": values[name]} for name in ("prefix", "suffix") if values[name]]
     rule: dict[str, Any] = {_TARGETS[kind]: values["target"], "Events": values["events"]}
     rule |= {"Filter": {"Key": {"FilterRules": sides}}} if sides else {}
     found[kind] = [*found.get(kind, []), rule]
-    visit.s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=found)
+    console.s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=found)
 
 
-def _remove_event(visit: Visit, bucket: str, rule_id: str) -> None:
-    found = read_s3("get_bucket_notification_configuration")(visit, bucket)
+def _remove_event(console: ConsoleContext, bucket: str, rule_id: str) -> None:
+    found = read_s3("get_bucket_notification_configuration")(console, bucket)
     for kind in _TARGETS:
         if kind in found:
             found[kind] = [rule for rule in found[kind] if rule["Id"] != rule_id]
-    visit.s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=found)
+    console.s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=found)
 
 
-def _buckets(visit: Visit) -> Sequence[str]:
+def _buckets(console: ConsoleContext) -> Sequence[str]:
     with suppress(ClientError):
-        return [bucket["Name"] for bucket in visit.s3.list_buckets()["Buckets"]][:200]
+        return [bucket["Name"] for bucket in console.s3.list_buckets()["Buckets"]][:200]
     return ()
 
 
@@ -410,10 +410,10 @@ def _logging_sentence(found: Any) -> str:
     return say("buckets.logging.is_set", **values) if values["target"] else say("buckets.logging.is_off")
 
 
-def _save_logging(visit: Visit, bucket: str, values: Values) -> None:
-    before = read_s3("get_bucket_logging")(visit, bucket).get("LoggingEnabled", {})
+def _save_logging(console: ConsoleContext, bucket: str, values: Values) -> None:
+    before = read_s3("get_bucket_logging")(console, bucket).get("LoggingEnabled", {})
     enabled = {**before, "TargetBucket": values["target"], "TargetPrefix": values["prefix"]}
-    visit.s3.put_bucket_logging(
+    console.s3.put_bucket_logging(
         Bucket=bucket, BucketLoggingStatus={"LoggingEnabled": enabled} if values["target"] else {}
     )
 
@@ -440,8 +440,8 @@ def _inventory_sentence(found: Any) -> str:
     return say("buckets.inventory.is_set", count=len(rules)) if rules else say("buckets.inventory.is_off")
 
 
-def _save_inventory(visit: Visit, bucket: str, values: Values) -> None:
-    if values["name"] in dict(_inventories(read_s3("list_bucket_inventory_configurations")(visit, bucket))):
+def _save_inventory(console: ConsoleContext, bucket: str, values: Values) -> None:
+    if values["name"] in dict(_inventories(read_s3("list_bucket_inventory_configurations")(console, bucket))):
         raise WrongField("name", say("buckets.inventory.taken"))
     destination = {"Bucket": f"arn:aws:s3:::{values['target']}", "Format": "CSV"}
     destination |= {"Prefix": values["folder"]} if values["folder"] else {}
@@ -454,7 +454,7 @@ def _save_inventory(visit: Visit, bucket: str, values: Values) -> None:
         **({"OptionalFields": values["columns"]} if values["columns"] else {}),
         **({"Filter": {"Prefix": values["prefix"]}} if values["prefix"] else {}),
     }
-    visit.s3.put_bucket_inventory_configuration(Bucket=bucket, Id=values["name"], InventoryConfiguration=document)
+    console.s3.put_bucket_inventory_configuration(Bucket=bucket, Id=values["name"], InventoryConfiguration=document)
 
 
 # --- tags and storage class
@@ -468,16 +468,16 @@ def _tags_sentence(found: Any) -> str:
     return ", ".join(written_pairs(_tags(found))) or say("buckets.tags.is_off")
 
 
-def _save_tags(visit: Visit, bucket: str, values: Values) -> None:
+def _save_tags(console: ConsoleContext, bucket: str, values: Values) -> None:
     tags = [{"Key": key, "Value": value} for key, value in parse_pairs("tags", values["tags"]).items()]
     if tags:
-        visit.s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": tags})
+        console.s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": tags})
     else:
-        visit.s3.delete_bucket_tagging(Bucket=bucket)
+        console.s3.delete_bucket_tagging(Bucket=bucket)
 
 
-def _read_profile(visit: Visit, bucket: str) -> Any:
-    return visit.admin("GET", f"/v1/buckets/{bucket}/profile")
+def _read_profile(console: ConsoleContext, bucket: str) -> Any:
+    return console.admin("GET", f"/v1/buckets/{bucket}/profile")
 
 
 def _profile_sentence(found: Any) -> str:
@@ -485,17 +485,17 @@ def _profile_sentence(found: Any) -> str:
     return say("buckets.profile.is_set", name=name) if name else say("buckets.profile.is_off")
 
 
-def _save_profile(visit: Visit, bucket: str, values: Values) -> None:
+def _save_profile(console: ConsoleContext, bucket: str, values: Values) -> None:
     path = f"/v1/buckets/{bucket}/profile"
     if values["storage_class"]:
-        visit.admin("PUT", path, dict(values))
+        console.admin("PUT", path, dict(values))
     else:
-        visit.admin("DELETE", path)
+        console.admin("DELETE", path)
 
 
-def _profiles(visit: Visit) -> Sequence[str]:
+def _profiles(console: ConsoleContext) -> Sequence[str]:
     with suppress(ApiError):
-        profiles = visit.admin("GET", "/v1/cluster/profiles")["profiles"]
+        profiles = console.admin("GET", "/v1/cluster/profiles")["profiles"]
         return [profile["storage_class"] for profile in profiles if profile["in_force"]]
     return ()
 
@@ -628,7 +628,7 @@ SETTINGS: Final[Sequence[Setting]] = (
         lambda found: {"storage_class": found.get("storage_class", "")},
         _save_profile,
         new=True,
-        visible=lambda visit: visit.parts.cluster and visit.operator,
+        visible=lambda console: console.parts.cluster and console.operator,
     ),
     Setting(
         "tags",
@@ -689,7 +689,7 @@ SETTINGS: Final[Sequence[Setting]] = (
         lambda _: {"columns": ["Size", "LastModifiedDate"]},
         _save_inventory,
         entries=_inventories,
-        remove=lambda visit, bucket, name: visit.s3.delete_bucket_inventory_configuration(Bucket=bucket, Id=name),
+        remove=lambda console, bucket, name: console.s3.delete_bucket_inventory_configuration(Bucket=bucket, Id=name),
     ),
 )
 BY_NAME: Final = {setting.name: setting for setting in SETTINGS}

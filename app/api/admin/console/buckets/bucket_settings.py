@@ -18,8 +18,8 @@ from app.api.admin.console.buckets.bucket_fields import (
     of_bucket,
 )
 from app.api.admin.console.buckets.bucket_kinds import BY_NAME, GROUPS, SETTINGS, Setting, configured
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 _REFUSED = ("AccessDenied", "AccessForbidden")
 
@@ -50,29 +50,29 @@ _STATES: Mapping[str, Callable[[Any], str]] = {
 
 
 @of_bucket
-def show_settings(visit: Visit, bucket: str) -> Any:
+def show_settings(console: ConsoleContext, bucket: str) -> Any:
     """How the bucket is set, with On or Off and a sentence for each setting."""
-    about = about_bucket(visit, bucket)
+    about = about_bucket(console, bucket)
     summaries = {
-        one.name: _summary(one, _document(visit, bucket, one, about)) for one in SETTINGS if one.visible(visit)
+        one.name: _summary(one, _document(console, bucket, one, about)) for one in SETTINGS if one.visible(console)
     }
     groups = [(group, [one for one in SETTINGS if one.group == group and one.name in summaries]) for group in GROUPS]
-    return visit.page(
+    return console.page(
         "buckets/settings.html",
         bucket=bucket,
         groups=groups,
         summaries=summaries,
         about=about,
-        anonymous=_anonymous_access(visit, bucket),
+        anonymous=_anonymous_access(console, bucket),
         without_form=WITHOUT_FORM,
-        replication=_replication(visit, bucket, about),
+        replication=_replication(console, bucket, about),
     )
 
 
-def _anonymous_access(visit: Visit, bucket: str) -> str:
+def _anonymous_access(console: ConsoleContext, bucket: str) -> str:
     """What the authorizer allows anonymous requests from the person's address; "" for people who may not ask it."""
     try:
-        found = visit.admin("POST", f"/v1/buckets/{bucket}/access-preview", {})["access"]
+        found = console.admin("POST", f"/v1/buckets/{bucket}/access-preview", {})["access"]
     except ApiError as error:
         if error.status != 403:
             raise
@@ -90,12 +90,12 @@ def _anonymous_access(visit: Visit, bucket: str) -> str:
     return say("buckets.anonymous.allowed", actions="; ".join(allowed)) if allowed else say("buckets.anonymous.denied")
 
 
-def _replication(visit: Visit, bucket: str, about: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
+def _replication(console: ConsoleContext, bucket: str, about: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
     """How replication to each destination does, for people who may ask."""
     if not about or "replication" not in about["configurations"]:
         return []
     try:
-        found: list[Mapping[str, Any]] = visit.admin("GET", f"/v1/replication?bucket={bucket}")["routes"]
+        found: list[Mapping[str, Any]] = console.admin("GET", f"/v1/replication?bucket={bucket}")["routes"]
     except ApiError as error:
         if error.status != 403:
             raise
@@ -103,10 +103,10 @@ def _replication(visit: Visit, bucket: str, about: Mapping[str, Any] | None) -> 
     return [route for route in found if route["active"] or route["waiting"]]
 
 
-def about_bucket(visit: Visit, bucket: str) -> Mapping[str, Any] | None:
+def about_bucket(console: ConsoleContext, bucket: str) -> Mapping[str, Any] | None:
     """The bucket with its usage; None for people who may not ask the admin API about it."""
     try:
-        found: Mapping[str, Any] = visit.admin("GET", f"/v1/buckets/{bucket}")
+        found: Mapping[str, Any] = console.admin("GET", f"/v1/buckets/{bucket}")
     except ApiError as error:
         if error.status != 403:
             raise
@@ -114,14 +114,14 @@ def about_bucket(visit: Visit, bucket: str) -> Mapping[str, Any] | None:
     return found
 
 
-def _document(visit: Visit, bucket: str, setting: Setting, about: Mapping[str, Any] | None) -> Any:
+def _document(console: ConsoleContext, bucket: str, setting: Setting, about: Mapping[str, Any] | None) -> Any:
     """None for what the person may not see. Configurations that the bucket does not have are not asked for."""
     if about and setting.stored and setting.stored not in about["configurations"]:
         return {}
     if about and setting.name == "limits":
         return about["limits"]
     try:
-        return setting.read(visit, bucket)
+        return setting.read(console, bucket)
     except (ClientError, ApiError) as error:
         code = error.code if isinstance(error, ApiError) else error.response["Error"]["Code"]
         if code not in _REFUSED:
@@ -139,59 +139,59 @@ def _summary(setting: Setting, document: Any) -> Summary:
 
 
 @of_bucket
-def show_setting(visit: Visit, bucket: str, name: str) -> Any:
+def show_setting(console: ConsoleContext, bucket: str, name: str) -> Any:
     """The form of a setting."""
     setting = _setting(name)
-    document = setting.read(visit, bucket)
+    document = setting.read(console, bucket)
     edits.remember(document)
     if not _fits(setting, document):
-        return _declined(visit, bucket, setting)
-    return _page(visit, bucket, setting, setting.values(document))
+        return _declined(console, bucket, setting)
+    return _page(console, bucket, setting, setting.values(document))
 
 
 @of_bucket
-def save_setting(visit: Visit, bucket: str, name: str) -> Any:
+def save_setting(console: ConsoleContext, bucket: str, name: str) -> Any:
     """Save a setting, or show the form again with the reason why not. A form that was not edited writes nothing."""
     setting = _setting(name)
-    document = setting.read(visit, bucket)
+    document = setting.read(console, bucket)
     if not _fits(setting, document):
-        return _declined(visit, bucket, setting)
+        return _declined(console, bucket, setting)
     remove = setting.remove if "remove" in request.form else None
     try:
         edits.require_unchanged(document)
         values = {} if remove else entered(setting.fields)
     except WrongField as wrong:
-        return _page(visit, bucket, setting, typed(setting), wrong)
+        return _page(console, bucket, setting, typed(setting), wrong)
     except ApiError as conflict:
-        return _page(visit, bucket, setting, typed(setting), WrongField("", conflict.message))
+        return _page(console, bucket, setting, typed(setting), WrongField("", conflict.message))
     edited = setting.entries is not None or not are_same(setting.fields, values, setting.values(document))
     if remove is not None:
-        remove(visit, bucket, request.form["remove"])
-    elif edited and (refused := save_or_show(visit, bucket, setting, values)):
+        remove(console, bucket, request.form["remove"])
+    elif edited and (refused := save_or_show(console, bucket, setting, values)):
         return refused
     path = f"/console/buckets/{bucket}/settings"
-    return visit.go(path if setting.entries is None else f"{path}/{name}", "bucket_setting_saved")
+    return console.go(path if setting.entries is None else f"{path}/{name}", "bucket_setting_saved")
 
 
 def _fits(setting: Setting, document: Any) -> bool:
     return setting.fits(document) and fit_fields(setting.fields, setting.values(document))
 
 
-def _declined(visit: Visit, bucket: str, setting: Setting) -> Any:
-    return visit.page("buckets/declined.html", bucket=bucket, name=setting.name, subresource=setting.subresource)
+def _declined(console: ConsoleContext, bucket: str, setting: Setting) -> Any:
+    return console.page("buckets/declined.html", bucket=bucket, name=setting.name, subresource=setting.subresource)
 
 
-def save_or_show(visit: Visit, bucket: str, setting: Setting, values: Values) -> Any:
+def save_or_show(console: ConsoleContext, bucket: str, setting: Setting, values: Values) -> Any:
     """Save a setting. Returns None, or the form with what was refused and why."""
     assert setting.save is not None  # _setting has checked it, and those of new buckets have it
     try:
-        setting.save(visit, bucket, values)
+        setting.save(console, bucket, values)
     except WrongField as wrong:
-        return _page(visit, bucket, setting, values, wrong)
+        return _page(console, bucket, setting, values, wrong)
     except ClientError as error:
-        return _page(visit, bucket, setting, values, WrongField("", error.response["Error"]["Message"]))
+        return _page(console, bucket, setting, values, WrongField("", error.response["Error"]["Message"]))
     except (ApiError, BotoCoreError) as error:
-        return _page(visit, bucket, setting, values, WrongField("", str(getattr(error, "message", error))))
+        return _page(console, bucket, setting, values, WrongField("", str(getattr(error, "message", error))))
     return None
 
 
@@ -214,27 +214,27 @@ def _setting(name: str) -> Setting:
 
 
 def _page(
-    visit: Visit, bucket: str, setting: Setting, values: Mapping[str, Any], wrong: WrongField | None = None
+    console: ConsoleContext, bucket: str, setting: Setting, values: Mapping[str, Any], wrong: WrongField | None = None
 ) -> Any:
-    return visit.page(
+    return console.page(
         "buckets/form.html",
         bucket=bucket,
         name=setting.name,
         setting=setting,
         values=values,
-        entries=setting.entries(setting.read(visit, bucket)) if setting.entries else None,
+        entries=setting.entries(setting.read(console, bucket)) if setting.entries else None,
         wrong=wrong,
         refused=wrong.message if wrong and not wrong.name else "",
         created=request.path == "/console/buckets",
-        address=_website_address(visit, bucket) if setting.name == "website" else "",
+        address=_website_address(console, bucket) if setting.name == "website" else "",
         **HELPERS,
     )
 
 
-def _website_address(visit: Visit, bucket: str) -> str:
+def _website_address(console: ConsoleContext, bucket: str) -> str:
     """Where the bucket is served as a website, "" if the server has no domain for that, or the person may not know."""
-    domains = configured(visit, "website_domain")
+    domains = configured(console, "website_domain")
     if not domains:
         return ""
-    scheme, _, rest = visit.parts.s3_url(f"{bucket}.{domains[0]}").partition("://")
+    scheme, _, rest = console.parts.s3_url(f"{bucket}.{domains[0]}").partition("://")
     return f"{scheme}://{rest}/"

@@ -12,36 +12,36 @@ from app.api.admin.console import edits
 from app.api.admin.console.buckets import lifecycle_rules as rules
 from app.api.admin.console.buckets.bucket_fields import WrongField, of_bucket
 from app.api.admin.console.buckets.bucket_kinds import read_s3
-from app.api.admin.console.visit import ApiError, Visit
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.core.s3.lifecycle import CLASSES_BY_COLDNESS
 
 
 @of_bucket
-def show_rules(visit: Visit, bucket: str) -> Any:
+def show_rules(console: ConsoleContext, bucket: str) -> Any:
     """All rules; with ?rule=ID the form for one, with ?rule= the form for a new one."""
-    document = _read(visit, bucket)
+    document = _read(console, bucket)
     edits.remember(document)
     found = document["Rules"]
     if "rule" not in request.args:
-        return _page(visit, bucket, found)
+        return _page(console, bucket, found)
     chosen = next((rule for rule in found if rule["ID"] == request.args["rule"]), None)
     form = {"enabled": "on"} if chosen is None else rules.form_of(chosen)
-    return _page(visit, bucket, found, form, before="" if chosen is None else chosen["ID"])
+    return _page(console, bucket, found, form, before="" if chosen is None else chosen["ID"])
 
 
 @of_bucket
-def save_rules(visit: Visit, bucket: str) -> Any:
+def save_rules(console: ConsoleContext, bucket: str) -> Any:
     """Store a rule, remove one, or switch one on or off."""
-    document = _read(visit, bucket)
+    document = _read(console, bucket)
     found, before = document["Rules"], request.form.get("before", "")
     form = None if {"switch", "remove"} & request.form.keys() else request.form
     try:
         edits.require_unchanged(document)
     except ApiError as conflict:
         before = before if any(rule["ID"] == before for rule in found) else ""  # deleted meanwhile
-        return _page(visit, bucket, found, form, before, WrongField("", conflict.message))
+        return _page(console, bucket, found, form, before, WrongField("", conflict.message))
     if form is not None and not all(rules.fits_form(rule) for rule in found if rule["ID"] == before):
-        return _page(visit, bucket, found, form, before)
+        return _page(console, bucket, found, form, before)
     if "switch" in request.form:
         changed = [_switched(rule) if rule["ID"] == request.form["switch"] else rule for rule in found]
     elif "remove" in request.form:
@@ -50,32 +50,32 @@ def save_rules(visit: Visit, bucket: str) -> Any:
         try:
             changed = _with(found, before, rules.rule_of(request.form))
         except WrongField as wrong:
-            return _page(visit, bucket, found, request.form, before, wrong)
+            return _page(console, bucket, found, request.form, before, wrong)
     try:
         if changed != found:
-            _store(visit, bucket, {**document, "Rules": changed})
+            _store(console, bucket, {**document, "Rules": changed})
     except ClientError as error:
-        return _page(visit, bucket, found, form, before, WrongField("", error.response["Error"]["Message"]))
-    return visit.go(f"/console/buckets/{bucket}/settings/lifecycle", "bucket_lifecycle_saved")
+        return _page(console, bucket, found, form, before, WrongField("", error.response["Error"]["Message"]))
+    return console.go(f"/console/buckets/{bucket}/settings/lifecycle", "bucket_lifecycle_saved")
 
 
 @of_bucket
-def preview_rules(visit: Visit, bucket: str) -> Any:
+def preview_rules(console: ConsoleContext, bucket: str) -> Any:
     """The part of the page that shows what the rules would do, with the one being typed if there is one. It may take as
     long as PREVIEW_SECONDS_MAX, so pages ask for it when they are shown."""
-    document = _read(visit, bucket)
+    document = _read(console, bucket)
     changed = document["Rules"]
     try:
         if "before" in request.form:
             changed = _with(changed, request.form["before"], rules.rule_of(request.form))
     except WrongField:
-        return visit.page("buckets/effects.html", effects=None, unfinished=True)
-    effects = _preview(visit, bucket, {**document, "Rules": changed})
-    return visit.page("buckets/effects.html", effects=effects, unfinished=False)
+        return console.page("buckets/effects.html", effects=None, unfinished=True)
+    effects = _preview(console, bucket, {**document, "Rules": changed})
+    return console.page("buckets/effects.html", effects=effects, unfinished=False)
 
 
 def _page(
-    visit: Visit,
+    console: ConsoleContext,
     bucket: str,
     found: list[rules.Rule],
     form: rules.Form | None = None,
@@ -83,7 +83,7 @@ def _page(
     wrong: WrongField | None = None,
 ) -> Any:
     chosen = next((rule for rule in found if rule["ID"] == before), None)
-    return visit.page(
+    return console.page(
         "buckets/lifecycle.html",
         bucket=bucket,
         rules=[(rule, rules.scope(rule), rules.deeds(rule)) for rule in found],
@@ -97,10 +97,10 @@ def _page(
     )
 
 
-def _preview(visit: Visit, bucket: str, document: rules.Rule) -> Any:
+def _preview(console: ConsoleContext, bucket: str, document: rules.Rule) -> Any:
     """None for people who may not know it."""
     try:
-        return visit.admin("POST", f"/v1/buckets/{bucket}/lifecycle-preview", {"configuration": _plain(document)})
+        return console.admin("POST", f"/v1/buckets/{bucket}/lifecycle-preview", {"configuration": _plain(document)})
     except ApiError as error:
         if error.status != 403:
             raise
@@ -131,17 +131,17 @@ def _switched(rule: rules.Rule) -> rules.Rule:
     return {**rule, "Status": "Disabled" if rule["Status"] == "Enabled" else "Enabled"}
 
 
-def _read(visit: Visit, bucket: str) -> rules.Rule:
-    found: rules.Rule = {"Rules": [], **read_s3("get_bucket_lifecycle_configuration")(visit, bucket)}
+def _read(console: ConsoleContext, bucket: str) -> rules.Rule:
+    found: rules.Rule = {"Rules": [], **read_s3("get_bucket_lifecycle_configuration")(console, bucket)}
     return found
 
 
-def _store(visit: Visit, bucket: str, document: rules.Rule) -> None:
+def _store(console: ConsoleContext, bucket: str, document: rules.Rule) -> None:
     if not document["Rules"]:
-        visit.s3.delete_bucket_lifecycle(Bucket=bucket)
+        console.s3.delete_bucket_lifecycle(Bucket=bucket)
         return
     minimum = document.get("TransitionDefaultMinimumObjectSize")
-    visit.s3.put_bucket_lifecycle_configuration(
+    console.s3.put_bucket_lifecycle_configuration(
         Bucket=bucket,
         LifecycleConfiguration={"Rules": document["Rules"]},
         **({"TransitionDefaultMinimumObjectSize": minimum} if minimum else {}),

@@ -42,7 +42,7 @@ def rule_of(form: Form) -> Rule:
     rule = _rule(form)
     if refusal := _refusal(rule):
         for name in _FIELDS:
-            if form.get(name) and _is_mended(form, name):
+            if form.get(name) and _causes_error(form, name):
                 raise WrongField(name, refusal)
         raise WrongField("", refusal)
     return rule
@@ -56,7 +56,7 @@ def _refusal(rule: Rule) -> str:
     return ""
 
 
-def _is_mended(form: Form, name: str) -> bool:
+def _causes_error(form: Form, name: str) -> bool:
     """Whether the rule is valid, or at least refused for another reason, without one field. The days of a move go with
     its class."""
     try:
@@ -209,12 +209,12 @@ def scope(rule: Rule) -> str:
 
 def deeds(rule: Rule) -> list[str]:
     """What the rule does, a phrase for each action."""
-    told: list[str] = []
+    lines: list[str] = []
     expiration, old = rule.get("Expiration", {}), rule.get("NoncurrentVersionExpiration", {})
 
     def tell(key: str, days: int | None = None, **values: Any) -> None:
         after = say("buckets.lifecycle.one_day") if days == 1 else say("buckets.lifecycle.many_days", count=days)
-        told.append(say(f"buckets.lifecycle.{key}", days=after, **values))
+        lines.append(say(f"buckets.lifecycle.{key}", days=after, **values))
 
     for move in rule.get("Transitions", []):
         key = "moved" if "Days" in move else "moved_on"
@@ -233,7 +233,7 @@ def deeds(rule: Rule) -> list[str]:
         tell("old_deleted_but" if kept else "old_deleted", days=old.get("NoncurrentDays", 0), kept=kept)
     if "AbortIncompleteMultipartUpload" in rule:
         tell("aborted", days=rule["AbortIncompleteMultipartUpload"]["DaysAfterInitiation"])
-    return told
+    return lines
 
 
 def sentence(document: Any) -> str:

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects.listings import Place, list_objects
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import S3Error
 from app.core.policy.document import IDENTITY_POLICY, parse_policy
 
@@ -13,18 +13,18 @@ _PLACES_MAX: Final = 50  # each costs a request
 _RESOURCE: Final = re.compile(r"arn:aws[a-z-]*:s3:::([A-Za-z0-9._-]+)(?:/([^*?$]*).*)?", re.DOTALL)
 
 
-def listable_places(visit: Visit) -> list[Place]:
+def listable_places(console: ConsoleContext) -> list[Place]:
     """The named buckets that S3 lets the person list; of other named buckets, the folders that it does."""
     found: list[Place] = []
-    for place in sorted(set(_named_places(visit)))[:_PLACES_MAX]:
+    for place in sorted(set(_named_places(console)))[:_PLACES_MAX]:
         covered = any(place.bucket == one.bucket and place.prefix.startswith(one.prefix) for one in found)
-        if not covered and _may_list(visit, place):
+        if not covered and _may_list(console, place):
             found.append(place)
     return found
 
 
-def _named_places(visit: Visit) -> Iterator[Place]:
-    principal = visit.caller.identity
+def _named_places(console: ConsoleContext) -> Iterator[Place]:
+    principal = console.caller.identity
     for attached in principal.identity:
         try:
             statements = parse_policy(attached.text, IDENTITY_POLICY).statements
@@ -37,9 +37,9 @@ def _named_places(visit: Visit) -> Iterator[Place]:
                 yield Place(named[1], start[: start.rfind("/") + 1], "/")
 
 
-def _may_list(visit: Visit, place: Place) -> bool:
+def _may_list(console: ConsoleContext, place: Place) -> bool:
     try:
-        list_objects(visit, place, rows=1)
+        list_objects(console, place, rows=1)
     except ApiError as error:
         if error.status >= 500:
             raise

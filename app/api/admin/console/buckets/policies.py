@@ -9,7 +9,7 @@ from flask import request
 from app.api.admin.console import edits
 from app.api.admin.console.buckets.bucket_fields import of_bucket
 from app.api.admin.console.buckets.policy_editor import policy_fault
-from app.api.admin.console.visit import ApiError, Visit
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.core.policy.document import BUCKET_POLICY, LATEST
 from app.core.typed_text import parse_json
 
@@ -46,72 +46,74 @@ TEMPLATES: Final[dict[str, dict[str, Any]]] = {
 
 
 @of_bucket
-def show_policy(visit: Visit, bucket: str) -> Any:
+def show_policy(console: ConsoleContext, bucket: str) -> Any:
     """The editor with the bucket's policy."""
-    text = _current(visit, bucket)
+    text = _current(console, bucket)
     edits.remember(text)
-    return _page(visit, bucket, text)
+    return _page(console, bucket, text)
 
 
 @of_bucket
-def save_policy(visit: Visit, bucket: str) -> Any:
+def save_policy(console: ConsoleContext, bucket: str) -> Any:
     """Store the policy, or show the editor again: with a statement added, or with what is wrong."""
     text = edits.posted_text("policy")
     if name := request.form.get("add"):
-        return _page(visit, bucket, _with_statement(text, name, bucket))
-    stored = _current(visit, bucket)
+        return _page(console, bucket, _with_statement(text, name, bucket))
+    stored = _current(console, bucket)
     if "check" not in request.form and edits.is_same_text(text, stored):
-        return visit.go(f"/console/buckets/{bucket}/settings", "bucket_policy_saved")
+        return console.go(f"/console/buckets/{bucket}/settings", "bucket_policy_saved")
     if "check" in request.form or (text and policy_fault(text, BUCKET_POLICY, bucket)):
-        return _page(visit, bucket, text)
+        return _page(console, bucket, text)
     confirmed = "lock_out" in request.form
     try:
         edits.require_unchanged(stored)
     except ApiError as conflict:
-        return _page(visit, bucket, text, refused=conflict.message)
+        return _page(console, bucket, text, refused=conflict.message)
     try:
         if text:
-            visit.s3.put_bucket_policy(Bucket=bucket, Policy=text, ConfirmRemoveSelfBucketAccess=confirmed)
+            console.s3.put_bucket_policy(Bucket=bucket, Policy=text, ConfirmRemoveSelfBucketAccess=confirmed)
         else:
-            visit.s3.delete_bucket_policy(Bucket=bucket)
+            console.s3.delete_bucket_policy(Bucket=bucket)
     except ClientError as error:
-        return _page(visit, bucket, text, refused=error.response["Error"]["Message"])
-    return visit.go(f"/console/buckets/{bucket}/settings", "bucket_policy_saved")
+        return _page(console, bucket, text, refused=error.response["Error"]["Message"])
+    return console.go(f"/console/buckets/{bucket}/settings", "bucket_policy_saved")
 
 
 @of_bucket
-def preview_policy(visit: Visit, bucket: str) -> Any:
+def preview_policy(console: ConsoleContext, bucket: str) -> Any:
     """The part of the page that shows who could do what, for the policy being typed."""
-    return visit.page("buckets/access.html", bucket=bucket, found=_preview(visit, bucket, edits.posted_text("policy")))
+    return console.page(
+        "buckets/access.html", bucket=bucket, found=_preview(console, bucket, edits.posted_text("policy"))
+    )
 
 
-def _page(visit: Visit, bucket: str, text: str, refused: str = "") -> Any:
-    return visit.page(
+def _page(console: ConsoleContext, bucket: str, text: str, refused: str = "") -> Any:
+    return console.page(
         "buckets/policy.html",
         bucket=bucket,
         text=text,
         fault=policy_fault(text, BUCKET_POLICY, bucket) if text else None,
         refused=refused,
         templates=TEMPLATES,
-        found=_preview(visit, bucket, text),
+        found=_preview(console, bucket, text),
     )
 
 
-def _preview(visit: Visit, bucket: str, text: str) -> Any:
+def _preview(console: ConsoleContext, bucket: str, text: str) -> Any:
     """None for people who may not know it."""
     content = {"policy": text.replace("\r\n", "\n").strip()}
     try:
-        return visit.admin("POST", f"/v1/buckets/{bucket}/access-preview", content)
+        return console.admin("POST", f"/v1/buckets/{bucket}/access-preview", content)
     except ApiError as error:
         if error.status != 403:
             raise
         return None
 
 
-def _current(visit: Visit, bucket: str) -> str:
+def _current(console: ConsoleContext, bucket: str) -> str:
     """The bucket's policy, spread over lines."""
     try:
-        text = str(visit.s3.get_bucket_policy(Bucket=bucket)["Policy"])
+        text = str(console.s3.get_bucket_policy(Bucket=bucket)["Policy"])
     except ClientError as error:
         if error.response["Error"]["Code"] != "NoSuchBucketPolicy":
             raise

@@ -6,7 +6,7 @@ from flask import jsonify
 
 from app.api.admin.console import edits
 from app.api.admin.console.buckets.bucket_documents import document_fault
-from app.api.admin.console.visit import Visit
+from app.api.admin.console.context import ConsoleContext
 from app.core.policy.document import BUCKET_POLICY, IDENTITY_POLICY, TRUST_POLICY
 from app.core.policy.places import FaultPlace, find_fault
 from app.core.typed_text import decode_text
@@ -19,7 +19,7 @@ def policy_fault(text: str, kind: str, bucket: str = "") -> FaultPlace | None:
     return find_fault(decode_text(text).replace("\r\n", "\n"), kind, bucket)
 
 
-def check_policy(visit: Visit) -> Any:
+def check_policy(console: ConsoleContext) -> Any:
     """The fault of the policy, or of the XML document, being typed, as JSON."""
     asked = edits.posted_json()
     kind = asked.get("kind")

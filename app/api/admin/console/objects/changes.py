@@ -5,33 +5,33 @@ from urllib.parse import parse_qsl, quote, urlencode
 
 from flask import request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import jobs, names, searches
 from app.api.admin.console.objects.index import list_address, versioning
 from app.api.admin.console.objects.jobs import Job
 from app.api.admin.console.objects.listings import ROWS, Place, list_versions
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say, texts_below
-from app.api.admin.console.visit import ApiError, Visit
 
 _BUCKETS_OFFERED: Final = 200
 _SCATTERED_KEYS_MAX: Final = 50  # the size of each costs a request
 
 
-def ask_before_deleting(visit: Visit, bucket: str, error: str = "") -> Any:
+def ask_before_deleting(console: ConsoleContext, bucket: str, error: str = "") -> Any:
     """The page that says what will be deleted. Its script counts what is in folders."""
     selection = _chosen(bucket)
     too_many = selection.nested and len(selection.keys) > _SCATTERED_KEYS_MAX
-    found = None if too_many else _sum(selection._replace(folders=()).pages(visit))
-    state = versioning(visit, bucket, denied="Unknown")
-    return _confirmation(visit, "objects/delete.html", selection, found=found, versioning=state, error=error)
+    found = None if too_many else _sum(selection._replace(folders=()).pages(console))
+    state = versioning(console, bucket, denied="Unknown")
+    return _confirmation(console, "objects/delete.html", selection, found=found, versioning=state, error=error)
 
 
-def count_folder(visit: Visit, bucket: str) -> Any:
+def count_folder(console: ConsoleContext, bucket: str) -> Any:
     """One step of the sum of a folder: {objects, bytes, mark, migrating}. With `versions`, of all versions. With `key`
     instead of `prefix`, of the versions of that key."""
     if "key" in request.args:
-        return _count_versions(visit, bucket, request.args["key"], request.args.get("mark", ""))
-    step = searches.folder_sizes(visit, bucket, request.args.get("prefix", ""), request.args.get("mark", ""))
+        return _count_versions(console, bucket, request.args["key"], request.args.get("mark", ""))
+    step = searches.folder_sizes(console, bucket, request.args.get("prefix", ""), request.args.get("mark", ""))
     objects, size, old, old_size = (
         sum(each[name] or 0 for each in step["folders"])
         for name in ("objects", "bytes", "noncurrent_versions", "noncurrent_bytes")
@@ -41,63 +41,63 @@ def count_folder(visit: Visit, bucket: str) -> Any:
     return {"objects": objects, "bytes": size, "mark": step["cursor"], "migrating": step["migrating"]}
 
 
-def _count_versions(visit: Visit, bucket: str, key: str, mark: str) -> dict[str, Any]:
-    page = list_versions(visit, Place(bucket, key), mark, ROWS)
+def _count_versions(console: ConsoleContext, bucket: str, key: str, mark: str) -> dict[str, Any]:
+    page = list_versions(console, Place(bucket, key), mark, ROWS)
     own = [each for each in page.found if each.key == key]
     sizes = [each.size for each in own if not each.deleted]
     following = page.mark if len(own) == len(page.found) else ""  # otherwise longer names follow
     return {"objects": len(sizes), "bytes": sum(sizes), "mark": following, "migrating": False}
 
 
-def ask_before_emptying(visit: Visit, bucket: str, error: str = "") -> Any:
+def ask_before_emptying(console: ConsoleContext, bucket: str, error: str = "") -> Any:
     """The page on which the user types the name of the bucket."""
-    held = bool(list_versions(visit, Place(bucket), rows=1).found)
-    return visit.page("objects/empty.html", bucket=bucket, held=held, error=error)
+    held = bool(list_versions(console, Place(bucket), rows=1).found)
+    return console.page("objects/empty.html", bucket=bucket, held=held, error=error)
 
 
-def empty(visit: Visit, bucket: str) -> Any:
+def empty(console: ConsoleContext, bucket: str) -> Any:
     """Delete all versions of all objects."""
     if request.form.get("name", "").strip() != bucket:
-        return ask_before_emptying(visit, bucket, say("objects.emptying.wrong_name"))
-    return _run(visit, Selection(bucket, "", (), [""]), "erase")
+        return ask_before_emptying(console, bucket, say("objects.emptying.wrong_name"))
+    return _run(console, Selection(bucket, "", (), [""]), "erase")
 
 
-def ask_for_tags(visit: Visit, bucket: str, error: str = "") -> Any:
+def ask_for_tags(console: ConsoleContext, bucket: str, error: str = "") -> Any:
     """The form with the tags to set and to remove."""
-    return _confirmation(visit, "objects/tag.html", _chosen(bucket), error=error)
+    return _confirmation(console, "objects/tag.html", _chosen(bucket), error=error)
 
 
-def tag(visit: Visit, bucket: str) -> Any:
+def tag(console: ConsoleContext, bucket: str) -> Any:
     """Set and remove tags of the selection."""
     try:
         tags = {key: value or "" for key, value in searches.pairs_of(request.form.get("tags", "")).items()}
     except ValueError as error:
-        return ask_for_tags(visit, bucket, f"{say('objects.tagging.set')} {error}.")
+        return ask_for_tags(console, bucket, f"{say('objects.tagging.set')} {error}.")
     removed = [line.strip() for line in request.form.get("remove", "").splitlines() if line.strip()]
     if not tags and not removed:
-        return ask_for_tags(visit, bucket, say("objects.tagging.nothing"))
-    return _run(visit, _chosen(bucket), "tag", tags=tags, remove_tags=removed)
+        return ask_for_tags(console, bucket, say("objects.tagging.nothing"))
+    return _run(console, _chosen(bucket), "tag", tags=tags, remove_tags=removed)
 
 
-def delete(visit: Visit, bucket: str) -> Any:
+def delete(console: ConsoleContext, bucket: str) -> Any:
     """Delete the selection; with `erase` in the form, all versions of it. `restorable`: the page promised that
     versioning keeps the objects."""
     if "erase" in request.form:
-        return _run(visit, _chosen(bucket), "erase")
-    if "restorable" in request.form and versioning(visit, bucket) != "Enabled":
-        return ask_before_deleting(visit, bucket, say("objects.deleting.versioning_changed"))
-    return _run(visit, _chosen(bucket), "delete", restorable="restorable" in request.form)
+        return _run(console, _chosen(bucket), "erase")
+    if "restorable" in request.form and versioning(console, bucket) != "Enabled":
+        return ask_before_deleting(console, bucket, say("objects.deleting.versioning_changed"))
+    return _run(console, _chosen(bucket), "delete", restorable="restorable" in request.form)
 
 
-def undelete(visit: Visit, bucket: str) -> Any:
+def undelete(console: ConsoleContext, bucket: str) -> Any:
     """Delete the markers that hide the deleted objects of the selection."""
-    return _run(visit, _chosen(bucket), "undelete")
+    return _run(console, _chosen(bucket), "undelete")
 
 
-def ask_where_to_copy(visit: Visit, bucket: str) -> Any:
+def ask_where_to_copy(console: ConsoleContext, bucket: str) -> Any:
     """The form with the new place of what was chosen."""
     selection = _chosen(bucket)
-    return _copy_form(visit, selection, bucket, selection.single or selection.prefix)
+    return _copy_form(console, selection, bucket, selection.single or selection.prefix)
 
 
 class _Destination(NamedTuple):
@@ -122,16 +122,16 @@ def _destination(selection: Selection) -> _Destination:
     return _Destination(bucket, f"{to}/" if to and not to.endswith("/") else to, one or selection.prefix)
 
 
-def copy(visit: Visit, bucket: str) -> Any:
+def copy(console: ConsoleContext, bucket: str) -> Any:
     """Copy or move the selection."""
     selection = _chosen(bucket)
     target, to, base = _destination(selection)
     if (selection.single and not to) or (target == bucket and to.startswith(tuple(selection.folders))):
         error = say("objects.copying.into_itself") if to else say("objects.copying.no_name")
-        return _copy_form(visit, selection, target, to, error)
+        return _copy_form(console, selection, target, to, error)
     action = "move" if request.form.get("do") == "move" else "copy"
     choices = {"overwrite": "replace" in request.form, "defaults": "defaults" in request.form}
-    return _run(visit, selection, action, target_bucket=target, base=base, to=to, **choices)
+    return _run(console, selection, action, target_bucket=target, base=base, to=to, **choices)
 
 
 def _chosen(bucket: str) -> Selection:
@@ -148,18 +148,18 @@ def _sum(pages: Any) -> tuple[int, int]:
     return len(sizes), sum(sizes)
 
 
-def _copy_form(visit: Visit, selection: Selection, target: str, to: str, error: str = "") -> Any:
+def _copy_form(console: ConsoleContext, selection: Selection, target: str, to: str, error: str = "") -> Any:
     try:
-        buckets = [each["Name"] for each in visit.s3.list_buckets(MaxBuckets=_BUCKETS_OFFERED)["Buckets"]]
+        buckets = [each["Name"] for each in console.s3.list_buckets(MaxBuckets=_BUCKETS_OFFERED)["Buckets"]]
     except Exception as refused:
         if getattr(refused, "response", None) is None:
             raise
         buckets = []  # the person may know the name all the same
-    return _confirmation(visit, "objects/copy.html", selection, buckets=buckets, target=target, to=to, error=error)
+    return _confirmation(console, "objects/copy.html", selection, buckets=buckets, target=target, to=to, error=error)
 
 
-def _confirmation(visit: Visit, template: str, selection: Selection, **values: object) -> Any:
-    return visit.page(
+def _confirmation(console: ConsoleContext, template: str, selection: Selection, **values: object) -> Any:
+    return console.page(
         template,
         bucket=selection.bucket,
         selection=selection,
@@ -179,15 +179,15 @@ def _origin(selection: Selection) -> str:
     return f"/console/buckets/{selection.bucket}/search?{query}"
 
 
-def _run(visit: Visit, selection: Selection, action: str, **options: object) -> Any:
+def _run(console: ConsoleContext, selection: Selection, action: str, **options: object) -> Any:
     chosen: dict[str, Any] = {"bucket": selection.bucket, "keys": [*selection.keys], "prefixes": [*selection.folders]}
     if selection.matching:
         wanted = searches.filter_of(searches.conditions_in(selection.search))
         chosen |= {"prefixes": [selection.prefix], "filter": wanted}
-    job = jobs.start(visit, action, chosen | options)
+    job = jobs.start(console, action, chosen | options)
     if job.ended and not job.failed and not job.error:
-        return visit.go(_origin(selection), f"objects_{action}")
-    return visit.go(_job_address(job, selection.prefix))
+        return console.go(_origin(selection), f"objects_{action}")
+    return console.go(_job_address(job, selection.prefix))
 
 
 def _job_address(job: Job, prefix: str) -> str:

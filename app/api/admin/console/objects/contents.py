@@ -17,13 +17,13 @@ from zipfile import ZipFile, ZipInfo
 from flask import Response, request
 from werkzeug.http import parse_options_header
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import names
 from app.api.admin.console.objects.listings import Found, target_of
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.limits import KIB, MIB
-from app.ports.nodes import HttpAnswer
+from app.ports.nodes import HttpResponse
 
 _ZIP_OBJECTS_MAX: Final = 100_000  # each takes about 1 KB of memory until the archive ends
 _PIECE_BYTES: Final = 256 * KIB
@@ -70,18 +70,18 @@ def preview_type(key: str, stored: str) -> str:
     return stored if stored in _TYPES.values() else _TYPES.get(key.rpartition(".")[2].lower(), "")
 
 
-def send_content(visit: Visit, bucket: str) -> Any:
+def send_content(console: ConsoleContext, bucket: str) -> Any:
     """An object as a file to save, or with `view` in the address as something to show."""
     key, version = request.args.get("key", ""), request.args.get("version", "")
     headers = {name: request.headers[name] for name in _PASSED if name in request.headers}
-    answer = visit.send_to_s3("GET", target_of(bucket, key, versionId=version), headers)
-    kept = {name: value for name, value in answer.headers.items() if name.lower() in _KEPT}
-    encoding = answer.headers.get("content-encoding", "")
+    reply = console.send_to_s3("GET", target_of(bucket, key, versionId=version), headers)
+    kept = {name: value for name, value in reply.headers.items() if name.lower() in _KEPT}
+    encoding = reply.headers.get("content-encoding", "")
     if encoding.lower() in _ENCODINGS and not key.lower().endswith(_COMPRESSED):
         kept["Content-Encoding"] = encoding  # the browser decodes it
-    response = Response(_pieces(answer), answer.status, kept)
-    response.call_on_close(answer.close)
-    shown = preview_type(key, answer.headers.get("content-type", "")) if "view" in request.args else ""
+    response = Response(_pieces(reply), reply.status, kept)
+    response.call_on_close(reply.close)
+    shown = preview_type(key, reply.headers.get("content-type", "")) if "view" in request.args else ""
     if not shown:
         response.headers["Content-Type"] = "application/octet-stream"
         response.headers["Content-Disposition"] = names.file_header(names.last_part(key))
@@ -93,7 +93,7 @@ def send_content(visit: Visit, bucket: str) -> Any:
     return response
 
 
-class Look(NamedTuple):
+class Preview(NamedTuple):
     """What a page shows of an object. `kind`: a type of _TYPES, or "". `text`: its begin, None if it is no text. `cut`:
     there is more of the text. `error`: why the content cannot be read."""
 
@@ -104,24 +104,24 @@ class Look(NamedTuple):
     error: str = ""
 
 
-def look_at(visit: Visit, target: str, key: str, headers: Mapping[str, str]) -> Look:
+def read_preview(console: ConsoleContext, target: str, key: str, headers: Mapping[str, str]) -> Preview:
     """Inspect an object for its preview. `target` and `headers` are those of the object in S3."""
     size, kind = int(headers.get("content-length", 0)), preview_type(key, headers.get("content-type", ""))
     if not size or kind:
-        return Look(size, "" if kind.startswith("image/") and size > _PICTURE_BYTES_MAX else kind)
+        return Preview(size, "" if kind.startswith("image/") and size > _PICTURE_BYTES_MAX else kind)
     try:
-        answer = visit.send_to_s3("GET", target, {"range": f"bytes=0-{_TEXT_BYTES - 1}"})
+        response = console.send_to_s3("GET", target, {"range": f"bytes=0-{_TEXT_BYTES - 1}"})
     except ApiError as error:  # archived, or its key or tier is unavailable: the rest of the page is still needed
-        return Look(size, "", error=error.message or error.code)
+        return Preview(size, "", error=error.message or error.code)
     try:
-        begin = answer.read(_TEXT_BYTES)
+        begin = response.read(_TEXT_BYTES)
     finally:
-        answer.close()
+        response.close()
     if headers.get("content-encoding", "").lower() in ("gzip", "x-gzip"):
         with suppress(zlib.error):
             begin = zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(begin, _TEXT_BYTES + 1)
     text = _as_text(begin, headers.get("content-type", ""))
-    return Look(size, "", text, text is not None and max(size, len(begin)) > _TEXT_BYTES)
+    return Preview(size, "", text, text is not None and max(size, len(begin)) > _TEXT_BYTES)
 
 
 def _as_text(begin: bytes, content_type: str) -> str | None:
@@ -136,27 +136,27 @@ def _as_text(begin: bytes, content_type: str) -> str | None:
     return None
 
 
-def send_archive(visit: Visit, bucket: str) -> Any:
+def send_archive(console: ConsoleContext, bucket: str) -> Any:
     """The selected objects and folders as one ZIP file. When an object cannot be read, the transfer is aborted, so that
     a partial download never appears complete."""
     selection = Selection.of_form(bucket)
     if selection.keys and selection.single:
-        return visit.go(f"/console/buckets/{bucket}/content?key={quote(selection.single)}")
+        return console.go(f"/console/buckets/{bucket}/content?key={quote(selection.single)}")
     found: list[Found] = []
-    for page in selection.pages(visit):
+    for page in selection.pages(console):
         found += page
         if len(found) > _ZIP_OBJECTS_MAX:
             raise ApiError(400, "TooMany", say("objects.zip_too_many", count=f"{_ZIP_OBJECTS_MAX:,}"))
     if not found:
         raise ApiError(400, "Nothing", say("objects.nothing_chosen"))
     only = selection.folders[0] if len(selection.folders) == 1 and not selection.keys else selection.prefix
-    response = Response(_archive(visit, selection, found), mimetype="application/zip")
+    response = Response(_archive(console, selection, found), mimetype="application/zip")
     response.headers["Content-Disposition"] = names.file_header(f"{names.last_part(only or bucket).strip('/')}.zip")
     return response
 
 
-def _pieces(answer: HttpAnswer) -> Iterator[bytes]:
-    while piece := answer.read(_PIECE_BYTES):
+def _pieces(response: HttpResponse) -> Iterator[bytes]:
+    while piece := response.read(_PIECE_BYTES):
         yield piece
 
 
@@ -180,7 +180,7 @@ class _Outlet:
         return b"".join(parts)
 
 
-def _archive(visit: Visit, selection: Selection, found: Sequence[Found]) -> Iterator[bytes]:
+def _archive(console: ConsoleContext, selection: Selection, found: Sequence[Found]) -> Iterator[bytes]:
     outlet, paths = _Outlet(), names.SafePaths()
     with ZipFile(outlet, "w") as archive:  # type: ignore[call-overload]  # a target without seek is documented
         for each in found:
@@ -189,12 +189,12 @@ def _archive(visit: Visit, selection: Selection, found: Sequence[Found]) -> Iter
             info = ZipInfo(paths.path(f"{name}_" if each.size and name.endswith("/") else name), moment)
             info.file_size = each.size
             info.external_attr = (0o40755 << 16 | 0x10) if info.is_dir() else 0o100644 << 16
-            answer = visit.send_to_s3("GET", target_of(selection.bucket, each.key))
+            response = console.send_to_s3("GET", target_of(selection.bucket, each.key))
             try:
                 with archive.open(info, "w") as entry:
-                    for piece in _pieces(answer):
+                    for piece in _pieces(response):
                         entry.write(piece)
                         yield outlet.take()
             finally:
-                answer.close()
+                response.close()
     yield outlet.take()

@@ -8,10 +8,10 @@ from typing import Any, Final
 from urllib.parse import quote, urlencode
 from xml.sax.saxutils import escape
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects.kept_attributes import REDIRECT, described, kept_headers
 from app.api.admin.console.objects.listings import target_of, xml_of
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core import checksums
 from app.core.limits import MIB, PART_NUMBER_MAX, PUT_BYTES_MAX
 from app.core.s3.headers import encode_rfc2047
@@ -34,20 +34,20 @@ _CHECKSUM: Final = "x-amz-checksum-"
 _HEAD_ERRORS: Final = {400: "own_key", 403: "refused", 404: "missing"}
 
 
-def headers_of(visit: Visit, bucket: str, key: str, version: str = "") -> dict[str, str]:
+def headers_of(console: ConsoleContext, bucket: str, key: str, version: str = "") -> dict[str, str]:
     """The headers of an object as they were written, byte by byte, by their names in lower case. Raises ApiError."""
     if not key:
         raise ApiError(404, "NoSuchKey", say("objects.head.missing"))
     try:
         target = target_of(bucket, key, versionId=version)
-        answer = visit.send_to_s3("HEAD", target, {"x-amz-checksum-mode": "ENABLED"})
+        response = console.send_to_s3("HEAD", target, {"x-amz-checksum-mode": "ENABLED"})
     except ApiError as error:
         # The response to HEAD has no text.
         if error.status in _HEAD_ERRORS:
             error.message = say(f"objects.head.{_HEAD_ERRORS[error.status]}")
         raise
-    answer.close()
-    found = {name.lower(): value for name, value in answer.headers.items()}
+    response.close()
+    found = {name.lower(): value for name, value in response.headers.items()}
     return found | {name: _written(value) for name, value in found.items() if name.startswith("x-amz-meta-")}
 
 
@@ -80,13 +80,15 @@ def header_value(text: str) -> str:
     return text.encode().decode("latin-1")
 
 
-def ask_s3(visit: Visit, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Any:
+def ask_s3(
+    console: ConsoleContext, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b""
+) -> Any:
     """The XML that S3 answers, None for an empty response. Raises ApiError, also for an error after a good status."""
-    answer = visit.send_to_s3(method, target, headers, body)
+    response = console.send_to_s3(method, target, headers, body)
     try:
-        document = answer.read()
+        document = response.read()
     finally:
-        answer.close()
+        response.close()
     root = xml_of(document) if document.strip() else None
     if root is not None and root.tag == "Error":  # S3 sends the status of long work before its end
         raise ApiError(500, root.findtext("Code") or "", root.findtext("Message") or "")
@@ -94,7 +96,10 @@ def ask_s3(visit: Visit, method: str, target: str, headers: Mapping[str, str] | 
 
 
 def copy_object(
-    visit: Visit, source: tuple[str, str, str], target: tuple[str, str], headers: Mapping[str, str] | None = None
+    console: ConsoleContext,
+    source: tuple[str, str, str],
+    target: tuple[str, str],
+    headers: Mapping[str, str] | None = None,
 ) -> None:
     """Copy (bucket, key, version) to (bucket, key) with all its attributes; returns only when S3 confirmed the copy.
 
@@ -102,18 +107,18 @@ def copy_object(
     cannot be kept.
     """
     bucket, key, version = source
-    found = headers_of(visit, *source)
+    found = headers_of(console, *source)
     acl = target_of(bucket, key, "acl", versionId=version)
-    kept = kept_headers(found, lambda: ask_s3(visit, "GET", acl))
+    kept = kept_headers(found, lambda: ask_s3(console, "GET", acl))
     name = quote(f"{bucket}/{key}", safe="/~") + (f"?versionId={version}" if version else "")
     asked = {"x-amz-copy-source": name, "x-amz-copy-source-if-match": found.get("etag", ""), **kept, **(headers or {})}
     if REDIRECT in found:
         asked[REDIRECT] = found[REDIRECT]
     try:
         if int(found["content-length"]) > PUT_BYTES_MAX:
-            _copy_parts(visit, asked, found, source, target)
+            _copy_parts(console, asked, found, source, target)
         else:
-            _confirmed(ask_s3(visit, "PUT", target_of(*target), asked))
+            _confirmed(ask_s3(console, "PUT", target_of(*target), asked))
     except ApiError as error:
         if error.status in (400, 403):
             error.message = f"{error.message} {described(kept)}".strip()
@@ -127,7 +132,7 @@ def _confirmed(result: Any) -> None:
 
 
 def _copy_parts(
-    visit: Visit,
+    console: ConsoleContext,
     asked: Mapping[str, str],
     found: Mapping[str, str],
     source: tuple[str, str, str],
@@ -138,7 +143,7 @@ def _copy_parts(
     if named.pop("x-amz-metadata-directive", "") != "REPLACE":
         named |= content_headers(found)
     # The count is left out for a person who may not read tags, so the request is sent in any case.
-    tags = ask_s3(visit, "GET", target_of(source[0], source[1], "tagging", versionId=source[2]))
+    tags = ask_s3(console, "GET", target_of(source[0], source[1], "tagging", versionId=source[2]))
     if pairs := [(tag.findtext("Key") or "", tag.findtext("Value") or "") for tag in tags.iter("Tag")]:
         named["x-amz-tagging"] = urlencode(pairs)
     sums = (name for name in found if name.startswith(_CHECKSUM) and name != f"{_CHECKSUM}type")
@@ -148,26 +153,26 @@ def _copy_parts(
     if algorithm.startswith("CRC") and f"{_CHECKSUM}type" in found:  # other algorithms have one type for parts
         named[f"{_CHECKSUM}type"] = found[f"{_CHECKSUM}type"]
     same = {name: value for name, value in asked.items() if name.startswith("x-amz-copy-source")}
-    upload = ask_s3(visit, "POST", target_of(*target, "uploads"), named).findtext("UploadId")
+    upload = ask_s3(console, "POST", target_of(*target, "uploads"), named).findtext("UploadId")
     size, parts = int(found["content-length"]), []
     step = max(_PART_BYTES, -(-size // PART_NUMBER_MAX))
     try:
         for number, begin in enumerate(range(0, size, step), 1):
             span = {"x-amz-copy-source-range": f"bytes={begin}-{min(begin + step, size) - 1}"}
             where = target_of(*target, partNumber=str(number), uploadId=upload)
-            done = ask_s3(visit, "PUT", where, same | span)
+            done = ask_s3(console, "PUT", where, same | span)
             _confirmed(done)
             parts.append((number, done.findtext("ETag"), done.findtext(f"Checksum{algorithm}") or ""))
         conditions = {name: value for name, value in asked.items() if name.startswith("if-")}
-        complete_upload(visit, target, upload, parts, conditions, algorithm)
+        complete_upload(console, target, upload, parts, conditions, algorithm)
     except Exception:
         with suppress(ApiError):
-            ask_s3(visit, "DELETE", target_of(*target, uploadId=upload))
+            ask_s3(console, "DELETE", target_of(*target, uploadId=upload))
         raise
 
 
 def complete_upload(
-    visit: Visit,
+    console: ConsoleContext,
     target: tuple[str, str],
     upload: str,
     parts: Sequence[tuple[int, str, str]],
@@ -181,16 +186,16 @@ def complete_upload(
         for number, etag, digest in parts
     )
     document = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
-    _confirmed(ask_s3(visit, "POST", target_of(*target, uploadId=upload), headers, document))
+    _confirmed(ask_s3(console, "POST", target_of(*target, uploadId=upload), headers, document))
 
 
-def delete_each(visit: Visit, bucket: str, objects: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
+def delete_each(console: ConsoleContext, bucket: str, objects: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
     """Delete (key, version) pairs; "" is the current version. Returns (key, reason) of those that stay."""
     batches = (objects[begin : begin + _DELETIONS_MAX] for begin in range(0, len(objects), _DELETIONS_MAX))
-    return [failure for batch in batches for failure in _delete_batch(visit, bucket, batch)]
+    return [failure for batch in batches for failure in _delete_batch(console, bucket, batch)]
 
 
-def _delete_batch(visit: Visit, bucket: str, objects: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
+def _delete_batch(console: ConsoleContext, bucket: str, objects: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
     failures, listed = [], []
     for key, version in objects:
         if is_valid_in_xml(key.encode()):
@@ -198,13 +203,13 @@ def _delete_batch(visit: Visit, bucket: str, objects: Sequence[tuple[str, str]])
             listed.append(f"<Object><Key>{escape(key, _LINE_BREAKS)}</Key>{number}</Object>")
             continue
         try:
-            ask_s3(visit, "DELETE", target_of(bucket, key, versionId=version))
+            ask_s3(console, "DELETE", target_of(bucket, key, versionId=version))
         except ApiError as error:
             failures.append((key, error.message))
     if listed:
         document = f"<Delete><Quiet>true</Quiet>{''.join(listed)}</Delete>".encode()
         digest = checksums.encode(checksums.digest("CRC32", document))
-        root = ask_s3(visit, "POST", target_of(bucket, "", "delete"), {"x-amz-checksum-crc32": digest}, document)
+        root = ask_s3(console, "POST", target_of(bucket, "", "delete"), {"x-amz-checksum-crc32": digest}, document)
         failures += [
             (each.findtext("Key") or "", each.findtext("Message") or each.findtext("Code") or "")
             for each in root.iterfind("Error")

@@ -13,8 +13,9 @@ from xml.sax.saxutils import escape
 from flask import request
 
 from app.api.admin.console import edits
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import names
-from app.api.admin.console.objects.contents import Look, look_at
+from app.api.admin.console.objects.contents import Preview, read_preview
 from app.api.admin.console.objects.copies import (
     ask_s3,
     content_headers,
@@ -28,7 +29,6 @@ from app.api.admin.console.objects.index import list_address, place_values, vers
 from app.api.admin.console.objects.listings import Found, Place, hiding_markers, list_versions, target_of
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core import checksums
 
 _VERSIONS: Final = 100
@@ -72,35 +72,35 @@ class Thing(NamedTuple):
         return target_of(self.bucket, self.key, name, versionId=self.version)
 
 
-def show_object(visit: Visit, bucket: str) -> Any:
+def show_object(console: ConsoleContext, bucket: str) -> Any:
     """The page of an object. `key` and `version` are in the address."""
-    return _page(visit, Thing(bucket, request.args.get("key", ""), request.args.get("version", "")))
+    return _page(console, Thing(bucket, request.args.get("key", ""), request.args.get("version", "")))
 
 
-def _page(visit: Visit, thing: Thing, **more: Any) -> Any:
-    versions = _versions(visit, thing)
+def _page(console: ConsoleContext, thing: Thing, **more: Any) -> Any:
+    versions = _versions(console, thing)
     try:
-        headers = headers_of(visit, *thing)
+        headers = headers_of(console, *thing)
     except ApiError as error:
         if error.status not in (404, 405) or not versions:
             raise
         headers = {}  # a delete marker
-    tags = _tags(visit, thing) if headers else None
+    tags = _tags(console, thing) if headers else None
     edits.remember(_editable(headers, tags))
     values = {
         "thing": thing,
         "headers": headers,
-        "look": look_at(visit, thing.target, thing.key, headers),
+        "preview": read_preview(console, thing.target, thing.key, headers),
         "facts": list(_facts(headers)),
         "versions": versions,
-        "versioning": versioning(visit, thing.bucket),
-        "lockable": _optional(visit, target_of(thing.bucket, "", "object-lock")) is not None,
+        "versioning": versioning(console, thing.bucket),
+        "lockable": _optional(console, target_of(thing.bucket, "", "object-lock")) is not None,
         "metadata": _metadata(headers),
         "tags": tags,
         "refused": "",
         "typed": {},
-        "link_choices": [seconds for seconds in _LINK_SECONDS if seconds <= visit.link_seconds_max]
-        or [visit.link_seconds_max],
+        "link_choices": [seconds for seconds in _LINK_SECONDS if seconds <= console.link_seconds_max]
+        or [console.link_seconds_max],
         "link": "",
         "changed": parsedate_to_datetime(headers["last-modified"]) if headers else None,
         "lock": {
@@ -109,33 +109,33 @@ def _page(visit: Visit, thing: Thing, **more: Any) -> Any:
             "hold": headers.get("x-amz-object-lock-legal-hold") == "ON",
         },
         "standard": _STANDARD,
-        **place_values(visit, thing.bucket, thing.folder),
+        **place_values(console, thing.bucket, thing.folder),
     }
-    return visit.page("objects/object.html", **(values | more))
+    return console.page("objects/object.html", **(values | more))
 
 
-def compare(visit: Visit, bucket: str) -> Any:
+def compare(console: ConsoleContext, bucket: str) -> Any:
     """A version beside the current one."""
     thing = Thing(bucket, request.args.get("key", ""), request.args.get("version", ""))
     both = [thing, thing._replace(version="")]
-    headers = [headers_of(visit, *each) for each in both]
-    looks = [look_at(visit, each.target, each.key, about) for each, about in zip(both, headers, strict=True)]
-    return visit.page(
+    headers = [headers_of(console, *each) for each in both]
+    previews = [read_preview(console, each.target, each.key, about) for each, about in zip(both, headers, strict=True)]
+    return console.page(
         "objects/compare.html",
         bucket=bucket,
         crumbs=_crumbs(thing),
         thing=thing,
         sides=[
-            (each, parsedate_to_datetime(about["last-modified"]), look, lines)
-            for each, about, look, lines in zip(both, headers, looks, _compared(looks), strict=True)
+            (each, parsedate_to_datetime(about["last-modified"]), preview, lines)
+            for each, about, preview, lines in zip(both, headers, previews, _compared(previews), strict=True)
         ],
         names=names,
     )
 
 
-def _compared(looks: Sequence[Look]) -> Sequence[Sequence[tuple[bool, str]]]:
+def _compared(previews: Sequence[Preview]) -> Sequence[Sequence[tuple[bool, str]]]:
     """For each of two texts its lines, and whether the other text has them too."""
-    old, new = ([] if look.text is None else look.text.splitlines()[:_LINES_COMPARED_MAX] for look in looks)
+    old, new = ([] if preview.text is None else preview.text.splitlines()[:_LINES_COMPARED_MAX] for preview in previews)
     same = SequenceMatcher(None, old, new).get_matching_blocks()
     kept_old = {number for block in same for number in range(block.a, block.a + block.size)}
     kept_new = {number for block in same for number in range(block.b, block.b + block.size)}
@@ -164,9 +164,9 @@ def _facts(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     yield "etag", headers.get("etag", "").strip('"')
 
 
-def _versions(visit: Visit, thing: Thing) -> Sequence[Found]:
+def _versions(console: ConsoleContext, thing: Thing) -> Sequence[Found]:
     try:
-        page = list_versions(visit, Place(thing.bucket, thing.key), rows=_VERSIONS)
+        page = list_versions(console, Place(thing.bucket, thing.key), rows=_VERSIONS)
     except ApiError as error:
         if error.status == 403:
             return []
@@ -174,18 +174,18 @@ def _versions(visit: Visit, thing: Thing) -> Sequence[Found]:
     return list(takewhile(lambda each: each.key == thing.key, page.found))
 
 
-def _optional(visit: Visit, target: str) -> Any:
+def _optional(console: ConsoleContext, target: str) -> Any:
     """What S3 answers, None when there is nothing, or nothing for this person."""
     try:
-        return ask_s3(visit, "GET", target)
+        return ask_s3(console, "GET", target)
     except ApiError as error:
         if error.status in (403, 404):
             return None
         raise
 
 
-def _tags(visit: Visit, thing: Thing) -> list[tuple[str, str]] | None:
-    root = _optional(visit, thing.part("tagging"))
+def _tags(console: ConsoleContext, thing: Thing) -> list[tuple[str, str]] | None:
+    root = _optional(console, thing.part("tagging"))
     if root is None:
         return None
     return [(each.findtext("Key") or "", each.findtext("Value") or "") for each in root.iterfind("TagSet/Tag")]
@@ -243,22 +243,22 @@ def _as_submitted(text: str) -> str:
     return text.replace("\r", "").replace("\n", "")
 
 
-_Change = Callable[[Visit, Thing, Mapping[str, str]], Any]
+_Change = Callable[[ConsoleContext, Thing, Mapping[str, str]], Any]
 
 
-def _form(part: str) -> Callable[[_Change], Callable[[Visit, str], Any]]:
+def _form(part: str) -> Callable[[_Change], Callable[[ConsoleContext, str], Any]]:
     """Makes the handler of a form of the page. It checks for concurrent edits, passes the object's headers, and shows a
     refusal on the page, with the rows that were typed."""
 
-    def decorate(change: _Change) -> Callable[[Visit, str], Any]:
-        def handle(visit: Visit, bucket: str) -> Any:
+    def decorate(change: _Change) -> Callable[[ConsoleContext, str], Any]:
+        def handle(console: ConsoleContext, bucket: str) -> Any:
             thing = _named(bucket)
-            headers = headers_of(visit, *thing)
+            headers = headers_of(console, *thing)
             try:
-                edits.require_unchanged(_editable(headers, _tags(visit, thing)))
-                return change(visit, thing, headers)
+                edits.require_unchanged(_editable(headers, _tags(console, thing)))
+                return change(console, thing, headers)
             except ApiError as error:
-                page = _page(visit, thing, refused=error.message or error.code, typed={part: _pairs(())})
+                page = _page(console, thing, refused=error.message or error.code, typed={part: _pairs(())})
                 page.status_code = error.status
                 return page
 
@@ -267,16 +267,16 @@ def _form(part: str) -> Callable[[_Change], Callable[[Visit, str], Any]]:
     return decorate
 
 
-def share(visit: Visit, bucket: str) -> Any:
+def share(console: ConsoleContext, bucket: str) -> Any:
     """Show a link that anybody can use for the time chosen."""
     thing = _named(bucket)
-    seconds = min(max(1, request.form.get("seconds", 0, int)), visit.link_seconds_max)
-    link = visit.presigned("GET", thing.target, seconds)
-    return _page(visit, thing, link=link, link_ends=datetime.now(UTC) + timedelta(seconds=seconds))
+    seconds = min(max(1, request.form.get("seconds", 0, int)), console.link_seconds_max)
+    link = console.presigned("GET", thing.target, seconds)
+    return _page(console, thing, link=link, link_ends=datetime.now(UTC) + timedelta(seconds=seconds))
 
 
 @_form("metadata")
-def change_metadata(visit: Visit, thing: Thing, found: Mapping[str, str]) -> Any:
+def change_metadata(console: ConsoleContext, thing: Thing, found: Mapping[str, str]) -> Any:
     """Replace the metadata that the form shows. S3 does it by a copy in place."""
     before = content_headers(found)
     after = {name: value for name, value in before.items() if name not in _STANDARD and not name.startswith(_META)}
@@ -288,30 +288,30 @@ def change_metadata(visit: Visit, thing: Thing, found: Mapping[str, str]) -> Any
             raise ApiError(400, "InvalidArgument", say("objects.metadata.invalid", name=row))
         after[name] = before[name] if name in before and header_text(before[name]) == text else header_value(text)
     if after == before:
-        return visit.go(thing.address(), "object_metadata")
-    _require_versions_kept(visit, thing._replace(version=found.get("x-amz-version-id", "")))
+        return console.go(thing.address(), "object_metadata")
+    _require_versions_kept(console, thing._replace(version=found.get("x-amz-version-id", "")))
     conditions = {"x-amz-copy-source-if-match": found["etag"]} | ({} if thing.version else {"if-match": found["etag"]})
-    copy_object(visit, thing, thing[:2], {"x-amz-metadata-directive": "REPLACE", **after, **conditions})
-    return visit.go(thing.address(version=""), "object_metadata")
+    copy_object(console, thing, thing[:2], {"x-amz-metadata-directive": "REPLACE", **after, **conditions})
+    return console.go(thing.address(version=""), "object_metadata")
 
 
 @_form("tags")
-def change_tags(visit: Visit, thing: Thing, _: Mapping[str, str]) -> Any:
+def change_tags(console: ConsoleContext, thing: Thing, _: Mapping[str, str]) -> Any:
     """Replace an object's tags."""
-    stored = _tags(visit, thing)
+    stored = _tags(console, thing)
     pairs = _pairs(stored or ())
     if pairs != stored:
         tags = "".join(f"<Tag><Key>{escape(key)}</Key><Value>{escape(value)}</Value></Tag>" for key, value in pairs)
-        _put_part(visit, thing, "tagging", f"<Tagging><TagSet>{tags}</TagSet></Tagging>")
-    return visit.go(thing.address(), "object_tags")
+        _put_part(console, thing, "tagging", f"<Tagging><TagSet>{tags}</TagSet></Tagging>")
+    return console.go(thing.address(), "object_tags")
 
 
 @_form("lock")
-def change_lock(visit: Visit, thing: Thing, headers: Mapping[str, str]) -> Any:
+def change_lock(console: ConsoleContext, thing: Thing, headers: Mapping[str, str]) -> Any:
     """Set retention and legal hold, each only if it changes."""
     hold = "ON" if "hold" in request.form else "OFF"
     if hold != headers.get("x-amz-object-lock-legal-hold", "OFF"):
-        _put_part(visit, thing, "legal-hold", f"<LegalHold><Status>{hold}</Status></LegalHold>")
+        _put_part(console, thing, "legal-hold", f"<LegalHold><Status>{hold}</Status></LegalHold>")
     mode, until = request.form.get("mode", ""), request.form.get("until", "")
     before = headers.get("x-amz-object-lock-mode", ""), headers.get("x-amz-object-lock-retain-until-date", "")[:10]
     if (mode, until if mode else "") != before:
@@ -321,28 +321,28 @@ def change_lock(visit: Visit, thing: Thing, headers: Mapping[str, str]) -> Any:
             f"<Mode>{escape(mode)}</Mode><RetainUntilDate>{escape(until)}T23:59:59Z</RetainUntilDate>" if mode else ""
         )
         bypass = {"x-amz-bypass-governance-retention": "true"} if "bypass" in request.form else {}
-        _put_part(visit, thing, "retention", f"<Retention>{inner}</Retention>", bypass)
-    return visit.go(thing.address(), "object_lock")
+        _put_part(console, thing, "retention", f"<Retention>{inner}</Retention>", bypass)
+    return console.go(thing.address(), "object_lock")
 
 
-def restore_version(visit: Visit, bucket: str) -> Any:
+def restore_version(console: ConsoleContext, bucket: str) -> Any:
     """Copy a version over the current one. The versions between stay."""
     thing = _named(bucket)
-    _require_versions_kept(visit, thing)
-    copy_object(visit, thing, (bucket, thing.key))
-    return visit.go(thing.address(version=""), "object_restored")
+    _require_versions_kept(console, thing)
+    copy_object(console, thing, (bucket, thing.key))
+    return console.go(thing.address(version=""), "object_restored")
 
 
-def _require_versions_kept(visit: Visit, source: Thing) -> None:
+def _require_versions_kept(console: ConsoleContext, source: Thing) -> None:
     """Raises ApiError if a copy in place would destroy another version: the null version, while versioning is
     suspended. For a person who may not read the bucket's versioning, a current null version is the evidence."""
     if source.version in ("", _NULL):
         return
-    state = versioning(visit, source.bucket)
+    state = versioning(console, source.bucket)
     if state == "Enabled":
         return
     try:
-        endangered = headers_of(visit, source.bucket, source.key, _NULL if state else "")
+        endangered = headers_of(console, source.bucket, source.key, _NULL if state else "")
     except ApiError as error:
         if error.status in (404, 405):  # absent, or a delete marker
             return
@@ -351,22 +351,24 @@ def _require_versions_kept(visit: Visit, source: Thing) -> None:
         raise ApiError(409, "VersioningSuspended", say("objects.versions.suspended"))
 
 
-def erase_version(visit: Visit, bucket: str) -> Any:
+def erase_version(console: ConsoleContext, bucket: str) -> Any:
     """Delete one version for good. For the current delete marker, delete all markers that hide the object."""
     thing = _named(bucket)
     doomed, said = [thing.version], "object_erased"
     if "marker" in request.form:
-        pages = Selection(bucket, "", [thing.key], ()).pages_of_versions(visit)
+        pages = Selection(bucket, "", [thing.key], ()).pages_of_versions(console)
         for _, markers in hiding_markers(pages):
             if markers[:1] == doomed:
                 doomed, said = markers, "object_undeleted"
-    for _, reason in delete_each(visit, bucket, [(thing.key, version) for version in doomed]):
+    for _, reason in delete_each(console, bucket, [(thing.key, version) for version in doomed]):
         raise ApiError(403, "AccessDenied", reason)
-    left = _versions(visit, thing)
-    return visit.go(thing.address(version="") if left else list_address(bucket, thing.folder), said)
+    left = _versions(console, thing)
+    return console.go(thing.address(version="") if left else list_address(bucket, thing.folder), said)
 
 
-def _put_part(visit: Visit, thing: Thing, part: str, document: str, headers: Mapping[str, str] | None = None) -> None:
+def _put_part(
+    console: ConsoleContext, thing: Thing, part: str, document: str, headers: Mapping[str, str] | None = None
+) -> None:
     body = document.encode()
     digest = {"x-amz-checksum-crc32": checksums.encode(checksums.digest("CRC32", body))}
-    ask_s3(visit, "PUT", thing.part(part), digest | dict(headers or {}), body)
+    ask_s3(console, "PUT", thing.part(part), digest | dict(headers or {}), body)

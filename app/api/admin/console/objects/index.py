@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from flask import request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import jobs, names
 from app.api.admin.console.objects.listings import (
     ROWS,
@@ -20,7 +21,6 @@ from app.api.admin.console.objects.listings import (
     xml_of,
 )
 from app.api.admin.console.texts import say, texts_below
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.limits import LIST_KEYS_MAX
 
 _MARK_CHARS_MAX: Final = 4_000  # of the earlier pages in an address
@@ -31,7 +31,7 @@ _SORTS: Final = {"name": "key", "size": "size", "changed": "modified"}
 _PARENTS_CHECKED_MAX: Final = 6  # each costs a request
 
 
-def show_objects(visit: Visit, bucket: str) -> Any:
+def show_objects(console: ConsoleContext, bucket: str) -> Any:
     """One level of folders. In the address: `prefix`, the folder; `begins`, how names in it begin; `deleted`, when
     deleted objects are listed too; `sort`; `after`, the marks of all pages up to this one or, with `sort`, the number
     of rows before it."""
@@ -43,7 +43,7 @@ def show_objects(visit: Visit, bucket: str) -> Any:
     mark = marks[-1] if marks else ""
 
     def read(mark: str, rows: int) -> Listed:
-        page = _latest_versions(visit, place, mark, rows) if deleted else list_objects(visit, place, mark, rows)
+        page = _latest_versions(console, place, mark, rows) if deleted else list_objects(console, place, mark, rows)
         # The empty object that stands for the folder itself is not one of its contents.
         return page._replace(found=[each for each in page.found if deleted or each.size or each.key != folder])
 
@@ -56,12 +56,12 @@ def show_objects(visit: Visit, bucket: str) -> Any:
     page = (
         known if sort == "name" else _sorted_page(known, sort, int(mark) if mark.isdecimal() and len(mark) < 9 else 0)
     )
-    return visit.page(
+    return console.page(
         "objects/list.html",
-        **place_values(visit, bucket, folder),
+        **place_values(console, bucket, folder),
         begins=begins,
         deleted=deleted,
-        versioned=versioning(visit, bucket) != "",
+        versioned=versioning(console, bucket) != "",
         page=page,
         known=known,
         whole=not known.mark and (sort != "name" or not marks),
@@ -70,7 +70,7 @@ def show_objects(visit: Visit, bucket: str) -> Any:
         first=address() if marks else "",
         previous=address(marks[:-1]) if marks else "",
         following=address([*marks, page.mark]) if page.mark else "",
-        jobs=jobs.running(visit, bucket),
+        jobs=jobs.running(console, bucket),
         texts=texts_below("objects.script"),
     )
 
@@ -99,14 +99,14 @@ def _sorted_page(known: Listed, sort: str, first: int) -> Listed:
     )
 
 
-def place_values(visit: Visit, bucket: str, folder: str) -> dict[str, Any]:
+def place_values(console: ConsoleContext, bucket: str, folder: str) -> dict[str, Any]:
     """What the head of a page about a folder needs (objects/tabs.html). `closed`: how many of the folders above it,
     from the bucket down, the user may not list."""
     parents = ["", *(prefix for _, prefix in names.folders_of(folder))][:-1]
     closed = 0
-    for parent in islice(parents, 0 if visit.caller.root else _PARENTS_CHECKED_MAX):
+    for parent in islice(parents, 0 if console.caller.root else _PARENTS_CHECKED_MAX):
         try:
-            list_objects(visit, Place(bucket, parent, "/"), rows=1)
+            list_objects(console, Place(bucket, parent, "/"), rows=1)
             break
         except ApiError as error:
             if error.status != 403:
@@ -115,18 +115,18 @@ def place_values(visit: Visit, bucket: str, folder: str) -> dict[str, Any]:
     return {"bucket": bucket, "folder": folder, "closed": closed, "names": names}
 
 
-def create_folder(visit: Visit, bucket: str) -> Any:
+def create_folder(console: ConsoleContext, bucket: str) -> Any:
     """Store an empty object whose key ends with a slash, as other S3 consoles do."""
     parent, name = names.received(request.form.get("prefix", "")), request.form.get("name", "").strip().strip("/")
     if "" in name.split("/") or names.has_dot_segment(name):
         raise ApiError(400, "InvalidArgument", say("objects.new_folder.invalid"))
     try:
-        visit.send_to_s3("PUT", target_of(bucket, f"{parent}{name}/"), {"if-none-match": "*"}).close()
+        console.send_to_s3("PUT", target_of(bucket, f"{parent}{name}/"), {"if-none-match": "*"}).close()
     except ApiError as error:
         if error.status != 412:
             raise
         raise ApiError(409, "FolderExists", say("objects.new_folder.exists")) from None
-    return visit.go(list_address(bucket, f"{parent}{name}/"), "folder_created")
+    return console.go(list_address(bucket, f"{parent}{name}/"), "folder_created")
 
 
 def list_address(
@@ -149,25 +149,25 @@ def list_address(
     return f"/console/buckets/{bucket}" + (f"?{text}" if text else "")
 
 
-def versioning(visit: Visit, bucket: str, denied: str = "") -> str:
+def versioning(console: ConsoleContext, bucket: str, denied: str = "") -> str:
     """Enabled, Suspended, or "" for a bucket that never had it. `denied` for a user who may not read it."""
     try:
-        answer = visit.send_to_s3("GET", target_of(bucket, "", "versioning"))
+        response = console.send_to_s3("GET", target_of(bucket, "", "versioning"))
     except ApiError as error:
         if error.status == 403:
             return denied
         raise
     try:
-        return xml_of(answer.read()).findtext("Status") or ""
+        return xml_of(response.read()).findtext("Status") or ""
     finally:
-        answer.close()
+        response.close()
 
 
-def _latest_versions(visit: Visit, place: Place, mark: str, rows: int) -> Listed:
+def _latest_versions(console: ConsoleContext, place: Place, mark: str, rows: int) -> Listed:
     """A page of the latest versions and delete markers."""
     found, folders = list[Found](), list[str]()
     for _ in range(_SPARSE_PAGES_MAX):
-        page = list_versions(visit, place, mark, rows)
+        page = list_versions(console, place, mark, rows)
         found += [each for each in page.found if each.latest]
         folders += page.folders
         mark = page.mark

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.errors import Unavailable
 
 _PATIENCE_SECONDS: Final = 2  # small jobs end before the page is sent
@@ -56,30 +56,30 @@ class Job(NamedTuple):
         return self.done - self.failed
 
 
-def submit(visit: Visit, path: str, content: Mapping[str, Any]) -> Any:
+def submit(console: ConsoleContext, path: str, content: Mapping[str, Any]) -> Any:
     """Submit a job, and wait a moment for its end. Returns its JSON. Raises ApiError, Unavailable."""
-    job = visit.admin("POST", path, content)
+    job = console.admin("POST", path, content)
     try:
-        return visit.admin("GET", f"/v1/jobs/{job['id']}?wait={_PATIENCE_SECONDS}")
+        return console.admin("GET", f"/v1/jobs/{job['id']}?wait={_PATIENCE_SECONDS}")
     except (ApiError, Unavailable):
         return job  # it runs all the same, so an error page would invite a second one
 
 
-def start(visit: Visit, action: str, request: Mapping[str, Any]) -> Job:
+def start(console: ConsoleContext, action: str, request: Mapping[str, Any]) -> Job:
     """As `submit`, for an action on objects."""
-    return Job.of(submit(visit, "/v1/jobs", {"operation": _OPERATIONS[action], **request}))
+    return Job.of(submit(console, "/v1/jobs", {"operation": _OPERATIONS[action], **request}))
 
 
-def running(visit: Visit, bucket: str) -> list[Job]:
+def running(console: ConsoleContext, bucket: str) -> list[Job]:
     """The user's jobs in a bucket that have not ended. They are only a notice on the list of objects, which must also
     work for users whose policies deny the admin API, and with gateways of an older release."""
     try:
-        found = visit.admin_all(f"/v1/jobs?{urlencode({'bucket': bucket, 'unfinished': 'true'})}")["jobs"]
+        found = console.admin_all(f"/v1/jobs?{urlencode({'bucket': bucket, 'unfinished': 'true'})}")["jobs"]
     except (ApiError, Unavailable):
         return []
-    return [Job.of(job) for job in found if _is_shown(visit, bucket, job)]
+    return [Job.of(job) for job in found if _is_shown(console, bucket, job)]
 
 
-def _is_shown(visit: Visit, bucket: str, job: Mapping[str, Any]) -> bool:
+def _is_shown(console: ConsoleContext, bucket: str, job: Mapping[str, Any]) -> bool:
     """Administrators also get the jobs of other users, and there are operations without a page."""
-    return (job["submitter"], job["bucket"]) == (visit.caller.identity.arn, bucket) and job["operation"] in _ACTIONS
+    return (job["submitter"], job["bucket"]) == (console.caller.identity.arn, bucket) and job["operation"] in _ACTIONS

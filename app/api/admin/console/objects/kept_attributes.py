@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from app.api.admin.console.context import ApiError
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError
 from app.core.s3 import attribute_summary
 from app.core.s3.encryption import SSE_HEADER
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl, quote, unquote_plus, urlencode
 
 from defusedxml import ElementTree
 
-from app.api.admin.console.visit import Visit
+from app.api.admin.console.context import ConsoleContext
 from app.core.limits import LIST_KEYS_MAX
 
 ROWS: Final = 200
@@ -55,10 +55,12 @@ def target_of(bucket: str, key: str = "", *names: str, **query: str) -> str:
     return f"{path}?{'&'.join(parts)}" if parts else path
 
 
-def list_objects(visit: Visit, place: Place, mark: str = "", rows: int = LIST_KEYS_MAX, after: str = "") -> Listed:
+def list_objects(
+    console: ConsoleContext, place: Place, mark: str = "", rows: int = LIST_KEYS_MAX, after: str = ""
+) -> Listed:
     """A page of objects. `after`: only keys behind it."""
     more = {"list-type": "2", "max-keys": str(rows)} | ({"start-after": after} if after else {})
-    root = _read(visit, place, more | _parameters(mark))
+    root = _read(console, place, more | _parameters(mark))
     token = root.findtext("NextContinuationToken") or ""
     return Listed(
         [_found(each) for each in root.iterfind("Contents")],
@@ -67,9 +69,9 @@ def list_objects(visit: Visit, place: Place, mark: str = "", rows: int = LIST_KE
     )
 
 
-def list_versions(visit: Visit, place: Place, mark: str = "", rows: int = LIST_KEYS_MAX) -> Listed:
+def list_versions(console: ConsoleContext, place: Place, mark: str = "", rows: int = LIST_KEYS_MAX) -> Listed:
     """A page of versions and delete markers, the newest of a key first."""
-    root = _read(visit, place, {"versions": "", "max-keys": str(rows)} | _parameters(mark))
+    root = _read(console, place, {"versions": "", "max-keys": str(rows)} | _parameters(mark))
     following = ""
     if root.findtext("IsTruncated") == "true":
         key = unquote_plus(root.findtext("NextKeyMarker") or "")
@@ -78,11 +80,11 @@ def list_versions(visit: Visit, place: Place, mark: str = "", rows: int = LIST_K
     return Listed(entries, _folders(root), following)
 
 
-def all_pages(visit: Visit, place: Place, *, versions: bool = False) -> Iterator[Sequence[Found]]:
+def all_pages(console: ConsoleContext, place: Place, *, versions: bool = False) -> Iterator[Sequence[Found]]:
     """Everything at a place."""
     mark = ""
     while True:
-        page = (list_versions if versions else list_objects)(visit, place, mark)
+        page = (list_versions if versions else list_objects)(console, place, mark)
         yield page.found
         mark = page.mark
         if not mark:
@@ -104,12 +106,12 @@ def hiding_markers(pages: Iterable[Sequence[Found]]) -> Iterator[tuple[str, list
             yield key, []
 
 
-def find_each(visit: Visit, place: Place, keys: Iterable[str]) -> dict[str, Found]:
+def find_each(console: ConsoleContext, place: Place, keys: Iterable[str]) -> dict[str, Found]:
     """Which of `keys` exist, all of them at `place`. Neighbours in the order of keys cost one request together."""
     wanted = sorted({key.encode() for key in keys})
     found: dict[str, Found] = {}
     while wanted:
-        page = list_objects(visit, place, rows=ROWS, after=_before(wanted[0].decode()))
+        page = list_objects(console, place, rows=ROWS, after=_before(wanted[0].decode()))
         here = {each.key.encode(): each for each in page.found}
         found |= {here[key].key: here[key] for key in wanted if key in here}
         if not page.mark:
@@ -133,13 +135,13 @@ def _parameters(mark: str) -> dict[str, str]:
     return {name: value for name, value in parse_qsl(mark) if name in _MARKS and value}
 
 
-def _read(visit: Visit, place: Place, parameters: dict[str, str]) -> Any:
+def _read(console: ConsoleContext, place: Place, parameters: dict[str, str]) -> Any:
     query = {"encoding-type": "url", "prefix": place.prefix, "delimiter": place.delimiter} | parameters
-    answer = visit.send_to_s3("GET", f"{target_of(place.bucket)}?{urlencode(query, quote_via=quote)}")
+    response = console.send_to_s3("GET", f"{target_of(place.bucket)}?{urlencode(query, quote_via=quote)}")
     try:
-        return xml_of(answer.read())
+        return xml_of(response.read())
     finally:
-        answer.close()
+        response.close()
 
 
 def xml_of(document: bytes) -> Any:

@@ -8,12 +8,12 @@ from urllib.parse import parse_qsl, quote, urlencode
 
 from flask import request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.edits import posted_json
 from app.api.admin.console.objects import names
 from app.api.admin.console.objects.index import place_values
 from app.api.admin.console.objects.listings import ROWS
 from app.api.admin.console.texts import say, texts_below
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.search import HITS_MAX
 from app.core.sizes import parse_size
 
@@ -33,7 +33,7 @@ _CONDITIONS: Final = {
 _SPACED_EQUALS: Final = re.compile(r"\s+=\s+")
 
 
-def show_search(visit: Visit, bucket: str) -> Any:
+def show_search(console: ConsoleContext, bucket: str) -> Any:
     """The form and, for a condition or an order, the table that the script fills. In the address: the folder, `order`
     and the fields of _CONDITIONS."""
     typed, error = conditions(request.args), ""
@@ -43,9 +43,9 @@ def show_search(visit: Visit, bucket: str) -> Any:
     except ApiError as wrong:
         error = wrong.message
     order = order if order in _ORDERS else "key" if typed else ""
-    return visit.page(
+    return console.page(
         "objects/search.html",
-        **place_values(visit, bucket, _folder()),
+        **place_values(console, bucket, _folder()),
         typed=typed,
         order=order,
         orders=_ORDERS,
@@ -56,49 +56,49 @@ def show_search(visit: Visit, bucket: str) -> Any:
     )
 
 
-def search_step(visit: Visit, bucket: str) -> Any:
+def search_step(console: ConsoleContext, bucket: str) -> Any:
     """One step of the search `query` below `prefix`, with what the script needs to show each object."""
     asked = posted_json()
     prefix, query = str(asked.get("prefix", "")), dict(parse_qsl(str(asked.get("query", ""))))
-    found = _search(visit, bucket, asked, query.get("order") or "key", asked.get("limit", ROWS))
+    found = _search(console, bucket, asked, query.get("order") or "key", asked.get("limit", ROWS))
     for each in found["objects"]:
         name = each["key"][len(prefix) :]
         each |= {"shown": names.shown(name) or "/", "sent": names.sent(name), "icon": names.icon_of(each["key"])}
     return found
 
 
-def count_step(visit: Visit, bucket: str) -> Any:
+def count_step(console: ConsoleContext, bucket: str) -> Any:
     """One step of a search, as the number and size of its matches."""
-    found = _search(visit, bucket, posted_json(), "key", HITS_MAX)
+    found = _search(console, bucket, posted_json(), "key", HITS_MAX)
     return found | {"objects": len(found["objects"]), "bytes": sum(each["size"] for each in found["objects"])}
 
 
-def _search(visit: Visit, bucket: str, asked: Mapping[str, Any], order: str, limit: object) -> Any:
+def _search(console: ConsoleContext, bucket: str, asked: Mapping[str, Any], order: str, limit: object) -> Any:
     wanted = filter_of(conditions_in(str(asked.get("query", ""))))
     body = {"prefix": asked.get("prefix", ""), "cursor": asked.get("cursor", ""), "order": order, "limit": limit}
-    return visit.admin("POST", f"/v1/buckets/{quote(bucket, safe='')}/search", body | {"filter": wanted})
+    return console.admin("POST", f"/v1/buckets/{quote(bucket, safe='')}/search", body | {"filter": wanted})
 
 
-def show_sizes(visit: Visit, bucket: str) -> Any:
+def show_sizes(console: ConsoleContext, bucket: str) -> Any:
     """The page on which the script charts the folders below `prefix`."""
-    values = place_values(visit, bucket, _folder())
-    return visit.page("objects/sizes.html", **values, texts=texts_below("objects.script"))
+    values = place_values(console, bucket, _folder())
+    return console.page("objects/sizes.html", **values, texts=texts_below("objects.script"))
 
 
-def sizes_step(visit: Visit, bucket: str) -> Any:
+def sizes_step(console: ConsoleContext, bucket: str) -> Any:
     """One step of the sums of the folders below `prefix`."""
     asked = posted_json()
     prefix = str(asked.get("prefix", ""))
-    found = folder_sizes(visit, bucket, prefix, str(asked.get("cursor", "")))
+    found = folder_sizes(console, bucket, prefix, str(asked.get("cursor", "")))
     for each in found["folders"]:
         each["shown"] = names.shown(each["folder"][len(prefix) :])
     return found
 
 
-def folder_sizes(visit: Visit, bucket: str, prefix: str, cursor: str) -> Any:
+def folder_sizes(console: ConsoleContext, bucket: str, prefix: str, cursor: str) -> Any:
     """The response of the admin API. Raises ApiError, Unavailable."""
     query = urlencode({"prefix": prefix, "cursor": cursor}, quote_via=quote)
-    return visit.admin("GET", f"/v1/buckets/{quote(bucket, safe='')}/folder-sizes?{query}")
+    return console.admin("GET", f"/v1/buckets/{quote(bucket, safe='')}/folder-sizes?{query}")
 
 
 def _folder() -> str:

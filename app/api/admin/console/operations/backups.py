@@ -3,13 +3,13 @@
 from collections.abc import Mapping
 from typing import Any
 
+from app.api.admin.console.context import ConsoleContext
 from app.api.admin.console.operations.forms import chosen_action, if_permitted, refusals_shown_on, text
-from app.api.admin.console.visit import Visit
 
 
-def is_visible(visit: Visit) -> bool:
+def is_visible(console: ConsoleContext) -> bool:
     """Whether the user may see a part of the page."""
-    return visit.may("ListBackups") or (not visit.parts.cluster and visit.may("GetServerBackupStatus"))
+    return console.may("ListBackups") or (not console.parts.cluster and console.may("GetServerBackupStatus"))
 
 
 def with_attempts(status: Mapping[str, Any]) -> dict[str, Any]:
@@ -24,25 +24,25 @@ def with_attempts(status: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def show_backups(visit: Visit) -> Any:
+def show_backups(console: ConsoleContext) -> Any:
     """A server has backups and checkpoints, a cluster has backups of its database, and both of the control state."""
-    cluster = visit.parts.cluster
-    server = None if cluster else if_permitted(visit, "/v1/server-backups")
-    return visit.page(
+    cluster = console.parts.cluster
+    server = None if cluster else if_permitted(console, "/v1/server-backups")
+    return console.page(
         "operations/backups.html",
         server=server and with_attempts(server),
-        checkpoints=None if cluster else if_permitted(visit, "/v1/checkpoints"),
-        cluster=if_permitted(visit, "/v1/cluster") if cluster else None,
-        control=if_permitted(visit, "/v1/backups"),
+        checkpoints=None if cluster else if_permitted(console, "/v1/checkpoints"),
+        cluster=if_permitted(console, "/v1/cluster") if cluster else None,
+        control=if_permitted(console, "/v1/backups"),
     )
 
 
 @refusals_shown_on(show_backups)
-def change_backups(visit: Visit) -> Any:
+def change_backups(console: ConsoleContext) -> Any:
     """Start a backup or a checkpoint, or cancel a backup. The page then shows the progress and the result."""
     action = chosen_action("backup", "checkpoint", "cancel")
     if action == "backup":
-        visit.admin("POST", "/v1/server-backups", {"destination": text("destination")})
+        console.admin("POST", "/v1/server-backups", {"destination": text("destination")})
     else:
-        visit.admin("POST", "/v1/checkpoints" if action == "checkpoint" else "/v1/server-backups/cancel")
-    return visit.go("/console/backups")
+        console.admin("POST", "/v1/checkpoints" if action == "checkpoint" else "/v1/server-backups/cancel")
+    return console.go("/console/backups")

@@ -7,8 +7,8 @@ from urllib.parse import quote
 
 from flask import g, request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 View = Callable[..., Any]
 
@@ -18,12 +18,12 @@ def refusals_shown_on(show: View) -> Callable[[View], View]:
 
     def decorate(change: View) -> View:
         @wraps(change)
-        def handle(visit: Visit, *values: str, **parameters: str) -> Any:
+        def handle(console: ConsoleContext, *values: str, **parameters: str) -> Any:
             try:
-                return change(visit, *values, **parameters)
+                return change(console, *values, **parameters)
             except ApiError as error:
                 g.refused = error.message or error.code
-            return show(visit, *values, **parameters)
+            return show(console, *values, **parameters)
 
         return handle
 
@@ -59,17 +59,17 @@ def step(name: str) -> str:
     return "/" + quote(name, safe="")
 
 
-def if_permitted(visit: Visit, path: str) -> Any:
+def if_permitted(console: ConsoleContext, path: str) -> Any:
     """The response to a GET; None if the user may not ask."""
     try:
-        return visit.admin("GET", path)
+        return console.admin("GET", path)
     except ApiError as error:
         if error.status != 403:
             raise
         return None
 
 
-def remote_choices(visit: Visit) -> list[tuple[str, str]]:
+def remote_choices(console: ConsoleContext) -> list[tuple[str, str]]:
     """(name, label) of each remote, if the user may list them."""
-    answer = if_permitted(visit, "/v1/remotes") or {"remotes": []}
-    return [(remote["name"], f"{remote['name']} ({remote['url']})") for remote in answer["remotes"]]
+    response = if_permitted(console, "/v1/remotes") or {"remotes": []}
+    return [(remote["name"], f"{remote['name']} ({remote['url']})") for remote in response["remotes"]]

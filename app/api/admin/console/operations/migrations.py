@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from flask import request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.operations.forms import (
     checks_of,
     chosen_action,
@@ -16,32 +17,31 @@ from app.api.admin.console.operations.forms import (
     text,
 )
 from app.api.admin.console.operations.remotes import add_remote
-from app.api.admin.console.visit import ApiError, Visit
 
 
-def show_migrations(visit: Visit) -> Any:
+def show_migrations(console: ConsoleContext) -> Any:
     """All migrations."""
-    return visit.page("operations/migrations.html", migrations=visit.admin("GET", "/v1/migrations")["migrations"])
+    return console.page("operations/migrations.html", migrations=console.admin("GET", "/v1/migrations")["migrations"])
 
 
-def show_source(visit: Visit) -> Any:
+def show_source(console: ConsoleContext) -> Any:
     """Step 1: choose a remote, or add one."""
-    return visit.page("operations/migration_source.html", remotes=remote_choices(visit))
+    return console.page("operations/migration_source.html", remotes=remote_choices(console))
 
 
 @refusals_shown_on(show_source)
-def connect_source(visit: Visit) -> Any:
+def connect_source(console: ConsoleContext) -> Any:
     """Add a remote, and continue with it."""
-    return visit.go(f"/console/migrations/new/buckets?remote={quote(add_remote(visit), safe='')}")
+    return console.go(f"/console/migrations/new/buckets?remote={quote(add_remote(console), safe='')}")
 
 
-def show_plan(visit: Visit, dry_run: Mapping[str, Any] | None = None) -> Any:
+def show_plan(console: ConsoleContext, dry_run: Mapping[str, Any] | None = None) -> Any:
     """Step 2: the buckets, and the result of the dry run."""
-    return visit.page("operations/migration_plan.html", remote=request.args.get("remote", ""), dry_run=dry_run)
+    return console.page("operations/migration_plan.html", remote=request.args.get("remote", ""), dry_run=dry_run)
 
 
 @refusals_shown_on(show_plan)
-def plan(visit: Visit) -> Any:
+def plan(console: ConsoleContext) -> Any:
     """Make a dry run, or start."""
     is_dry = chosen_action("dry_run", "start") == "dry_run"
     wanted = {
@@ -51,20 +51,20 @@ def plan(visit: Visit) -> Any:
         "account": text("account"),
         **checks_of("force"),
     }
-    answer = visit.admin("POST", "/v1/migrations", {**wanted, "dry_run": is_dry})
-    return show_plan(visit, answer) if is_dry else visit.go(f"/console/migrations/status{step(answer['name'])}")
+    response = console.admin("POST", "/v1/migrations", {**wanted, "dry_run": is_dry})
+    return show_plan(console, response) if is_dry else console.go(f"/console/migrations/status{step(response['name'])}")
 
 
-def show_migration(visit: Visit, name: str) -> Any:
+def show_migration(console: ConsoleContext, name: str) -> Any:
     """Steps 3 to 5: the progress, the last verification, and what can be done next."""
-    migration = visit.admin("GET", f"/v1/migrations{step(name)}")
+    migration = console.admin("GET", f"/v1/migrations{step(name)}")
     try:
-        report = visit.admin("GET", f"/v1/migrations{step(name)}/report")
+        report = console.admin("GET", f"/v1/migrations{step(name)}/report")
     except ApiError as error:
         if error.status not in (403, 404):
             raise
         report = None
-    return visit.page("operations/migration.html", migration=migration, report=report, at=_stage(migration, report))
+    return console.page("operations/migration.html", migration=migration, report=report, at=_stage(migration, report))
 
 
 def _stage(migration: Mapping[str, Any], report: Mapping[str, Any] | None) -> int:
@@ -78,11 +78,11 @@ def _stage(migration: Mapping[str, Any], report: Mapping[str, Any] | None) -> in
 
 
 @refusals_shown_on(show_migration)
-def change_migration(visit: Visit, name: str) -> Any:
+def change_migration(console: ConsoleContext, name: str) -> Any:
     """Do what the button says."""
     action = chosen_action("pause", "resume", "verify", "finish", "force", "cancel")
     if action in ("finish", "force"):
-        visit.admin("POST", f"/v1/migrations{step(name)}/finish", {"force": action == "force"})
+        console.admin("POST", f"/v1/migrations{step(name)}/finish", {"force": action == "force"})
     else:
-        visit.admin("POST", f"/v1/migrations{step(name)}/{action}")
-    return visit.go(f"/console/migrations/status{step(name)}")
+        console.admin("POST", f"/v1/migrations{step(name)}/{action}")
+    return console.go(f"/console/migrations/status{step(name)}")

@@ -13,6 +13,7 @@ from flask import request
 from app.api.admin.console import edits
 from app.api.admin.console.buckets.bucket_documents import read_document
 from app.api.admin.console.buckets.bucket_fields import of_bucket
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.operations.forms import (
     chosen_action,
     if_permitted,
@@ -22,7 +23,6 @@ from app.api.admin.console.operations.forms import (
     text,
 )
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 
 class Rule(NamedTuple):
@@ -50,44 +50,44 @@ def _state_of(route: Mapping[str, Any]) -> str:
     return "current" if route["active"] else "off"
 
 
-def show_status(visit: Visit) -> Any:
+def show_status(console: ConsoleContext) -> Any:
     """The backlog of every destination. ?bucket= leads to the rules of a bucket."""
     if bucket := request.args.get("bucket", "").strip():
-        return visit.go(f"/console/buckets{step(bucket)}/settings/replication")
-    return visit.page("operations/replication.html", routes=routes_of(visit.admin("GET", "/v1/replication")))
+        return console.go(f"/console/buckets{step(bucket)}/settings/replication")
+    return console.page("operations/replication.html", routes=routes_of(console.admin("GET", "/v1/replication")))
 
 
 @refusals_shown_on(show_status)
-def resync(visit: Visit) -> Any:
+def resync(console: ConsoleContext) -> Any:
     """Queue the existing or the failed versions of a bucket."""
     only_failed = chosen_action("resync", "retry") == "retry"
-    visit.admin("POST", f"/v1/replication{step(text('which'))}/resync", {"failed": only_failed})
-    return visit.go("/console/replication", "replication_resync")
+    console.admin("POST", f"/v1/replication{step(text('which'))}/resync", {"failed": only_failed})
+    return console.go("/console/replication", "replication_resync")
 
 
 @of_bucket
-def show_rules(visit: Visit, bucket: str) -> Any:
+def show_rules(console: ConsoleContext, bucket: str) -> Any:
     """The rules, their backlog if the user may see it, and the form for a new rule."""
-    stored = read_document(visit, f"/{bucket}?replication").decode()
+    stored = read_document(console, f"/{bucket}?replication").decode()
     edits.remember(stored)
-    status = if_permitted(visit, f"/v1/replication?bucket={bucket}")
-    return visit.page(
+    status = if_permitted(console, f"/v1/replication?bucket={bucket}")
+    return console.page(
         "operations/replication_rules.html",
         bucket=bucket,
-        rules=[_summary(rule) for rule in _parsed(visit, stored).findall("Rule")],
+        rules=[_summary(rule) for rule in _parsed(console, stored).findall("Rule")],
         routes=routes_of(status) if status else [],
-        remotes=remote_choices(visit),
+        remotes=remote_choices(console),
     )
 
 
 @of_bucket
 @refusals_shown_on(show_rules)
-def change_rules(visit: Visit, bucket: str) -> Any:
+def change_rules(console: ConsoleContext, bucket: str) -> Any:
     """Add a rule, or change the one at the position `which`."""
     action = chosen_action("add", "enable", "disable", "remove")
-    stored = read_document(visit, f"/{bucket}?replication").decode()
+    stored = read_document(console, f"/{bucket}?replication").decode()
     edits.require_unchanged(stored)
-    root = _parsed(visit, stored)
+    root = _parsed(console, stored)
     rules = {str(position): rule for position, rule in enumerate(root.findall("Rule"))}
     if action == "add":
         _append(root, "Rule", _new_rule(max((int(one.findtext("Priority") or 0) for one in rules.values()), default=0)))
@@ -99,15 +99,15 @@ def change_rules(visit: Visit, bucket: str) -> Any:
         for status in rules[text("which")].findall("Status"):
             status.text = "Enabled" if action == "enable" else "Disabled"
     method, body = ("PUT", tostring(root)) if root.findall("Rule") else ("DELETE", b"")
-    visit.send_to_s3(method, f"/{bucket}?replication", {}, body).close()
-    return visit.go(f"/console/buckets/{bucket}/settings/replication", "bucket_setting_saved")
+    console.send_to_s3(method, f"/{bucket}?replication", {}, body).close()
+    return console.go(f"/console/buckets/{bucket}/settings/replication", "bucket_setting_saved")
 
 
-def _parsed(visit: Visit, stored: str) -> Element:
+def _parsed(console: ConsoleContext, stored: str) -> Element:
     """The configuration without namespaces, or a new one. ZapFS stores the role but does not use it."""
     if not stored:
         root = Element("ReplicationConfiguration")
-        _append(root, "Role", f"arn:aws:iam::{visit.caller.account_id}:role/replication")
+        _append(root, "Role", f"arn:aws:iam::{console.caller.account_id}:role/replication")
         return root
     parsed: Element = fromstring(stored)
     for element in parsed.iter():

@@ -6,11 +6,11 @@ from typing import Any, Final, NamedTuple
 
 from flask import request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.people.bucket_access import bucket_names, level_of
 from app.api.admin.console.people.deciders import Decider, bucket_policy_page, decider, people_around
 from app.api.admin.console.people.index import People, iam, steps
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.policy.document import OBJECT_ACTIONS
 
 EVERYBODY: Final = "anonymous"
@@ -76,9 +76,12 @@ class Explanation(NamedTuple):
     trace: Mapping[str, Any] | None = None
 
 
-def show_access(visit: Visit) -> Any:
+def show_access(console: ConsoleContext) -> Any:
     """The two forms, and the response to the one that was sent."""
-    people, asked = People(visit, ""), {name: request.args.get(name, "").strip() for name in ("paste", "who", "bucket")}
+    people, asked = (
+        People(console, ""),
+        {name: request.args.get(name, "").strip() for name in ("paste", "who", "bucket")},
+    )
     explanation, error = None, ""
     try:
         if asked["paste"]:
@@ -128,7 +131,7 @@ def _explain(people: People, text: str) -> Explanation:
         return _foretell(people, Question(_arn_of(people, message[1]), message[2], message[3]))
     if not _REQUEST_ID.fullmatch(text):
         raise ApiError(400, "InvalidRequest", say("access.not_an_id"))
-    traces = people.visit.admin_of_each(f"/v1/requests{steps(text)}")
+    traces = people.console.admin_of_each(f"/v1/requests{steps(text)}")
     if not traces:
         raise ApiError(404, "NoSuchEntity", say("access.no_trace"))
     trace = traces[0][1]
@@ -144,13 +147,13 @@ _DECIDED: Final = ("policy", "statement", "missing")
 def _foretell(people: People, question: Question) -> Explanation:
     """What would be decided now. Raises ApiError."""
     content = {"principal": question.who, "action": question.action, "resource": question.resource}
-    told = people.visit.admin("POST", "/v1/iam/simulate", content, with_buckets=True)
-    return _explanation(people, question, told["decision"] == "allowed", told)
+    details = people.console.admin("POST", "/v1/iam/simulate", content, with_buckets=True)
+    return _explanation(people, question, details["decision"] == "allowed", details)
 
 
-def _explanation(people: People, question: Question, allowed: bool, told: Mapping[str, Any]) -> Explanation:
+def _explanation(people: People, question: Question, allowed: bool, details: Mapping[str, Any]) -> Explanation:
     """Explain an access decision that the admin API has returned."""
-    kind, missing = told["kind"], told["missing"]
+    kind, missing = details["kind"], details["missing"]
     if missing:
         reason = f"missing_{missing}"
     elif kind in ("owner", "root", "acl", "service"):
@@ -160,7 +163,7 @@ def _explanation(people: People, question: Question, allowed: bool, told: Mappin
     else:
         reason = "untold"
     bucket, people = question.place.partition("/")[0], people_around(people, question.who)
-    by = decider(people, question.who, bucket, told) if reason in ("allows", "denies") else None
+    by = decider(people, question.who, bucket, details) if reason in ("allows", "denies") else None
     level = level_of(question.action) if missing == "identity" and question.resource.startswith(_BUCKETS) else ""
     page = bucket_policy_page(people, bucket) if missing == "resource" else ""
     return Explanation(question, people, allowed, reason, by, level, page)

@@ -5,8 +5,8 @@ from typing import Any, Final, NamedTuple
 from botocore.exceptions import ClientError
 from flask import request
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.people.index import SUGGESTED_MAX, People, iam, people_of, steps
-from app.api.admin.console.visit import ApiError, Visit
 
 READ: Final = "read"
 WRITE: Final = "write"
@@ -52,7 +52,7 @@ def bucket_names(people: People) -> list[str]:
     if people.account:
         return []
     try:
-        return [bucket["Name"] for bucket in people.visit.s3.list_buckets()["Buckets"][:SUGGESTED_MAX]]
+        return [bucket["Name"] for bucket in people.console.s3.list_buckets()["Buckets"][:SUGGESTED_MAX]]
     except ClientError:
         return []
 
@@ -64,16 +64,16 @@ class _Made(NamedTuple):
     error: str = ""
 
 
-def show_program(visit: Visit, made: _Made = _Made()) -> Any:  # noqa: B008 -- a value that cannot change
+def show_program(console: ConsoleContext, made: _Made = _Made()) -> Any:  # noqa: B008 -- a value that cannot change
     """The form. `bucket` in the address fills it in."""
-    people = people_of(visit)
+    people = people_of(console)
     values = {name: request.values.get(name, "") for name in ("name", "bucket", "level")}
     return people.page("program.html", values=values, buckets=bucket_names(people), made=made)
 
 
-def create_program(visit: Visit) -> Any:
+def create_program(console: ConsoleContext) -> Any:
     """Make the user with its policy and key, and show the key. After a failure, say what was made."""
-    people, name = people_of(visit), request.form["name"].strip()
+    people, name = people_of(console), request.form["name"].strip()
     bucket, level = request.form["bucket"].strip(), request.form.get("level", READ)
     path, user = iam("users", name), ""
     try:
@@ -83,5 +83,5 @@ def create_program(visit: Visit) -> Any:
         people.ask("PUT", path + steps("inline-policies", f"{bucket}-{level}"), {"document": document})
         key = people.ask("POST", f"{path}/access-keys")
     except ApiError as refused:
-        return show_program(visit, _Made(user, refused.message))
+        return show_program(console, _Made(user, refused.message))
     return people.page("key.html", key=key, holder=name, kind="users", bucket=bucket)

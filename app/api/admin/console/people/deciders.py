@@ -7,9 +7,9 @@ from urllib.parse import quote
 
 from botocore.exceptions import ClientError
 
+from app.api.admin.console.context import ApiError
 from app.api.admin.console.people.index import People, iam, steps
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError
 from app.core.cluster.state import BUILT_IN_POLICIES, BUILT_IN_POLICY_PREFIX
 
 
@@ -25,13 +25,13 @@ class Decider(NamedTuple):
     pieces: Sequence[tuple[str, bool]]
 
 
-def decider(people: People, who: str, bucket: str, told: Mapping[str, Any]) -> Decider:
-    """The policy of a decision. `people`: of the account of whoever asked; `who`: their ARN. `told`: `kind`, `policy`
-    and `statement`."""
-    kind, policy = told["kind"], told["policy"]
+def decider(people: People, who: str, bucket: str, details: Mapping[str, Any]) -> Decider:
+    """The policy of a decision. `people`: of the account of whoever asked; `who`: their ARN. `details`: `kind`,
+    `policy` and `statement`."""
+    kind, policy = details["kind"], details["policy"]
     try:
         name, path, document = _find(people, who, bucket, kind, policy)
-        return Decider(name, path, marked(document, told["statement"]))
+        return Decider(name, path, marked(document, details["statement"]))
     except (ApiError, ClientError, ValueError):
         return Decider(say("access.policy.other", name=policy), "", ())
 
@@ -39,7 +39,7 @@ def decider(people: People, who: str, bucket: str, told: Mapping[str, Any]) -> D
 def bucket_policy_page(people: People, bucket: str) -> str:
     """The path of the page with a bucket's policy, "" for a person who may not read it."""
     try:
-        people.visit.s3.get_bucket_policy(Bucket=bucket)
+        people.console.s3.get_bucket_policy(Bucket=bucket)
     except ClientError as error:
         if error.response["Error"]["Code"] != "NoSuchBucketPolicy":
             return ""
@@ -50,7 +50,7 @@ def _find(people: People, who: str, bucket: str, kind: str, policy: str) -> tupl
     """(name, path of its page, document) of a policy. Raises ApiError, ClientError; ValueError for one that cannot be
     looked up."""
     if kind == "resource":
-        text = people.visit.s3.get_bucket_policy(Bucket=bucket)["Policy"]
+        text = people.console.s3.get_bucket_policy(Bucket=bucket)["Policy"]
         return say("access.policy.bucket", name=bucket), bucket_policy_page(people, bucket), json.loads(text)
     if kind == "session":
         raise ValueError("session policies are part of a token")
@@ -76,10 +76,10 @@ def _holder(who: str) -> tuple[str, str]:
 
 def people_around(people: People, who: str) -> People:
     """The people of the account that an ARN names, for the operator; for others their own."""
-    account_id = who.split(":")[4] if who.count(":") >= 5 else people.visit.caller.account_id
-    if account_id == people.visit.caller.account_id or not people.visit.may("ListAccounts"):
+    account_id = who.split(":")[4] if who.count(":") >= 5 else people.console.caller.account_id
+    if account_id == people.console.caller.account_id or not people.console.may("ListAccounts"):
         return people
-    accounts = people.visit.admin("GET", "/v1/accounts")["accounts"]
+    accounts = people.console.admin("GET", "/v1/accounts")["accounts"]
     return people._replace(account=next((each["name"] for each in accounts if each["account_id"] == account_id), ""))
 
 

@@ -9,11 +9,11 @@ from flask import request
 
 from app.api.admin.console import edits
 from app.api.admin.console.buckets.policy_editor import policy_fault
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.formats import span
 from app.api.admin.console.people.bucket_access import bucket_access, bucket_names
 from app.api.admin.console.people.index import KINDS, People, check_kind, iam, people_of, posted_policy, steps
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.cluster.state import BUILT_IN_POLICIES
 from app.core.policy.document import IDENTITY_POLICY, TRUST_POLICY
 
@@ -34,9 +34,9 @@ _CHANGES: Final[Mapping[str, Callable[[str], _Change]]] = {
 """What the buttons of a page do. The argument is the form's field `which`."""
 
 
-def show_holder(visit: Visit, kind: str, name: str, error: str = "") -> Any:
+def show_holder(console: ConsoleContext, kind: str, name: str, error: str = "") -> Any:
     """A user, group or role. `error`: why a change was refused."""
-    people = people_of(visit)
+    people = people_of(console)
     check_kind(kind)
     entity = people.ask("GET", iam(kind, name))
     edits.remember({"boundary": entity.get("boundary")})  # every other form of the page adds or removes one item
@@ -54,11 +54,11 @@ def show_holder(visit: Visit, kind: str, name: str, error: str = "") -> Any:
         buckets=bucket_names(people),
         trust=json.dumps(entity.get("trust"), indent=2, ensure_ascii=False),
         used=used,
-        ends=_what_ends(visit, [key["access_key"] for key in entity.get("access_keys", [])], used),
+        ends=_what_ends(console, [key["access_key"] for key in entity.get("access_keys", [])], used),
     )
 
 
-def _what_ends(visit: Visit, keys: Sequence[str], used: Mapping[str, str]) -> str:
+def _what_ends(console: ConsoleContext, keys: Sequence[str], used: Mapping[str, str]) -> str:
     """What a person should know before a user is disabled or deleted."""
     if not keys:
         return say("people.ends.none")
@@ -66,7 +66,7 @@ def _what_ends(visit: Visit, keys: Sequence[str], used: Mapping[str, str]) -> st
     ended = say("people.ends.keys", count=len(keys)) if len(keys) > 1 else say("people.ends.key")
     if not last:
         return ended
-    seconds = visit.parts.now_ms() / 1000 - datetime.fromisoformat(last).timestamp()
+    seconds = console.parts.now_ms() / 1000 - datetime.fromisoformat(last).timestamp()
     return f"{ended} {say('people.ends.used', ago=span(max(seconds, 0)))}"
 
 
@@ -76,15 +76,15 @@ def _policies(people: People, kind: str, entity: Mapping[str, Any]) -> Iterator[
         yield {"name": name, "arn": "", "group": ""}
     for arn in entity["attached_policies"]:
         yield {"name": arn.rpartition("/")[2], "arn": arn, "group": ""}
-    if kind == "users" and people.visit.may("GetGroup"):
+    if kind == "users" and people.console.may("GetGroup"):
         for group in entity["groups"]:
             for policy in _policies(people, "groups", people.ask("GET", iam("groups", group))):
                 yield policy | {"group": group}
 
 
-def change_holder(visit: Visit, kind: str, name: str) -> Any:
+def change_holder(console: ConsoleContext, kind: str, name: str) -> Any:
     """Do what a button of the page says (`do`), with the field `which`."""
-    people, action, which = people_of(visit), request.form.get("do", ""), request.form.get("which", "").strip()
+    people, action, which = people_of(console), request.form.get("do", ""), request.form.get("which", "").strip()
     check_kind(kind)
     path = iam(kind, name)
     try:
@@ -92,7 +92,7 @@ def change_holder(visit: Visit, kind: str, name: str) -> Any:
             return people.page("key.html", key=people.ask("POST", f"{path}/access-keys"), holder=name, kind=kind)
         if action == "delete":
             _delete(people, kind, name)
-            return visit.go(people.at(kind), "people_deleted")
+            return console.go(people.at(kind), "people_deleted")
         if action in ("join", "leave"):
             group, user = (which, name) if kind == "users" else (name, which)
             method = "PUT" if action == "join" else "DELETE"
@@ -106,8 +106,8 @@ def change_holder(visit: Visit, kind: str, name: str) -> Any:
             method, below, content = _CHANGES[action](value)
             people.ask(method, path + steps(*below), content)
     except ApiError as refused:
-        return show_holder(visit, kind, name, refused.message)
-    return visit.go(people.at(kind, name), "people_changed")
+        return show_holder(console, kind, name, refused.message)
+    return console.go(people.at(kind, name), "people_changed")
 
 
 def _give_access(people: People, path: str) -> None:
@@ -151,9 +151,9 @@ def policy_arn(people: People, text: str) -> str:
 # Policies written for one user, group or role, and the trust policy of a role.
 
 
-def show_inline_policy(visit: Visit, kind: str, name: str) -> Any:
+def show_inline_policy(console: ConsoleContext, kind: str, name: str) -> Any:
     """The editor of an inline policy, or of a new one."""
-    people, policy = people_of(visit), request.args.get("policy", "")
+    people, policy = people_of(console), request.args.get("policy", "")
     check_kind(kind)
     document: object = bucket_access("BUCKET", "read")
     if policy:
@@ -162,9 +162,9 @@ def show_inline_policy(visit: Visit, kind: str, name: str) -> Any:
     return _editor(people, kind, name, policy, json.dumps(document, indent=2, ensure_ascii=False))
 
 
-def save_inline_policy(visit: Visit, kind: str, name: str) -> Any:
+def save_inline_policy(console: ConsoleContext, kind: str, name: str) -> Any:
     """Save the policy, or show the editor again with what is wrong."""
-    people, policy, document = people_of(visit), request.form["policy"].strip(), posted_policy()
+    people, policy, document = people_of(console), request.form["policy"].strip(), posted_policy()
     check_kind(kind)
     path = iam(kind, name, "inline-policies", policy)
     try:
@@ -172,7 +172,7 @@ def save_inline_policy(visit: Visit, kind: str, name: str) -> Any:
         people.ask("PUT", path, {"document": document})
     except ApiError as refused:
         return _editor(people, kind, name, policy, document, refused.message)
-    return visit.go(people.at(kind, name), "people_changed")
+    return console.go(people.at(kind, name), "people_changed")
 
 
 def _stored_policy(people: People, path: str) -> Any:
@@ -192,9 +192,9 @@ def _editor(people: People, kind: str, name: str, policy: str, document: str, er
     )
 
 
-def show_trust(visit: Visit, name: str) -> Any:
+def show_trust(console: ConsoleContext, name: str) -> Any:
     """The editor of a role's trust policy."""
-    people = people_of(visit)
+    people = people_of(console)
     role = people.ask("GET", iam("roles", name))
     edits.remember(_trust_of(role))
     return _trust_editor(
@@ -202,9 +202,9 @@ def show_trust(visit: Visit, name: str) -> Any:
     )
 
 
-def save_trust(visit: Visit, name: str) -> Any:
+def save_trust(console: ConsoleContext, name: str) -> Any:
     """Save who may use a role, and for how many hours."""
-    people, document = people_of(visit), posted_policy()
+    people, document = people_of(console), posted_policy()
     hours = int(request.form["hours"]) if request.form["hours"].isdecimal() else 0
     role = people.ask("GET", iam("roles", name))
     seconds = role["session_seconds_max"] if hours == role["session_seconds_max"] // 3600 else hours * 3600
@@ -213,7 +213,7 @@ def save_trust(visit: Visit, name: str) -> Any:
         people.ask("PUT", iam("roles", name, "trust"), {"document": document, "session_seconds_max": seconds})
     except ApiError as refused:
         return _trust_editor(people, name, document, hours, refused.message)
-    return visit.go(people.at("roles", name), "people_changed")
+    return console.go(people.at("roles", name), "people_changed")
 
 
 def _trust_of(role: Mapping[str, Any]) -> dict[str, Any]:

@@ -7,9 +7,9 @@ from urllib.parse import quote, urlencode
 from flask import request
 from werkzeug.wrappers import Response
 
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.edits import posted_text
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 KINDS: Final[Mapping[str, str]] = {"users": "User", "groups": "Group", "roles": "Role"}
 """Collections that hold policies, and their word in the names of actions."""
@@ -27,38 +27,38 @@ _LISTED: Final = {
 class People(NamedTuple):
     """The people of one account. `account`: "" for the person's own; the operator may name another (?account=)."""
 
-    visit: Visit
+    console: ConsoleContext
     account: str
 
     def ask(self, method: str, path: str, content: object = None) -> Any:
-        """As Visit.admin, about this account."""
-        return self.visit.admin(method, self._about(path), content)
+        """As ConsoleContext.admin, about this account."""
+        return self.console.admin(method, self._about(path), content)
 
     def ask_all(self, path: str) -> Any:
-        """As Visit.admin_all, about this account."""
-        return self.visit.admin_all(self._about(path))
+        """As ConsoleContext.admin_all, about this account."""
+        return self.console.admin_all(self._about(path))
 
     @property
     def account_id(self) -> str:
         """The account's number."""
         if not self.account:
-            return self.visit.caller.account_id
-        return str(self.visit.admin("GET", f"/v1/accounts{steps(self.account)}")["account_id"])
+            return self.console.caller.account_id
+        return str(self.console.admin("GET", f"/v1/accounts{steps(self.account)}")["account_id"])
 
     def names(self, collection: str) -> list[str]:
         """The first names of a collection, for suggestions; none for a person who may not list them."""
         action, field = _LISTED[collection]
-        if not self.visit.may(action):
+        if not self.console.may(action):
             return []
         return [name_of(each) for each in self.ask("GET", f"/v1/iam/{collection}?limit={SUGGESTED_MAX}")[field]]
 
     def last_used(self) -> dict[str, str]:
         """Access key -> when it was last used, for those whose use is known."""
-        if not self.visit.may("GetAccessKeyLastUsed"):
+        if not self.console.may("GetAccessKeyLastUsed"):
             return {}
         found: dict[str, str] = {}
-        for _, answer in self.visit.admin_of_each(self._about("/v1/iam/access-keys/last-used")):
-            for access_key, moment in answer["last_used"].items():
+        for _, response in self.console.admin_of_each(self._about("/v1/iam/access-keys/last-used")):
+            for access_key, moment in response["last_used"].items():
                 found[access_key] = max(moment, found.get(access_key, ""))
         return found
 
@@ -70,7 +70,7 @@ class People(NamedTuple):
 
     def page(self, template: str, **values: object) -> Response:
         """A page of the section."""
-        return self.visit.page(f"people/{template}", people=self, tabs=self._tabs(), **values)
+        return self.console.page(f"people/{template}", people=self, tabs=self._tabs(), **values)
 
     def _about(self, path: str) -> str:
         if not self.account:
@@ -79,7 +79,7 @@ class People(NamedTuple):
 
     def _tabs(self) -> list[tuple[str, str]]:
         """(path below /console, text) of the pages that the person may see."""
-        may = self.visit.may
+        may = self.console.may
         shown = [name for name in ("users", "groups", "roles", "policies") if may(_LISTED[name][0])]
         if may("ListAccounts"):
             shown.append("accounts")
@@ -87,22 +87,22 @@ class People(NamedTuple):
         return [*tabs, ("/people/keys", say("people.tab.keys")), ("/access", say("people.tab.access"))]
 
 
-def people_of(visit: Visit) -> People:
+def people_of(console: ConsoleContext) -> People:
     """Whose people the address asks for."""
-    return People(visit, request.args.get("account", ""))
+    return People(console, request.args.get("account", ""))
 
 
-def show_start(visit: Visit) -> Any:
+def show_start(console: ConsoleContext) -> Any:
     """The first page of the section that the person may see."""
-    return visit.go("/console/people/users" if visit.may("ListUsers") else "/console/people/keys")
+    return console.go("/console/people/users" if console.may("ListUsers") else "/console/people/keys")
 
 
 # Lists.
 
 
-def show_list(visit: Visit, kind: str, error: str = "") -> Any:
+def show_list(console: ConsoleContext, kind: str, error: str = "") -> Any:
     """Users, groups or roles; with `q` those whose name contains it. `error`: why a new one was refused."""
-    people, wanted = people_of(visit), request.args.get("q", "").strip()
+    people, wanted = people_of(console), request.args.get("q", "").strip()
     check_kind(kind)
     if wanted:
         all_of_them = people.ask_all(f"/v1/iam/{kind}?limit=1000")[kind]
@@ -134,9 +134,9 @@ def _trusted(trust: Mapping[str, Any]) -> list[str]:
     return found
 
 
-def create(visit: Visit, kind: str) -> Any:
+def create(console: ConsoleContext, kind: str) -> Any:
     """Create a user, group or role, and show it."""
-    people, name = people_of(visit), request.form["name"].strip()
+    people, name = people_of(console), request.form["name"].strip()
     check_kind(kind)
     body: dict[str, Any] = {"username" if kind == "users" else "name": name}
     if kind == "roles":
@@ -144,8 +144,8 @@ def create(visit: Visit, kind: str) -> Any:
     try:
         people.ask("POST", f"/v1/iam/{kind}", body)
     except ApiError as refused:
-        return show_list(visit, kind, refused.message)
-    return visit.go(people.at(kind, name), "people_created")
+        return show_list(console, kind, refused.message)
+    return console.go(people.at(kind, name), "people_created")
 
 
 def _new_trust(people: People) -> dict[str, Any]:

@@ -8,11 +8,11 @@ from flask import request
 
 from app.api.admin.console.buckets.bucket_fields import of_bucket
 from app.api.admin.console.buckets.own_buckets import listable_places
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import names
 from app.api.admin.console.objects.listings import Listed, Place, list_objects
 from app.api.admin.console.snapshots.index import address, listing, named
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 from app.core.snapshot_rules import split_alias
 
 _ROWS: Final = 100
@@ -22,34 +22,34 @@ READING_PAGES: Final = ("/buckets/<bucket>/content", "/buckets/<bucket>/zip")
 
 
 @of_bucket
-def show_objects(visit: Visit, bucket: str, name: str) -> Any:
+def show_objects(console: ConsoleContext, bucket: str, name: str) -> Any:
     """One level of folders. In the address: `prefix`, the folder, and `after`, the mark of the page."""
-    snapshot = named(listing(visit, bucket), name)
-    return _objects_page(visit, snapshot["alias"], bucket, snapshot)
+    snapshot = named(listing(console, bucket), name)
+    return _objects_page(console, snapshot["alias"], bucket, snapshot)
 
 
-def show_alias(visit: Visit, rule: str, alias: str) -> Any:
+def show_alias(console: ConsoleContext, rule: str, alias: str) -> Any:
     """Replaces the other pages of a bucket for an alias, so that none offers a change. `rule`: of the page."""
     if rule != "/buckets/<bucket>":
         raise ApiError(400, "ReadOnlySnapshot", say("snapshots.read_only", alias=alias[:100]))
     bucket, name = split_alias(alias)
-    if bucket and name and visit.may("ListSnapshots", bucket=bucket):
-        return visit.go(address(bucket, name, request.args.get("prefix", "")))
-    return _objects_page(visit, alias, "", None)
+    if bucket and name and console.may("ListSnapshots", bucket=bucket):
+        return console.go(address(bucket, name, request.args.get("prefix", "")))
+    return _objects_page(console, alias, "", None)
 
 
-def _objects_page(visit: Visit, alias: str, bucket: str, snapshot: Mapping[str, Any] | None) -> Any:
+def _objects_page(console: ConsoleContext, alias: str, bucket: str, snapshot: Mapping[str, Any] | None) -> Any:
     """A user who may not list the folder is offered the folders that their policies name."""
     prefix = request.args.get("prefix", "")
     try:
-        page, limited = list_objects(visit, Place(alias, prefix, "/"), request.args.get("after", ""), _ROWS), False
+        page, limited = list_objects(console, Place(alias, prefix, "/"), request.args.get("after", ""), _ROWS), False
     except ApiError as error:
-        places = listable_places(visit) if error.status == 403 else []
+        places = listable_places(console) if error.status == 403 else []
         own = [each.prefix for each in places if each.bucket == (bucket or split_alias(alias)[0])]
         page, limited = Listed([], [each for each in own if each.startswith(prefix) and each != prefix], ""), True
         if not page.folders:
             raise
-    return visit.page(
+    return console.page(
         "snapshots/objects.html",
         bucket=bucket,
         alias=alias,
@@ -57,18 +57,18 @@ def _objects_page(visit: Visit, alias: str, bucket: str, snapshot: Mapping[str, 
         prefix=prefix,
         page=page,
         limited=limited,
-        since=_changes_since(visit, Place(bucket, prefix, "/"), page) if bucket and not limited else {},
+        since=_changes_since(console, Place(bucket, prefix, "/"), page) if bucket and not limited else {},
         names=names,
     )
 
 
-def _changes_since(visit: Visit, live: Place, page: Listed) -> dict[str, str]:
+def _changes_since(console: ConsoleContext, live: Place, page: Listed) -> dict[str, str]:
     """The keys and folders of a page that are now "deleted" or "modified". It reads one page of the live bucket, and
     says nothing about the names after that."""
     etags = dict.fromkeys(page.folders, "") | {each.key: each.etag for each in page.found}
     if not etags:
         return {}
-    now = list_objects(visit, live, after=min(etags)[:-1])
+    now = list_objects(console, live, after=min(etags)[:-1])
     present = dict.fromkeys(now.folders, "") | {each.key: each.etag for each in now.found}
     last = max(present, default="")
     return {
@@ -79,19 +79,19 @@ def _changes_since(visit: Visit, live: Place, page: Listed) -> dict[str, str]:
 
 
 @of_bucket
-def show_changes(visit: Visit, bucket: str, name: str) -> Any:
+def show_changes(console: ConsoleContext, bucket: str, name: str) -> Any:
     """In the address: `other`, the snapshot to compare with instead of the bucket, `prefix` and `after`."""
-    snapshots = listing(visit, bucket)
+    snapshots = listing(console, bucket)
     snapshot = named(snapshots, name)
     query = {each: request.args.get(each, "") for each in ("other", "prefix")}
     changes, following = list[Any](), request.args.get("after", "")
     for _ in range(_SPARSE_PAGES_MAX):
         asked = urlencode({**query, "after": following, "limit": _ROWS})
-        page = visit.admin("GET", f"/v1/buckets/{bucket}/snapshots/{snapshot['name']}/diff?{asked}")
+        page = console.admin("GET", f"/v1/buckets/{bucket}/snapshots/{snapshot['name']}/diff?{asked}")
         changes, following = changes + page["changes"], page["next"]
         if not following or len(changes) >= _ROWS // 2:
             break
-    return visit.page(
+    return console.page(
         "snapshots/changes.html",
         bucket=bucket,
         snapshot=snapshot,

@@ -7,12 +7,12 @@ from urllib.parse import urlencode
 from flask import request
 
 from app.api.admin.console.buckets.bucket_fields import of_bucket
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.jobs import job_address
 from app.api.admin.console.objects.index import versioning
 from app.api.admin.console.objects.jobs import submit
 from app.api.admin.console.operations.forms import chosen_action, if_permitted, refusals_shown_on, step, text
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 _ROWS: Final = 50
 PRESETS: Final = {"1h": "2d", "1d": "30d", "7d": "182d"}
@@ -25,14 +25,14 @@ def address(bucket: str, name: str = "", prefix: str = "") -> str:
     return f"{path}?{urlencode({'prefix': prefix})}" if prefix else path
 
 
-def listing(visit: Visit, bucket: str) -> Any:
+def listing(console: ConsoleContext, bucket: str) -> Any:
     """The response of ListSnapshots, newest first, and with `locked` for each. Raises ApiError."""
-    answer, now_ms = visit.admin("GET", f"/v1/buckets/{bucket}/snapshots"), visit.parts.now_ms()
-    for each in answer["snapshots"]:
+    response, now_ms = console.admin("GET", f"/v1/buckets/{bucket}/snapshots"), console.parts.now_ms()
+    for each in response["snapshots"]:
         until = each["locked_until"]
         each["locked"] = bool(until) and datetime.fromisoformat(until).timestamp() * 1000 > now_ms
-    answer["snapshots"].reverse()
-    return answer
+    response["snapshots"].reverse()
+    return response
 
 
 def named(snapshots: Any, name: str) -> Any:
@@ -44,11 +44,11 @@ def named(snapshots: Any, name: str) -> Any:
 
 
 @of_bucket
-def show_snapshots(visit: Visit, bucket: str) -> Any:
+def show_snapshots(console: ConsoleContext, bucket: str) -> Any:
     """In the address: `page`, from 0, and `prefix`, the folder at which the snapshots open."""
-    found, page = listing(visit, bucket), max(0, request.args.get("page", 0, int))
-    schedules = if_permitted(visit, f"/v1/buckets/{bucket}/snapshot-schedules")
-    return visit.page(
+    found, page = listing(console, bucket), max(0, request.args.get("page", 0, int))
+    schedules = if_permitted(console, f"/v1/buckets/{bucket}/snapshot-schedules")
+    return console.page(
         "snapshots/list.html",
         bucket=bucket,
         prefix=request.args.get("prefix", ""),
@@ -59,48 +59,52 @@ def show_snapshots(visit: Visit, bucket: str) -> Any:
         more=len(found["snapshots"]) > (page + 1) * _ROWS,
         schedules=None if schedules is None else schedules["schedules"],
         presets=PRESETS,
-        suggestion=f"{datetime.fromtimestamp(visit.parts.now_ms() / 1000, UTC):manual-%Y%m%d-%H%M%S}",
-        versioned=visit.may("RestoreBucket", bucket=bucket) and versioning(visit, bucket) == "Enabled",
+        suggestion=f"{datetime.fromtimestamp(console.parts.now_ms() / 1000, UTC):manual-%Y%m%d-%H%M%S}",
+        versioned=console.may("RestoreBucket", bucket=bucket) and versioning(console, bucket) == "Enabled",
     )
 
 
 @of_bucket
 @refusals_shown_on(show_snapshots)
-def change_snapshots(visit: Visit, bucket: str) -> Any:
+def change_snapshots(console: ConsoleContext, bucket: str) -> Any:
     """Take or delete a snapshot, or set or delete a schedule."""
     action = chosen_action("create", "delete", "preset", "schedule", "unschedule")
     snapshots, schedules = f"/v1/buckets/{bucket}/snapshots", f"/v1/buckets/{bucket}/snapshot-schedules"
     if action == "create":
-        visit.admin("POST", snapshots, {"name": text("name"), "keep": text("expiry") or None})
+        console.admin("POST", snapshots, {"name": text("name"), "keep": text("expiry") or None})
     elif action == "delete":
-        visit.admin("DELETE", snapshots + step(text("which")))
+        console.admin("DELETE", snapshots + step(text("which")))
     elif action == "unschedule":
-        visit.admin("DELETE", schedules + step(text("which")))
+        console.admin("DELETE", schedules + step(text("which")))
     elif action == "preset":
-        visit.admin("PUT", schedules + step(text("which")), {"keep": PRESETS.get(text("which"), "")})
+        console.admin("PUT", schedules + step(text("which")), {"keep": PRESETS.get(text("which"), "")})
     else:
-        visit.admin("PUT", schedules + step(text("every")), {"keep": text("keep"), "locked": "locked" in request.form})
+        console.admin(
+            "PUT", schedules + step(text("every")), {"keep": text("keep"), "locked": "locked" in request.form}
+        )
     said = "snapshot_schedule" if action == "preset" else f"snapshot_{action}"
-    return visit.go(address(bucket, prefix=request.args.get("prefix", "")), said)
+    return console.go(address(bucket, prefix=request.args.get("prefix", "")), said)
 
 
 @of_bucket
-def show_snapshot(visit: Visit, bucket: str, name: str) -> Any:
+def show_snapshot(console: ConsoleContext, bucket: str, name: str) -> Any:
     """The properties of a snapshot, and its forms."""
-    snapshot = named(listing(visit, bucket), name)
-    return visit.page("snapshots/manage.html", bucket=bucket, snapshot=snapshot, prefix=request.args.get("prefix", ""))
+    snapshot = named(listing(console, bucket), name)
+    return console.page(
+        "snapshots/manage.html", bucket=bucket, snapshot=snapshot, prefix=request.args.get("prefix", "")
+    )
 
 
 @of_bucket
 @refusals_shown_on(show_snapshot)
-def change_snapshot(visit: Visit, bucket: str, name: str) -> Any:
+def change_snapshot(console: ConsoleContext, bucket: str, name: str) -> Any:
     """Lock, clone or delete."""
     action, path = chosen_action("lock", "clone", "delete"), f"/v1/buckets/{bucket}/snapshots{step(name)}"
     if action == "clone":
         wanted = {"snapshot": name, "target_bucket": text("target")}
-        return visit.go(job_address(submit(visit, f"/v1/buckets/{bucket}/clone", wanted)))
+        return console.go(job_address(submit(console, f"/v1/buckets/{bucket}/clone", wanted)))
     if action == "lock":
-        visit.admin("PUT", f"{path}/lock", {"duration": text("duration")})
-        return visit.go(f"{address(bucket, name)}/manage", "snapshot_lock")
-    visit.admin("DELETE", path)
-    return visit.go(address(bucket), "snapshot_delete")
+        console.admin("PUT", f"{path}/lock", {"duration": text("duration")})
+        return console.go(f"{address(bucket, name)}/manage", "snapshot_lock")
+    console.admin("DELETE", path)
+    return console.go(address(bucket), "snapshot_delete")

@@ -5,6 +5,7 @@ from typing import Any, Final
 from flask import request
 
 from app.api.admin.console.buckets.bucket_fields import of_bucket
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.jobs import job_address
 from app.api.admin.console.objects import names
 from app.api.admin.console.objects.jobs import submit
@@ -12,23 +13,22 @@ from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.operations.forms import text
 from app.api.admin.console.snapshots.index import address
 from app.api.admin.console.texts import say
-from app.api.admin.console.visit import ApiError, Visit
 
 _ADDRESS_CHARS_MAX: Final = 3_500  # proxies reject request lines of more than 4 to 8 KiB
 
 
 @of_bucket
-def preview(visit: Visit, bucket: str) -> Any:
+def preview(console: ConsoleContext, bucket: str) -> Any:
     """Start a dry run, and show its report with the button that restores."""
     selection = _selection(bucket)
     # Restoring a key that the snapshot lacks means deleting it. `switch`: the button that inverts the option.
     has_added = "added" in request.form
     delete_newer = has_added or ("delete_newer" in request.form) != ("switch" in request.form)
-    return visit.page(
+    return console.page(
         "snapshots/restore.html",
         bucket=bucket,
         selection=selection,
-        job=_submit(visit, selection, delete_newer=delete_newer, dry_run=True),
+        job=_submit(console, selection, delete_newer=delete_newer, dry_run=True),
         delete_newer=delete_newer,
         has_added=has_added,
         source={name: text(name) for name in ("snapshot", "time")},
@@ -38,15 +38,15 @@ def preview(visit: Visit, bucket: str) -> Any:
 
 
 @of_bucket
-def restore(visit: Visit, bucket: str) -> Any:
+def restore(console: ConsoleContext, bucket: str) -> Any:
     """Start the restore. Its page offers to undo it, for which the address carries the selection if it fits.
     `no_deletions`: the dry run showed none, so objects that were created since then are kept."""
     selection = _selection(bucket)
     delete_newer = "delete_newer" in request.form and "no_deletions" not in request.form
-    job = _submit(visit, selection, delete_newer=delete_newer, dry_run=False)
+    job = _submit(console, selection, delete_newer=delete_newer, dry_run=False)
     folder = [("prefix", selection.prefix)]
     whole = job_address(job, folder + selection.fields()[1:])
-    return visit.go(whole if len(whole) <= _ADDRESS_CHARS_MAX else job_address(job, folder))
+    return console.go(whole if len(whole) <= _ADDRESS_CHARS_MAX else job_address(job, folder))
 
 
 def _selection(bucket: str) -> Selection:
@@ -62,7 +62,7 @@ def _selection(bucket: str) -> Selection:
     return selection
 
 
-def _submit(visit: Visit, selection: Selection, *, delete_newer: bool, dry_run: bool) -> Any:
+def _submit(console: ConsoleContext, selection: Selection, *, delete_newer: bool, dry_run: bool) -> Any:
     wanted = {
         "snapshot": text("snapshot"),
         "time": text("time"),
@@ -71,4 +71,4 @@ def _submit(visit: Visit, selection: Selection, *, delete_newer: bool, dry_run: 
         "delete_newer": delete_newer,
         "dry_run": dry_run,
     }
-    return submit(visit, f"/v1/buckets/{selection.bucket}/restore", wanted)
+    return submit(console, f"/v1/buckets/{selection.bucket}/restore", wanted)

@@ -29,7 +29,7 @@ export async function request(method, path, content) {
     method, headers, body: content === undefined ? undefined : JSON.stringify(content),
   });
   const text = await answer.text();
-  const told = text && answer.headers.get("content-type")?.startsWith("application/json") ? JSON.parse(text) : null;
-  if (!answer.ok) throw new Refused(answer.status, told?.error ?? `HTTP ${answer.status}`, told?.message);
-  return told;
+  const parsed = text && answer.headers.get("content-type")?.startsWith("application/json") ? JSON.parse(text) : null;
+  if (!answer.ok) throw new Refused(answer.status, parsed?.error ?? `HTTP ${answer.status}`, parsed?.message);
+  return parsed;
 }

@@ -15,9 +15,9 @@ document.addEventListener("click", async (event) => {
   try {
     let after = "";
     do {
-      const told = await request("GET", `/machines/redundancy/count?bucket=${bucket}&after=${encodeURIComponent(after)}`);
-      for (const level of Object.keys(sums)) sums[level] += told[level];
-      after = told.after;
+      const report = await request("GET", `/machines/redundancy/count?bucket=${bucket}&after=${encodeURIComponent(after)}`);
+      for (const level of Object.keys(sums)) sums[level] += report[level];
+      after = report.after;
       show(cell, sums, after !== "");
     } while (after);
   } catch (error) {

@@ -56,10 +56,10 @@ function row(upload) {
   const item = document.createElement("li");
   const name = document.createElement("span");
   name.textContent = upload.key;
-  const told = document.createElement("span");
-  told.className = upload.error ? "bad" : "hint";
-  told.textContent = upload.state === "failed" ? upload.error : `${size(upload.sent)} / ${size(upload.size)}`;
-  item.append(name, told);
+  const detail = document.createElement("span");
+  detail.className = upload.error ? "bad" : "hint";
+  detail.textContent = upload.state === "failed" ? upload.error : `${size(upload.sent)} / ${size(upload.size)}`;
+  item.append(name, detail);
   return item;
 }
 

@@ -148,7 +148,7 @@ export class Uploads {
   }
 
   /** One request when it is its turn, sent again when the connection or the server fails. */
-  async #send(run, path, piece, told) {
+  async #send(run, path, piece, onProgress) {
     if (!run.free) await new Promise((resolve) => { run.queue.push(resolve); });
     else run.free--;
     try {
@@ -157,11 +157,11 @@ export class Uploads {
       for (let attempt = 1; ; attempt++) {
         run.signal.throwIfAborted();
         try {
-          const answer = await post(`${ROOT}/buckets/${path}`, piece, headers, run.signal, (count) => { told(count); this.changed(); });
-          told(piece.size);
+          const answer = await post(`${ROOT}/buckets/${path}`, piece, headers, run.signal, (count) => { onProgress(count); this.changed(); });
+          onProgress(piece.size);
           return answer;
         } catch (error) {
-          told(0);
+          onProgress(0);
           const lasting = error.status >= 400 && error.status < 500 && error.status !== 429 && error.status !== 408;
           if (lasting || attempt === ATTEMPTS) throw error;
           await pass(500 * 2 ** attempt, run.signal);
@@ -174,7 +174,7 @@ export class Uploads {
   }
 }
 
-function post(path, piece, headers, signal, told) {
+function post(path, piece, headers, signal, onProgress) {
   return new Promise((resolve, reject) => {
     const asked = new XMLHttpRequest(); // fetch does not tell how much it has sent
     const stop = () => asked.abort();
@@ -182,7 +182,7 @@ function post(path, piece, headers, signal, told) {
     asked.open("POST", path);
     asked.responseType = "json";
     for (const [name, value] of Object.entries(headers)) asked.setRequestHeader(name, value);
-    asked.upload.onprogress = (event) => told(event.loaded);
+    asked.upload.onprogress = (event) => onProgress(event.loaded);
     asked.onloadend = () => {
       signal.removeEventListener("abort", stop);
       if (asked.status === 200) resolve(asked.response);
@@ -228,8 +228,8 @@ export async function discard({ bucket, key, id }) {
 
 function refusal(asked) {
   if (!asked.status) return new Refused(0, "Unreachable", texts.unreachable);
-  const told = asked.response;
-  if (told?.error) return new Refused(asked.status, told.error, told.message);
+  const parsed = asked.response;
+  if (parsed?.error) return new Refused(asked.status, parsed.error, parsed.message);
   const text = asked.status === 413 ? texts.proxy_limit : texts.proxy_error; // not a response of the console
   return new Refused(asked.status, "ProxyError", text.replace("{status}", asked.status));
 }

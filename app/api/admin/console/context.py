@@ -13,7 +13,7 @@ from werkzeug.wrappers import Response
 from app.api.admin.console.texts import say
 from app.core.auth import sigv4
 from app.core.limits import KIB, PRESIGN_SECONDS_MAX
-from app.ports.nodes import ConsoleNodes, HttpAnswer, NodeAddress, NodeHttp, Readable
+from app.ports.nodes import ConsoleNodes, HttpResponse, NodeAddress, NodeHttp, Readable
 from app.services.auth.viewers import HEADER, Viewer, ViewerSeal
 from app.services.context import Caller
 
@@ -79,7 +79,7 @@ class SessionKey(NamedTuple):
 
 
 @dataclass(slots=True)
-class Visit:
+class ConsoleContext:
     """One request of a signed-in person. `host`: the host name in the browser's address."""
 
     parts: ConsoleParts
@@ -114,35 +114,35 @@ class Visit:
         """
         body = b"" if content is None else json.dumps(content).encode()
         for address in self.parts.nodes.admin() if with_buckets else ():
-            return _json_answer(*self._ask_node(address, method, path, body))
-        status, answer, request_id = self._ask_here(method, path, body)
-        if status == 404 and _error_code(answer) == "NoSuchPath":
+            return _parse_json_response(*self._ask_node(address, method, path, body))
+        status, response, request_id = self._ask_here(method, path, body)
+        if status == 404 and _error_code(response) == "NoSuchPath":
             for address in self.parts.nodes.admin():
-                status, answer, request_id = self._ask_node(address, method, path, body)
+                status, response, request_id = self._ask_node(address, method, path, body)
                 break
-        return _json_answer(status, answer, request_id)
+        return _parse_json_response(status, response, request_id)
 
     def admin_all(self, path: str) -> Any:
         """The response to a GET with all pages of its list, of which there may be _PAGES_MAX."""
-        answer = whole = self.admin("GET", path)
+        response = whole = self.admin("GET", path)
         for _ in range(_PAGES_MAX):
-            if not answer.get("next"):
+            if not response.get("next"):
                 break
-            answer = self.admin("GET", f"{path}{'&' if '?' in path else '?'}after={quote(answer['next'], safe='')}")
-            for name, value in answer.items():
+            response = self.admin("GET", f"{path}{'&' if '?' in path else '?'}after={quote(response['next'], safe='')}")
+            for name, value in response.items():
                 whole[name] = whole[name] + value if isinstance(value, list) else value
         return whole
 
     def admin_of_each(self, path: str) -> list[tuple[str, Any]]:
         """(address, JSON of a GET) of every node that has this path: in a cluster, of this manager and all gateways. ""
         is this node. Nodes that do not respond are left out."""
-        status, answer, request_id = self._ask_here("GET", path, b"")
+        status, response, request_id = self._ask_here("GET", path, b"")
         found = []
-        if status != 404 or _error_code(answer) != "NoSuchPath":
-            found.append(("", _json_answer(status, answer, request_id)))
+        if status != 404 or _error_code(response) != "NoSuchPath":
+            found.append(("", _parse_json_response(status, response, request_id)))
         for address in self.parts.nodes.admin():
             try:
-                found.append((address.url, _json_answer(*self._ask_node(address, "GET", path, b""))))
+                found.append((address.url, _parse_json_response(*self._ask_node(address, "GET", path, b""))))
             except Exception as error:
                 if isinstance(error, ApiError) and error.status == 403:
                     raise
@@ -191,11 +191,11 @@ class Visit:
             "content-type": "application/json",
             "content-length": str(len(body)),
         }
-        answer = self.parts.http.send(address, method, path, sent, body)
+        response = self.parts.http.send(address, method, path, sent, body)
         try:
-            return answer.status, answer.read(), answer.headers.get("x-amz-request-id", "")
+            return response.status, response.read(), response.headers.get("x-amz-request-id", "")
         finally:
-            answer.close()
+            response.close()
 
     def _signed(
         self, service: str, method: str, target: str, host: str, digest: str, more: Mapping[str, str] | None = None
@@ -220,7 +220,7 @@ class Visit:
 
     def send_to_s3(
         self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes | Readable = b""
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """Send a request to S3 and stream its response, which the caller closes: for bodies that boto3 would hold in
         memory or read twice. `target`: path and query, percent-encoded. `headers`: lower-case names; a body that is not
         bytes needs content-length. Raises Unavailable, and ApiError for a response of 400 or more."""
@@ -229,12 +229,12 @@ class Visit:
         signed = self._signed("s3", method, target, urlsplit(address.url).netloc, sigv4.UNSIGNED_PAYLOAD, more)
         length = (headers or {}).get("content-length") or (str(len(body)) if isinstance(body, bytes) else "")
         sent = {**signed, **self.viewer_headers(), "content-length": length}
-        answer = self.parts.http.send(address, method, target, sent, body)
-        if answer.status >= 400:
-            content = answer.read(_ERROR_BYTES_MAX)
-            answer.close()
-            raise s3_error(answer.status, content, answer.headers.get("x-amz-request-id", ""))
-        return answer
+        response = self.parts.http.send(address, method, target, sent, body)
+        if response.status >= 400:
+            content = response.read(_ERROR_BYTES_MAX)
+            response.close()
+            raise s3_error(response.status, content, response.headers.get("x-amz-request-id", ""))
+        return response
 
     def presigned(self, method: str, target: str, seconds: int) -> str:
         """A URL that anybody can use for `seconds`, as whom this person signed in. It ends earlier when the key of the
@@ -267,7 +267,7 @@ class Visit:
     def page(self, template: str, **values: object) -> Response:
         """A page made of a template."""
         status = 409 if "conflict" in g else 200  # see edits.py
-        return Response(render_template(template, visit=self, **values), status, mimetype="text/html")
+        return Response(render_template(template, console=self, **values), status, mimetype="text/html")
 
     def go(self, path: str, said: str = "") -> Response:
         """Send the browser to another page of the console, which reports what was done. `said`: key of a text in
@@ -291,13 +291,13 @@ def _error_code(body: bytes) -> str:
         return ""
 
 
-def _json_answer(status: int, body: bytes, request_id: str) -> Any:
+def _parse_json_response(status: int, body: bytes, request_id: str) -> Any:
     """Raises ApiError for an error."""
     if status < 400:
         return json.loads(body) if body else None
     try:
-        told = json.loads(body)
-        raise ApiError(status, told["error"], told["message"], request_id)
+        details = json.loads(body)
+        raise ApiError(status, details["error"], details["message"], request_id)
     except (ValueError, KeyError, TypeError):
         raise ApiError(status, str(status), body[:200].decode("utf-8", "replace"), request_id) from None
 
