@@ -33,7 +33,7 @@ class MigrationPending(MigrationError):
 
 
 @dataclass(frozen=True, slots=True)
-class Migration:
+class SchemaMigration:
     """One file's section for one dialect."""
 
     number: int
@@ -46,14 +46,14 @@ class Migration:
         return hashlib.sha256(self.sql.encode()).hexdigest()
 
 
-def load_migrations(dialect: str, directory: Path = DIRECTORY) -> list[Migration]:
+def load_migrations(dialect: str, directory: Path = DIRECTORY) -> list[SchemaMigration]:
     """Every migration in order. Raises MigrationError for a gap, a bad name, or a file without the dialect."""
     found = []
     for path in sorted(directory.glob("*.sql")):
         match = _FILE.fullmatch(path.name)
         if match is None:
             raise MigrationError(f"{path.name}: the file name of a schema migration must be NNNN_name.sql")
-        found.append(Migration(int(match[1]), match[2], _section(path, dialect)))
+        found.append(SchemaMigration(int(match[1]), match[2], _section(path, dialect)))
     if [migration.number for migration in found] != list(range(1, len(found) + 1)):
         raise MigrationError(
             f"schema migrations must be numbered 1, 2, 3, ...: {[migration.number for migration in found]}"
@@ -98,7 +98,7 @@ def _section(path: Path, dialect: str) -> str:
     return sections[dialect].strip()
 
 
-def _applied(connection: sqlite3.Connection, migrations: list[Migration]) -> int:
+def _applied(connection: sqlite3.Connection, migrations: list[SchemaMigration]) -> int:
     """How many of `migrations` the database has, after comparing their numbers and checksums."""
     rows = connection.execute("SELECT number, name, checksum FROM schema_migration ORDER BY number").fetchall()
     if len(rows) > len(migrations):
@@ -119,7 +119,7 @@ def _later_release(applied: int, known: int) -> MigrationError:
     )
 
 
-def _apply_sqlite(connection: sqlite3.Connection, migration: Migration) -> None:
+def _apply_sqlite(connection: sqlite3.Connection, migration: SchemaMigration) -> None:
     connection.execute("BEGIN IMMEDIATE")
     try:
         for statement in _split_sqlite(migration.sql):
@@ -242,7 +242,7 @@ def require_current(cursor: Cursor) -> None:
         raise MigrationPending(f"the database is at schema migration {done} of {len(migrations)}: run zapfs migrate")
 
 
-def _applied_mysql(cursor: Cursor, migrations: list[Migration]) -> tuple[int, set[int]]:
+def _applied_mysql(cursor: Cursor, migrations: list[SchemaMigration]) -> tuple[int, set[int]]:
     """How many of `migrations` are finished, after comparing their numbers and checksums, and the numbers of those
     only begun."""
     cursor.execute("SELECT number, name, checksum, finished FROM schema_migration ORDER BY number")
@@ -258,7 +258,7 @@ def _applied_mysql(cursor: Cursor, migrations: list[Migration]) -> tuple[int, se
     return sum(row[3] for row in rows), {row[0] for row in rows if not row[3]}
 
 
-def _apply_mysql(cursor: Cursor, migration: Migration, *, again: bool) -> None:
+def _apply_mysql(cursor: Cursor, migration: SchemaMigration, *, again: bool) -> None:
     if not again:
         cursor.execute(
             "INSERT INTO schema_migration (number, name, checksum, finished) VALUES (%s, %s, %s, 0)",

@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 from app.adapters import node_tls
 from app.adapters.cluster import state_file, state_machine
 from app.adapters.cluster.state_machine import ControlStateMachine, RaftLog
-from app.adapters.raft import Corrupt, NotBootstrapped, RaftError, RaftNode
+from app.adapters.raft import NotBootstrapped, RaftCorrupt, RaftError, RaftNode
 from app.api.internal.control import ControlService, ControlServiceDeps, start_server
 from app.core.errors import StoreError
 from app.core.limits import LOG_FLUSH_SECONDS
@@ -62,7 +62,7 @@ class ManagerCore:
         raft_config = manager_bootstrap.raft_config(self.config.settings, self.member)
         try:
             return RaftLog(RaftNode(raft_config, self.machine, os.urandom, self.machine.destroyed_keys))
-        except (Corrupt, NotBootstrapped) as error:
+        except (RaftCorrupt, NotBootstrapped) as error:
             raise InvalidSetting(f"manager {self.member.node_id}: {error}") from error
         except RaftError as error:
             raise CannotStart(f"manager {self.member.node_id}: {error}") from error

@@ -41,7 +41,7 @@ class Data(StrEnum):
     DAMAGED = "damaged"
 
 
-class Lineage(NamedTuple):
+class MemberLineage(NamedTuple):
     """Which database a member has. Each time an operator continues without a member, a new `branch` of the next
     `generation` leaves the branch `parent` at the position `fork`. `is_alone`: no other member has begun to join it."""
 
@@ -67,7 +67,7 @@ class Report:
     members: tuple[str, ...]
     phase: Phase
     data: Data = Data.EMPTY
-    lineage: Lineage = Lineage()  # noqa: RUF009 -- immutable
+    lineage: MemberLineage = MemberLineage()  # noqa: RUF009 -- immutable
     position: int = -1
     token: str = ""
     detail: str = ""
@@ -86,15 +86,15 @@ class Action(StrEnum):
     BOOTSTRAP = "bootstrap"
 
 
-class Decision(NamedTuple):
+class MemberDecision(NamedTuple):
     """The next action of a database member. `lineage`: of the cluster to join or to bootstrap."""
 
     action: Action
     reason: str
-    lineage: Lineage = Lineage()
+    lineage: MemberLineage = MemberLineage()
 
 
-def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[str] = ()) -> Decision:
+def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[str] = ()) -> MemberDecision:
     """The next step of a waiting member. `without`: the members that an operator has given up.
 
     `earlier` was collected completely before `latest` began. Only if both agree was there a moment at which all members
@@ -147,23 +147,23 @@ def must_leave(own: Report, disk_blocked_seconds: float, latest: Reports) -> boo
     return disk_blocked_seconds >= DISK_HANG_STOP_SECONDS and 2 * synced > len(own.members)
 
 
-def _decide_join(own: Report, donor: Report) -> Decision:
+def _decide_join(own: Report, donor: Report) -> MemberDecision:
     lineage = donor.lineage._replace(is_alone=False)
     if own.data in (Data.EMPTY, Data.INCOMPLETE):
-        return Decision(Action.JOIN, f"copying the database of {donor.name}", lineage)
+        return MemberDecision(Action.JOIN, f"copying the database of {donor.name}", lineage)
     if own.lineage.database_id != lineage.database_id:
         return _wait(f"this member has another database than {donor.name}; move it out of database_dir to join")
     if own.lineage.generation > lineage.generation:
         return _wait(f"{donor.name} was given up by an operator, and must stop first")
     if own.data is Data.DAMAGED:
-        return Decision(Action.SET_ASIDE, "its data is damaged", lineage)
+        return MemberDecision(Action.SET_ASIDE, "its data is damaged", lineage)
     is_before_fork = own.lineage.branch == lineage.parent and own.position <= lineage.fork
     if own.lineage.branch != lineage.branch and not is_before_fork:
-        return Decision(Action.SET_ASIDE, "it may have writes that the cluster has continued without", lineage)
-    return Decision(Action.JOIN, f"{donor.name} is synced", lineage)
+        return MemberDecision(Action.SET_ASIDE, "it may have writes that the cluster has continued without", lineage)
+    return MemberDecision(Action.JOIN, f"{donor.name} is synced", lineage)
 
 
-def _decide_bootstrap(own: Report, reports: Collection[Report], *, is_forced: bool) -> Decision:
+def _decide_bootstrap(own: Report, reports: Collection[Report], *, is_forced: bool) -> MemberDecision:
     if damaged := [report.name for report in reports if report.data is Data.DAMAGED]:
         return _wait(f"the data of {', '.join(damaged)} is damaged, and may have had the latest writes", damaged)
     holders = [report for report in reports if report.data in (Data.INTACT, Data.SINGLE)]
@@ -178,14 +178,14 @@ def _decide_bootstrap(own: Report, reports: Collection[Report], *, is_forced: bo
         return _wait(f"{best.name} bootstraps the cluster")
     if best.data is not Data.INTACT:
         reason = "converting the single server" if holders else "creating a new database"
-        return Decision(Action.BOOTSTRAP, reason, Lineage(own.token, own.token, is_alone=True))
+        return MemberDecision(Action.BOOTSTRAP, reason, MemberLineage(own.token, own.token, is_alone=True))
     if is_forced:
         old = own.lineage
-        lineage = Lineage(old.database_id, own.token, old.generation + 1, old.branch, own.position, is_alone=True)
-        return Decision(Action.BOOTSTRAP, "an operator continues without other members", lineage)
-    return Decision(Action.BOOTSTRAP, "this member is the most advanced", own.lineage)
+        lineage = MemberLineage(old.database_id, own.token, old.generation + 1, old.branch, own.position, is_alone=True)
+        return MemberDecision(Action.BOOTSTRAP, "an operator continues without other members", lineage)
+    return MemberDecision(Action.BOOTSTRAP, "this member is the most advanced", own.lineage)
 
 
-def _wait(reason: str, unknown: Collection[str] = ()) -> Decision:
+def _wait(reason: str, unknown: Collection[str] = ()) -> MemberDecision:
     advice = f". If that cannot be fixed, run `{CONTINUE_COMMAND} {' '.join(unknown)}`" if unknown else ""
-    return Decision(Action.WAIT, reason + advice)
+    return MemberDecision(Action.WAIT, reason + advice)

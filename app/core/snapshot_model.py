@@ -71,7 +71,7 @@ HolderCursor = tuple[BucketId, bytes, int | RefId]
 """Bucket id and key, with the `seq` of a live version or the `ref_id` of a held one."""
 
 
-class Holder(NamedTuple):
+class DataHolder(NamedTuple):
     """The version that owns some data. `is_live`: False when it was removed, and is kept only for snapshots."""
 
     version: Version

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from app.core.model import Attributes, BucketId, ContentPage, ListedObject, RefId, Task, Version, VersionRef
-from app.core.snapshot_model import DiffPage, Holder, HolderCursor, Snapshot
+from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 
 PastCursor = tuple[BucketId, bytes, int]
 """The position of a walk over the objects of snapshots."""
@@ -83,7 +83,7 @@ class SnapshotStore(Protocol):
         ...
 
     # --- data that snapshots hold
-    def holder(self, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> Holder:
+    def holder(self, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> DataHolder:
         """The version that owns the data of a version that was read earlier or from a snapshot. After appends it is
         longer, and may have another `ref_id`. Raises Missing when the data was released."""
         ...
@@ -97,7 +97,7 @@ class SnapshotStore(Protocol):
         """As `version_amend` of the version's holder, of which only storage class and tier change. Raises Missing."""
         ...
 
-    def holders_walk(self, after: HolderCursor | None, limit: int) -> list[Holder]:
+    def holders_walk(self, after: HolderCursor | None, limit: int) -> list[DataHolder]:
         """The owners of all stored data: the versions of `versions_walk`, then those that are kept only for snapshots.
         Versions move only in that direction, so none is missed. `after`: the `cursor` of the last one."""
         ...

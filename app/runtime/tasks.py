@@ -169,7 +169,7 @@ _start_native_thread: Callable[[Callable[..., object], tuple[Any, ...]], int] = 
 _NativeQueue = monkey.get_original("queue", "SimpleQueue")
 
 
-class Job(Generic[T]):
+class ThreadJob(Generic[T]):
     """A function call in a native thread. At most one greenlet waits for it."""
 
     __slots__ = ("_args", "_done", "_error", "_function", "_result", "_waiter")
@@ -239,7 +239,7 @@ class ThreadPool:
             raise ValueError(f"a thread pool needs at least one thread, not {threads}")
         self._threads = threads
         self._queue = _NativeQueue()
-        self._finished: deque[Job[Any]] = deque()
+        self._finished: deque[ThreadJob[Any]] = deque()
         self._watcher = gevent.get_hub().loop.async_()
         self._watcher.start(self._drain)
         self._closed = False
@@ -255,8 +255,8 @@ class ThreadPool:
             raise TypeError("a thread pool passes positional arguments only; use functools.partial")
         return self._enqueue(function, args).wait()
 
-    def submit(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Job[T]:
-        """Start `function(*args)` in a native thread. The caller must wait for the job, see Job.wait."""
+    def submit(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> ThreadJob[T]:
+        """Start `function(*args)` in a native thread. The caller must wait for the job, see ThreadJob.wait."""
         if kwargs:
             raise TypeError("a thread pool passes positional arguments only; use functools.partial")
         return self._enqueue(function, args)
@@ -266,7 +266,7 @@ class ThreadPool:
         if self._closed:
             return
         self._closed = True
-        leaving: list[Job[None]] = [Job(None, ()) for _ in range(self._threads)]
+        leaving: list[ThreadJob[None]] = [ThreadJob(None, ()) for _ in range(self._threads)]
         for job in leaving:
             self._queue.put(job)
         for job in leaving:
@@ -274,10 +274,10 @@ class ThreadPool:
         self._watcher.stop()
         self._watcher.close()
 
-    def _enqueue(self, function: Callable[..., T], args: tuple[Any, ...]) -> Job[T]:
+    def _enqueue(self, function: Callable[..., T], args: tuple[Any, ...]) -> ThreadJob[T]:
         if self._closed:
             raise RuntimeError("the thread pool is closed")
-        job = Job(function, args)
+        job = ThreadJob(function, args)
         self._queue.put(job)
         return job
 

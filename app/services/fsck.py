@@ -18,7 +18,7 @@ from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
 from app.core.placement.cluster_map import chunk_id_for, profile_number_of
 from app.core.s3.versions import version_ref_of, version_text
-from app.core.snapshot_model import Holder, HolderCursor
+from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.background.fragment_check import FragmentCheck
@@ -171,7 +171,7 @@ class ConsistencyCheck:
             ownerless, after = self._store.snapshot_check_step(after, limits.SWEEP_ROWS)
             for version in ownerless:
                 self._report.unreadable += 1
-                name = self._name_of(Holder(version, is_live=False))
+                name = self._name_of(DataHolder(version, is_live=False))
                 self._add_finding("missing", name, "the version that owns its data does not exist")
             if after is None:
                 return
@@ -188,7 +188,7 @@ class ConsistencyCheck:
     def _usage_fits(self, bucket_id: BucketId) -> bool:
         return self._store.bucket_usage(bucket_id) == self._store.bucket_recount(bucket_id)
 
-    def _check_version(self, holder: Holder) -> None:
+    def _check_version(self, holder: DataHolder) -> None:
         version = holder.version
         if version.delete_marker:
             return
@@ -203,7 +203,7 @@ class ConsistencyCheck:
             kind, _, why = problem.partition(": ")
             self._add_finding(kind, self._name_of(holder), why)
 
-    def _name_of(self, holder: Holder) -> str:
+    def _name_of(self, holder: DataHolder) -> str:
         """As a client would name it. The key is quoted, since it may contain any character."""
         version, place = holder.version, "bucket" if holder.is_live else "a snapshot of bucket"
         if version.bucket_id not in self._bucket_names:

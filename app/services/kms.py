@@ -51,14 +51,14 @@ SealMaterial = Callable[[str, int, bytes], bytes]
 """(key id, version, material) -> encrypted material."""
 
 
-class Holder(NamedTuple):
+class MaterialHolder(NamedTuple):
     """Who holds key material: a key of a service outside ZapFS, or with "" the master key."""
 
     service: str = ""
     service_key: str = ""
 
 
-_MASTER_KEY: Final = Holder()
+_MASTER_KEY: Final = MaterialHolder()
 
 
 class _NoKeyServices:
@@ -83,10 +83,10 @@ def held_materials(state: ClusterState) -> Iterator[HeldMaterial]:
                 yield held
 
 
-def holder_of(key: KmsKey) -> Holder:
+def holder_of(key: KmsKey) -> MaterialHolder:
     """Who holds the newest material of a key."""
     held = held_material(key.versions[-1]) if key.versions else None
-    return _MASTER_KEY if held is None else Holder(held.service, held.key)
+    return _MASTER_KEY if held is None else MaterialHolder(held.service, held.key)
 
 
 class KmsKeys:
@@ -115,7 +115,9 @@ class KmsKeys:
             key_id = str(uuid.UUID(bytes=self._commands.identities.random(16), version=4))
             self._submit(self._new_key(key_id, (DEFAULT_KMS_ALIAS,), "default key of SSE-KMS"))
 
-    def create(self, key_id: str = "", alias: str = "", description: str = "", holder: Holder | None = None) -> KmsKey:
+    def create(
+        self, key_id: str = "", alias: str = "", description: str = "", holder: MaterialHolder | None = None
+    ) -> KmsKey:
         """Create a key with this id, or with a random one. None: the master key holds its material."""
         if key_id:
             _RULES["key_id"].check("key_id", key_id)
@@ -127,7 +129,7 @@ class KmsKeys:
         self._submit(key)
         return key
 
-    def rotate(self, name: str, holder: Holder | None = None) -> None:
+    def rotate(self, name: str, holder: MaterialHolder | None = None) -> None:
         """Add new material, which encrypts from now on. Earlier material still decrypts what it encrypted, and stays
         where it is. None: who holds the newest material holds the new one too."""
         key = self.find(name)
@@ -174,7 +176,7 @@ class KmsKeys:
             )
         return key
 
-    def _new_material(self, key_id: str, version: int, holder: Holder) -> bytes:
+    def _new_material(self, key_id: str, version: int, holder: MaterialHolder) -> bytes:
         """Material as it is stored."""
         if bool(holder.service) != bool(holder.service_key):
             raise CommandRefused("InvalidInput", "service and service_key must be specified together")
@@ -193,7 +195,9 @@ class KmsKeys:
         except Unavailable as error:
             raise CommandRefused("KeyServiceUnavailable", f"{holder.service} is unavailable: {error}") from error
 
-    def _new_key(self, key_id: str, aliases: tuple[str, ...], description: str, holder: Holder = _MASTER_KEY) -> KmsKey:
+    def _new_key(
+        self, key_id: str, aliases: tuple[str, ...], description: str, holder: MaterialHolder = _MASTER_KEY
+    ) -> KmsKey:
         sealed = self._new_material(key_id, 0, holder)
         root = next((a.account_id for a in self._commands.cluster.state().accounts.values() if a.root), "0" * 12)
         arn = f"arn:aws:kms:{self._region}:{root}:key/{key_id}"

@@ -46,7 +46,7 @@ class SearchQuery(NamedTuple):
     limit: int = HITS_MAX
 
 
-class Progress(NamedTuple):
+class SearchProgress(NamedTuple):
     """The progress of a search after one step.
 
     `examined`: rows in this call. `cursor`: the key at which the next call starts, None at the end. `migrating`: the
@@ -74,7 +74,7 @@ class Search:
         self._limits = limits
         self._running = 0
 
-    def find(self, call: RequestContext, query: SearchQuery, cursor: bytes = b"") -> tuple[list[Hit], Progress]:
+    def find(self, call: RequestContext, query: SearchQuery, cursor: bytes = b"") -> tuple[list[Hit], SearchProgress]:
         """The next hits in the order of keys or, in another order, the best hits of the keys examined in this call."""
         bucket = self._authorize(call, query.bucket, query.prefix)
         rows = self._limits.decoded_rows if query.filter.reads_attributes else self._limits.rows
@@ -93,7 +93,7 @@ class Search:
 
     def folder_sizes(
         self, call: RequestContext, name: str, prefix: bytes, cursor: bytes = b""
-    ) -> tuple[list[FolderSize], bool, Progress]:
+    ) -> tuple[list[FolderSize], bool, SearchProgress]:
         """Sums of the keys examined in this call by folder, and whether they include noncurrent versions, which needs
         s3:ListBucketVersions. The first and the last folder may have further keys in other calls."""
         bucket = self._authorize(call, name, prefix)
@@ -183,5 +183,5 @@ def _above_worst(bounds: ScanBounds, hits: list[Hit], query: SearchQuery) -> Sca
     return bounds._replace(modified_min_ms=hits[-1].modified_ms + 1)
 
 
-def _progress(bucket: Bucket, examined: int, last: KeyRange, whole: KeyRange) -> Progress:
-    return Progress(examined, None if last.stop >= whole.stop else last.stop, MIGRATION_CONFIG in bucket.configs)
+def _progress(bucket: Bucket, examined: int, last: KeyRange, whole: KeyRange) -> SearchProgress:
+    return SearchProgress(examined, None if last.stop >= whole.stop else last.stop, MIGRATION_CONFIG in bucket.configs)

@@ -18,7 +18,7 @@ from gevent.lock import Semaphore
 from app.adapters.cluster.local import CommandSocketClient
 from app.adapters.cluster.state_file import from_json_reader, to_json
 from app.adapters.kms.local import PurposeSealer, Sealer
-from app.api.minio.app import AdminApi, MinioApplication
+from app.api.minio.app import AdminHandler, MinioApplication
 from app.core import limits
 from app.core.errors import Corrupt, Unavailable
 from app.core.health.verdict import Verdict
@@ -153,7 +153,7 @@ def build_application(
     """What an S3 worker serves under /minio/."""
     agent = AgentClient(running.config, sealer)
 
-    def load_admin() -> AdminApi:
+    def load_admin() -> AdminHandler:
         from app.api.minio.admin import MinioAdminApi
         from app.api.minio.request import AdminDeps
         from app.api.minio.sealing import BodySealer

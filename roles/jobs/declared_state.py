@@ -8,7 +8,7 @@ from app.adapters.kms.local import Sealer
 from app.api.admin.app import AdminAuthenticator
 from app.api.admin.buckets import bucket_endpoints, limit_endpoints
 from app.api.admin.declared.applier import Applier
-from app.api.admin.declared.session import Target
+from app.api.admin.declared.session import ApplyTarget
 from app.api.admin.iam import identity_endpoints
 from app.api.admin.permissions import permission_endpoints
 from app.api.admin.snapshots import schedule_endpoints
@@ -69,19 +69,19 @@ def build_applier(
     def gate() -> None:
         require_upgraded(store, cluster.state())
 
-    def real() -> Target:
+    def real() -> ApplyTarget:
         for prepare in preparations:
             prepare()
         return _target(settings, deps, sealer, gate)
 
-    def rehearsal() -> Target:
+    def rehearsal() -> ApplyTarget:
         copy = cast(MetadataStore, RehearsedBuckets(store))
         return _target(settings, deps._replace(store=copy, cluster=DryRunCluster(cluster.state())), sealer, gate)
 
     return Applier(real, rehearsal, sealer.unseal, authenticator.record)
 
 
-def _target(settings: Settings, deps: DeclaredDeps, sealer: Sealer, gate: Callable[[], None]) -> Target:
+def _target(settings: Settings, deps: DeclaredDeps, sealer: Sealer, gate: Callable[[], None]) -> ApplyTarget:
     store, cluster = deps.store, deps.cluster
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     iam = Iam(submitter)
@@ -92,7 +92,7 @@ def _target(settings: Settings, deps: DeclaredDeps, sealer: Sealer, gate: Callab
         *bucket_endpoints(BucketSummaries(store, cluster)),
         *schedule_endpoints(Schedules(store, gate), BucketSummaries(store, cluster), bool),
     ]
-    return Target(
+    return ApplyTarget(
         {endpoint.operation or endpoint.action: endpoint for endpoint in endpoints},
         partial(call_locally, _bucket_handlers(settings, deps)),
         cluster.state,

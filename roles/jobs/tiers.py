@@ -12,7 +12,7 @@ from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials
 from app.services import events
 from app.services.background.lifecycle import StorageClassTransitions
-from app.services.tiering.admin import TierSettings
+from app.services.tiering.admin import TierAdmin
 from app.services.tiering.remote_objects import TierObjects
 from app.services.tiering.worker import TierSettings as WorkerSettings
 from app.services.tiering.worker import TierStores, TierWorker
@@ -49,7 +49,7 @@ def start(
     running.run_every_until_idle("tiers emptied", _COUNT_SECONDS, worker.empty)
     running.run_every("tier counts", _COUNT_SECONDS, worker.count)
     submitter = credentials.command_submitter(deps.cluster, CLOCK_AND_IDS)
-    settings = TierSettings(submitter, deps.store, transfers.remotes)
+    settings = TierAdmin(submitter, deps.store, transfers.remotes)
     return Component("tiers", tier_endpoints(settings), partial(_gauges, worker))
 
 

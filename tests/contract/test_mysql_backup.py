@@ -17,7 +17,7 @@ from app.adapters.backup import database_archive
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata import mysql, mysql_restore
 from app.adapters.metadata.database import BUCKET_COLUMNS
-from app.adapters.metadata.mysql_dump import NOT_COPIED, Snapshot, existing_tables, query
+from app.adapters.metadata.mysql_dump import NOT_COPIED, MysqlSnapshot, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
 from app.cli.command import main
 from app.config.settings import Settings
@@ -163,7 +163,7 @@ def test_restored_database_has_the_bucket_snapshots(zapfs):
 
 def test_snapshot_blocks_no_write_and_contains_none(zapfs):
     with connected("zapfs") as reading, connected("zapfs") as writing:
-        snapshot = Snapshot(reading)
+        snapshot = MysqlSnapshot(reading)
         lines = snapshot.lines(["bucket", "content"])
         first = next(lines)
         writing.execute("DELETE FROM bucket")

@@ -32,7 +32,7 @@ from app.adapters.standby.log_files import DATABASE, LogFiles
 from app.adapters.standby.page_sums import PageSums
 from app.adapters.standby.witness import read_evidence
 from app.operations.database import standbys
-from app.operations.database.standbys import Target
+from app.operations.database.standbys import StandbyTarget
 from tests.support.stopped_server import Machine
 
 CLIENTS = 3
@@ -136,7 +136,10 @@ class World:
     def replace_standby(self) -> None:
         standby = self.chance.choice(read_link(self.database).standbys)
         standbys.end_standby(self.machine.directory, standby.attempt)
-        assert standbys.create_standby(self.machine.in_use, Target(standby.place, Path(standby.target)), bool) is None
+        assert (
+            standbys.create_standby(self.machine.in_use, StandbyTarget(standby.place, Path(standby.target)), bool)
+            is None
+        )
 
     def restart(self, *, machine: bool) -> None:
         """Nothing is taken for damage, and the standbys are continued."""

@@ -8,7 +8,7 @@ class Crash(BaseException):
 
 
 class Disk:
-    """As app.adapters.raft.log.Disk. `crash_chance`: of each call that writes."""
+    """As app.adapters.raft.log.RaftDisk. `crash_chance`: of each call that writes."""
 
     def __init__(self, rng):
         self.files = {}

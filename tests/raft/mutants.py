@@ -35,7 +35,7 @@ def _commit_unverified(self, peer, message):
         core.commit = max(core.commit, min(message["commit"], core.log.last))
 
 
-_appended = raft.Replication.on_append
+_appended = raft.LogReplication.on_append
 
 
 def _read_at_once(self, one):
@@ -63,8 +63,8 @@ def _believe_rot(data, at):
 
 MUTANTS = {
     "sync_nothing": (log.Journal, "sync", _sync_nothing),
-    "cut_always": (raft.Replication, "_append_entries", _cut_always),
-    "commit_unverified": (raft.Replication, "on_append", _commit_unverified),
+    "cut_always": (raft.LogReplication, "_append_entries", _cut_always),
+    "commit_unverified": (raft.LogReplication, "on_append", _commit_unverified),
     "read_at_once": (raft.ReadIndex, "_try_respond", _read_at_once),
     "apply_twice": (raft.Raft, "apply_committed", _apply_twice),
     "believe_rot": (log, "_is_torn_write", _believe_rot),

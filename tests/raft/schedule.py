@@ -1,6 +1,6 @@
 """Which faults a run has, and when: everything is drawn from the seed."""
 
-from app.adapters.raft.types import Corrupt
+from app.adapters.raft.types import RaftCorrupt
 from tests.raft.judge import Violation
 from tests.raft.world import World
 
@@ -121,7 +121,7 @@ class Faults:
         name, at, undo = node.disk.rot()
         try:
             node.boot()
-        except Corrupt:
+        except RaftCorrupt:
             self.world.refusals += 1
         else:
             raise Violation(f"{node.name} started although bit {at} of its {name} changed")

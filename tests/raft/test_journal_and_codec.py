@@ -9,8 +9,8 @@ import pytest
 
 from app.adapters.raft import log as raft_log
 from app.adapters.raft import pysyncobj_pin
-from app.adapters.raft.log import LOG_NAME, VOTE_NAME, DirectoryDisk, Journal, Snapshot, open_log
-from app.adapters.raft.types import Corrupt, NotBootstrapped, StartMode, WrongLibrary
+from app.adapters.raft.log import LOG_NAME, VOTE_NAME, DirectoryDisk, Journal, RaftSnapshot, open_log
+from app.adapters.raft.types import NotBootstrapped, RaftCorrupt, StartMode, WrongLibrary
 
 MEMBERS = {"a": "127.0.0.1:1"}
 
@@ -70,36 +70,36 @@ def test_a_changed_bit_anywhere_in_the_journal_is_refused(written):
     whole = (written / LOG_NAME).read_bytes()
     for at in range(len(whole)):
         (written / LOG_NAME).write_bytes(whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1 :])
-        with pytest.raises(Corrupt, match="NEW node id"):
+        with pytest.raises(RaftCorrupt, match="NEW node id"):
             log_of(written)
 
 
 def test_a_missing_or_changed_vote_is_refused(written):
     vote = (written / VOTE_NAME).read_bytes()
     (written / VOTE_NAME).write_bytes(vote.replace(b"1", b"2", 1))
-    with pytest.raises(Corrupt):
+    with pytest.raises(RaftCorrupt):
         log_of(written)
     (written / VOTE_NAME).unlink()
-    with pytest.raises(Corrupt):
+    with pytest.raises(RaftCorrupt):
         log_of(written)
 
 
 def test_a_journal_that_is_missing_beside_a_vote_is_refused(written):
     (written / LOG_NAME).unlink()
-    with pytest.raises(Corrupt):
+    with pytest.raises(RaftCorrupt):
         log_of(written)
 
 
 def test_altered_snapshot_is_rejected_instead_of_treated_as_absent(written):
-    data = raft_log.encode_snapshot(Snapshot(3, 1, MEMBERS, b"state"))
+    data = raft_log.encode_snapshot(RaftSnapshot(3, 1, MEMBERS, b"state"))
     for at in range(len(data)):
         (written / raft_log.SNAPSHOT_NAME).write_bytes(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
-        with pytest.raises(Corrupt):
+        with pytest.raises(RaftCorrupt):
             log_of(written)
 
 
 def test_log_older_than_leader_snapshot_restarts_after_snapshot(written):
-    (written / raft_log.SNAPSHOT_NAME).write_bytes(raft_log.encode_snapshot(Snapshot(9, 2, MEMBERS, b"state")))
+    (written / raft_log.SNAPSHOT_NAME).write_bytes(raft_log.encode_snapshot(RaftSnapshot(9, 2, MEMBERS, b"state")))
     assert [entry[1:] for entry in log_of(written)[:]] == [(9, 2)]
 
 
@@ -150,7 +150,7 @@ def test_a_compacted_journal_is_replaced_as_a_whole(written):
     before = os.stat(written / LOG_NAME).st_ino
     log.forget_before(3)
     assert os.stat(written / LOG_NAME).st_ino != before
-    (written / raft_log.SNAPSHOT_NAME).write_bytes(raft_log.encode_snapshot(Snapshot(3, 1, MEMBERS, b"")))
+    (written / raft_log.SNAPSHOT_NAME).write_bytes(raft_log.encode_snapshot(RaftSnapshot(3, 1, MEMBERS, b"")))
     assert [entry[1] for entry in log_of(written)[:]] == [3, 4]
     assert isinstance(log, Journal)
 
@@ -248,7 +248,7 @@ def test_a_pickle_in_the_files_is_never_opened(written, tmp_path_factory, name):
         verifying = b"ZAPFRS01" + sha256(len(bomb).to_bytes(4, "little") + bomb).digest()
         whole = verifying + len(bomb).to_bytes(4, "little") + bomb if name.startswith("snapshot that") else bomb
         (written / name.split()[0]).write_bytes(whole)
-        with pytest.raises(Corrupt):
+        with pytest.raises(RaftCorrupt):
             log_of(written)
     assert not opened_it.exists()
     pickle.loads(bomb).close()

@@ -70,9 +70,9 @@ def test_without_a_majority_proposals_fail_at_once_with_a_reason_and_the_state_s
     for member in members:
         if member is not leader:
             member.kill()
-    assert leader.ask("read")[0] in ("Unavailable", "NotLeader")
-    assert leader.ask("propose", "lost")[0] in ("NotLeader", "OutcomeUnknown")
-    assert leader.ask("propose", "lost")[0] == "NotLeader"
+    assert leader.ask("read")[0] in ("RaftUnavailable", "RaftNotLeader")
+    assert leader.ask("propose", "lost")[0] in ("RaftNotLeader", "RaftOutcomeUnknown")
+    assert leader.ask("propose", "lost")[0] == "RaftNotLeader"
     status = leader.ask("status")[1]
     assert not status["has_quorum"]
     assert "not connected" in status["why_not"]
@@ -124,5 +124,5 @@ def test_a_leader_does_not_count_a_member_whose_directory_was_lost(members):
     shutil.rmtree(other.directory)
     lost.start(may_exit=True)
     other.start(may_exit=True)
-    assert leader.ask("propose", "b")[0] in ("NotLeader", "OutcomeUnknown")
+    assert leader.ask("propose", "b")[0] in ("RaftNotLeader", "RaftOutcomeUnknown")
     assert {lost.process.wait(20), other.process.wait(20)} == {EXIT_DISK}

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from app.adapters.raft import log, pysyncobj_adapter
 from app.adapters.raft.log import open_log
 from app.adapters.raft.raft import Raft, RaftOptions
-from app.adapters.raft.types import Corrupt, OutcomeUnknown, StartMode
+from app.adapters.raft.types import RaftCorrupt, RaftOutcomeUnknown, StartMode
 from tests.raft.disks import Crash, Disk
 from tests.raft.judge import Judge, Violation
 from tests.raft.links import Links, Time
@@ -84,7 +84,7 @@ class Node:
         return self.core is not None
 
     def boot(self):
-        """Start the process; Corrupt is for the caller."""
+        """Start the process; RaftCorrupt is for the caller."""
         self.machine = Machine(self.name, self.world.judge)
         self.life += 1
         world = self.world
@@ -204,7 +204,7 @@ class World:
         """Start a node that is down; with a damaged disk it must refuse."""
         try:
             node.boot()
-        except Corrupt as error:
+        except RaftCorrupt as error:
             node.crash()
             if not node.rotten:
                 raise Violation(f"{node.name} refuses to start after a mere crash: {error}") from error
@@ -277,7 +277,7 @@ class World:
     @staticmethod
     def _give_up(waiter):
         if not waiter.done():
-            waiter.set_exception(OutcomeUnknown("the operator gave up"))
+            waiter.set_exception(RaftOutcomeUnknown("the operator gave up"))
 
     # --- the end
 

@@ -22,7 +22,7 @@ from app.services.iam.iam import DryRunCluster
 from app.services.s3.buckets import NewBucket
 from app.services.s3.multipart import UploadTarget
 from app.services.storage.storage_classes import ProfileSelector
-from app.services.tiering.admin import TierSettings
+from app.services.tiering.admin import TierAdmin
 from app.services.tiering.check import TierCheck
 from app.services.tiering.remote_objects import TierObjects
 from app.services.tiering.restore import ObjectRestorer
@@ -96,8 +96,8 @@ class Tiers:
             self.zapfs.get(b"k")
         return refused.value.code
 
-    def admin(self) -> TierSettings:
+    def admin(self) -> TierAdmin:
         """What `zapfs admin tier` uses; it knows the tiers of `known`."""
         cluster = DryRunCluster(ClusterState(remotes={"there": REMOTE}, tiers=dict(self.known)))
         commands = CommandSubmitter(cluster, self.zapfs.sources, CredentialGenerator(str, str, os.urandom))
-        return TierSettings(commands, self.zapfs.store, self.remote)
+        return TierAdmin(commands, self.zapfs.store, self.remote)

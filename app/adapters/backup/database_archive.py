@@ -14,7 +14,7 @@ from typing import Any, Final
 import zstandard
 
 from app.adapters.backup.files import BackupFiles
-from app.adapters.backup.repository import Listing, manifest_names, read_manifests
+from app.adapters.backup.repository import BackupListing, manifest_names, read_manifests
 from app.adapters.kms.local import Sealer, sealing_key_id
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.retention import Retention, retained
@@ -25,7 +25,7 @@ _PURPOSE: Final = "database backup"
 _PART: Final = re.compile(r"parts/([\w-]+)\.\d+")
 
 
-def list_database_backups(files: BackupFiles) -> Listing[DatabaseManifest]:
+def list_database_backups(files: BackupFiles) -> BackupListing[DatabaseManifest]:
     """Read every manifest. Needs no key. Raises StoreError."""
     return read_manifests(files, "database", DatabaseManifest.decode)
 

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from app.core.backup.destination import Destination
+from app.core.backup.destination import BackupDestination
 from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
 from app.core.limits import MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
@@ -173,7 +173,7 @@ class DirectoryFiles:
 class BucketFiles:
     """BackupFiles below a prefix of a bucket."""
 
-    def __init__(self, remote: RemoteStore, destination: Destination, run: Callable[..., Any]) -> None:
+    def __init__(self, remote: RemoteStore, destination: BackupDestination, run: Callable[..., Any]) -> None:
         self.name = str(destination)
         self._remote = remote
         self._bucket = destination.bucket

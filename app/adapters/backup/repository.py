@@ -19,7 +19,7 @@ _DAMAGE: Final = "damage.json"
 Manifest = TypeVar("Manifest", BackupManifest, DatabaseManifest)
 
 
-class Listing(NamedTuple, Generic[Manifest]):
+class BackupListing(NamedTuple, Generic[Manifest]):
     """The backups found at a destination.
 
     `backups`: newest first. `unreadable`: a line for each manifest that cannot be used.
@@ -34,9 +34,9 @@ def manifest_names(files: BackupFiles, folder: str) -> list[str]:
     return [match[1] for path, _ in files.scan(folder) if (match := re.fullmatch(rf"{folder}/([\w-]+)\.json", path))]
 
 
-def read_manifests(files: BackupFiles, folder: str, decode: Callable[[bytes], Manifest]) -> Listing[Manifest]:
+def read_manifests(files: BackupFiles, folder: str, decode: Callable[[bytes], Manifest]) -> BackupListing[Manifest]:
     """Read every manifest in a folder. Needs no key. Raises StoreError."""
-    found = Listing[Manifest]([], [])
+    found = BackupListing[Manifest]([], [])
     for name in manifest_names(files, folder):
         path = f"{folder}/{name}.json"
         try:
@@ -74,7 +74,7 @@ class Repository:
             raise Conflict(f"{self.name} is not empty and has no {MARKER} (it has {path}): use an empty destination")
         self.files.write(MARKER, encode_document({"owner": owner}))
 
-    def list_backups(self) -> Listing[BackupManifest]:
+    def list_backups(self) -> BackupListing[BackupManifest]:
         """Read every manifest."""
         return read_manifests(self.files, "backups", BackupManifest.decode)
 

@@ -90,7 +90,7 @@ def file_digest(path: Path) -> str:
     return hashing.hexdigest()
 
 
-class Snapshot:
+class SqliteSnapshot:
     """A copy of the database that does not change while it is open. Methods raise sqlite3.Error."""
 
     def __init__(self, path: Path) -> None:

@@ -13,7 +13,7 @@ _POLL_SECONDS: Final = 0.2
 _CANCELLED_SECONDS: Final = 2.0  # enough for a working destination to release its lock
 
 
-class Watchdog:
+class CallWatchdog:
     """Abandons a call after `seconds`, or sooner once `is_cancelled()`. All later calls then fail at once."""
 
     def __init__(self, name: str, seconds: float, is_cancelled: Callable[[], bool] = bool) -> None:
@@ -57,7 +57,7 @@ def _outcome(function: Callable[..., Any], arguments: tuple[Any, ...]) -> tuple[
 class WatchedFiles:
     """BackupFiles whose every call is under a watchdog."""
 
-    def __init__(self, files: BackupFiles, watchdog: Watchdog) -> None:
+    def __init__(self, files: BackupFiles, watchdog: CallWatchdog) -> None:
         self.name = files.name
         self._files = files
         self._call = watchdog.call

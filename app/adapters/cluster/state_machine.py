@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from app.adapters.cluster import state_file
-from app.adapters.raft import MembersRefused, NotLeader, OutcomeUnknown, RaftError, RaftNode
+from app.adapters.raft import MembersRefused, RaftError, RaftNode, RaftNotLeader, RaftOutcomeUnknown
 from app.core import errors
 from app.core.cluster import ClusterState, Outcome, apply
 from app.core.cluster.key_deletion import destroyed_key_count
@@ -27,7 +27,7 @@ _EMPTY: Final = ClusterState()
 
 
 class ControlStateMachine:
-    """app.adapters.raft.StateMachine. A repeated command creates neither a version nor a delta."""
+    """app.adapters.raft.RaftStateMachine. A repeated command creates neither a version nor a delta."""
 
     def __init__(self, halt: Callable[[str], NoReturn]) -> None:
         """Create the state machine.
@@ -163,7 +163,7 @@ class RaftLog:
             self._change({**members, node_id: address}, timeout_s)
 
     def remove_member(self, node_id: str, timeout_s: float) -> None:
-        """See ReplicatedLog. A leader that removes itself first transfers leadership and raises NotLeader.
+        """See ReplicatedLog. A leader that removes itself first transfers leadership and raises RaftNotLeader.
 
         The caller then repeats the call at the new leader.
         """
@@ -198,8 +198,8 @@ class RaftLog:
 
 
 def _store_error(error: RaftError) -> StoreError:
-    if isinstance(error, NotLeader):
+    if isinstance(error, RaftNotLeader):
         return cluster.NotLeader(error.leader_id or "")
-    if isinstance(error, OutcomeUnknown):
+    if isinstance(error, RaftOutcomeUnknown):
         return errors.OutcomeUnknown(str(error))
     return Conflict(str(error)) if isinstance(error, MembersRefused) else Unavailable(str(error))

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from app.core.database_members import Data, Lineage
+from app.core.database_members import Data, MemberLineage
 from app.runtime.durable_files import sync_directory, sync_file_system, write_shared
 
 _TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
@@ -42,7 +42,7 @@ class MemberDirectory:
     def _galera_state(self) -> Path:
         return self.data / "grastate.dat"
 
-    def examine(self) -> tuple[Data, Lineage]:
+    def examine(self) -> tuple[Data, MemberLineage]:
         """What the files say. Only a recovery shows whether INTACT and SINGLE data is usable."""
         try:
             before = json.loads(self._joining.read_bytes()) if self._joining.exists() else {}
@@ -50,14 +50,14 @@ class MemberDirectory:
             if is_joining and not all(
                 path.exists() for path in (self._marker, *map(self.data.joinpath, before["files"]))
             ):
-                return Data.INCOMPLETE, Lineage()
+                return Data.INCOMPLETE, MemberLineage()
             if self._marker.exists():
-                return Data.INTACT, Lineage(**json.loads(self._marker.read_bytes()))
+                return Data.INTACT, MemberLineage(**json.loads(self._marker.read_bytes()))
         except (ValueError, TypeError, AttributeError, KeyError):
-            return Data.DAMAGED, Lineage()
+            return Data.DAMAGED, MemberLineage()
         if (self.data / "ibdata1").exists():
-            return Data.SINGLE, Lineage()
-        return (Data.DAMAGED if self._entries() else Data.EMPTY), Lineage()
+            return Data.SINGLE, MemberLineage()
+        return (Data.DAMAGED if self._entries() else Data.EMPTY), MemberLineage()
 
     def begin_copy(self) -> None:
         """Record that the data may be replaced from now on."""
@@ -65,7 +65,7 @@ class MemberDirectory:
         tables = [str(path.relative_to(self.data)) for pattern in _TABLE_FILES for path in self.data.glob(pattern)]
         write_shared(self._joining, json.dumps({"directory": str(self.data.resolve()), "files": tables}).encode())
 
-    def complete(self, lineage: Lineage) -> None:
+    def complete(self, lineage: MemberLineage) -> None:
         """Make the data durable, which a state transfer does not do, and then mark it as a member's."""
         sync_file_system(self.data)
         write_shared(self._marker, json.dumps(lineage._asdict()).encode())

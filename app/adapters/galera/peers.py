@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from app.adapters.galera.configuration import MemberAddress
 from app.adapters.node_tls import TlsIdentity, socket_context
-from app.core.database_members import Data, Lineage, Phase, Report
+from app.core.database_members import Data, MemberLineage, Phase, Report
 
 _SECONDS_MAX: Final = 3.0
 _LINE_BYTES_MAX: Final = 16_384
@@ -30,7 +30,7 @@ def report_as_json(report: Report) -> dict[str, Any]:
 
 def _parse_report(line: bytes) -> Report:
     found = json.loads(line)
-    lineage = Lineage(*(found["lineage"][name] for name in Lineage._fields))
+    lineage = MemberLineage(*(found["lineage"][name] for name in MemberLineage._fields))
     state = Phase(found["phase"]), Data(found["data"]), lineage, int(found["position"])
     return Report(found["name"], tuple(found["members"]), *state, found["token"], found["detail"])
 

@@ -25,7 +25,7 @@ from app.adapters.galera.configuration import (
     server_options,
 )
 from app.adapters.node_tls import TlsIdentity
-from app.core.database_members import Lineage
+from app.core.database_members import MemberLineage
 from app.core.errors import Corrupt, Unavailable
 from app.runtime import service_manager
 from app.runtime.durable_files import write_shared
@@ -42,7 +42,7 @@ _STATUS: Final = (
 _CAUGHT_UP: Final = ("2", "4")  # donor, synced
 
 
-class Position(NamedTuple):
+class GaleraPosition(NamedTuple):
     """A write in Galera's order. `history`: a UUID."""
 
     history: str = NO_HISTORY
@@ -70,7 +70,7 @@ class MemberServer:
         self._process: subprocess.Popen[bytes] | None = None
         self._connection: pymysql.Connection[pymysql.cursors.Cursor] | None = None
 
-    def configure(self, lineage: Lineage) -> None:
+    def configure(self, lineage: MemberLineage) -> None:
         """Write the server's files. Members of different branches get different cluster names, so that Galera never
         merges them. Raises StoreError, and OSError if the listen address cannot be resolved."""
         local, identity = self._local, self._identity
@@ -87,7 +87,7 @@ class MemberServer:
         }.items():
             write_shared(local.root / file, content)
 
-    def recover(self, is_stopping: Callable[[], bool]) -> Position:
+    def recover(self, is_stopping: Callable[[], bool]) -> GaleraPosition:
         """Run InnoDB's crash recovery, which can take minutes; returns the last durable write.
 
         Raises Corrupt if the data is the cause of a failure. Raises Unavailable if the recovery was interrupted, or if
@@ -107,7 +107,7 @@ class MemberServer:
             shutil.rmtree(empty, ignore_errors=True)
         raise Corrupt(f"MariaDB cannot open {self._local.data}: {failure}")
 
-    def _recover(self, data: Path, log: Path, is_stopping: Callable[[], bool]) -> Position | None:
+    def _recover(self, data: Path, log: Path, is_stopping: Callable[[], bool]) -> GaleraPosition | None:
         with log.open("wb") as output:
             process = self._spawn(["--wsrep-recover", "--skip-log-error", f"--datadir={data}"], output.fileno())
         while process.poll() is None and not is_stopping():
@@ -117,9 +117,9 @@ class MemberServer:
         if code is None or code in (-signal.SIGKILL, -signal.SIGTERM):
             raise Unavailable("the recovery was interrupted")
         found = _RECOVERED.search(log.read_text(errors="replace"))
-        return Position(found[1], int(found[2])) if found and code == 0 else None
+        return GaleraPosition(found[1], int(found[2])) if found and code == 0 else None
 
-    def start(self, position: Position, *, bootstrap: bool) -> None:
+    def start(self, position: GaleraPosition, *, bootstrap: bool) -> None:
         """Start the server, which writes its log to this process's standard error. Raises OSError."""
         start = f"--wsrep-start-position={position.history}:{position.number}"
         self._spawn([start, *(["--wsrep-new-cluster"] if bootstrap else [])], None)

@@ -23,7 +23,7 @@ from pymysql.cursors import Cursor
 from app.adapters.metadata.database import SqlSession, Values
 from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
 from app.adapters.metadata.mysql_address import parse_mysql_url as parse_mysql_url
-from app.adapters.metadata.mysql_connection import Connection, Replication, connect_server, limit_idle_transactions
+from app.adapters.metadata.mysql_connection import Connection, ReplicationKind, connect_server, limit_idle_transactions
 from app.adapters.metadata.mysql_connection import drop_connection as drop_connection
 from app.adapters.metadata.mysql_dialect import render_statement
 from app.adapters.metadata.mysql_errors import (
@@ -143,7 +143,7 @@ class Pipeline:
         """Begin a transaction."""
         self._in_transaction = True
         self._add("START TRANSACTION")
-        if self.connection.replication is Replication.GALERA:
+        if self.connection.replication is ReplicationKind.GALERA:
             self.execute(FENCE, (self.usage_slot,))
         self._opening = len(self._texts)
 

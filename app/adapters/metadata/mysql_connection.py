@@ -33,7 +33,7 @@ from app.core.limits import (
 )
 
 
-class Replication(Enum):
+class ReplicationKind(Enum):
     """How a server takes part in a replicated database. GROUP: the plugin is loaded, but may be stopped."""
 
     NONE = auto()
@@ -44,7 +44,7 @@ class Replication(Enum):
 class Connection(pymysql.Connection):
     """A connection to a server whose configuration was checked."""
 
-    replication = Replication.NONE
+    replication = ReplicationKind.NONE
     is_mariadb = False
     is_vitess = False
 
@@ -138,10 +138,10 @@ def _prepare_session(connection: Connection, database: str) -> None:
     _check_server(server)
     connection.is_mariadb = _is_mariadb(server)
     if server.get("wsrep_on") == "ON":
-        connection.replication = Replication.GALERA
+        connection.replication = ReplicationKind.GALERA
         connection.cursor().execute(_GALERA_SESSION)
     elif "group_replication_single_primary_mode" in server:
-        connection.replication = Replication.GROUP
+        connection.replication = ReplicationKind.GROUP
         if consistency := group_consistency(server):
             connection.cursor().execute(f"SET SESSION group_replication_consistency = '{consistency}'")
 
@@ -150,7 +150,7 @@ def limit_idle_transactions(connection: Connection) -> None:
     """Have the server roll back the transaction of a gateway that has lost power or its network. Its row locks would
     otherwise block other gateways until TCP keepalive notices, after hours. MySQL has only a limit for all idle
     connections, which it logs, so only a replicated MySQL gets one. Raises Unavailable, and drops the connection."""
-    if not connection.is_mariadb and connection.replication is Replication.NONE:
+    if not connection.is_mariadb and connection.replication is ReplicationKind.NONE:
         return
     variable = "idle_transaction_timeout" if connection.is_mariadb else "wait_timeout"
     try:

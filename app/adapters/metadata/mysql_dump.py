@@ -40,7 +40,7 @@ def existing_tables(cursor: Cursor) -> set[str]:
     return {as_text(row[0]) for row in query(cursor, "SHOW TABLES")}
 
 
-class Snapshot:
+class MysqlSnapshot:
     """A read-only transaction on a connection that is used for nothing else. Raises the driver's errors.
 
     `schema`: the number of the last schema migration.

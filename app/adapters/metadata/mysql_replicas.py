@@ -14,7 +14,7 @@ from pymysql.constants import ER
 from pymysql.cursors import Cursor
 
 from app.adapters.metadata.mysql_address import MysqlAddress
-from app.adapters.metadata.mysql_connection import Replication, connect_error, connect_server, drop_connection
+from app.adapters.metadata.mysql_connection import ReplicationKind, connect_error, connect_server, drop_connection
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
 from app.adapters.metadata.mysql_writer import lists_all_members
@@ -184,20 +184,20 @@ def _probe(server: MysqlAddress) -> ServerView:
         return ServerView(listed, error)
 
 
-def _read_view(cursor: Cursor, listed: str, replication: Replication) -> ServerView:
-    if replication is Replication.GALERA:
+def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> ServerView:
+    if replication is ReplicationKind.GALERA:
         cursor.execute("SET SESSION wsrep_sync_wait = 0")  # a member that lags or is partitioned must respond too
-    elif replication is Replication.GROUP:
+    elif replication is ReplicationKind.GROUP:
         cursor.execute("SET SESSION group_replication_consistency = 'EVENTUAL'")
     status = {as_text(name).lower(): as_text(value) for name, value in query(cursor, _STATUS)}
     variables = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('hostname', 'wsrep_node_incoming_address')"
     own = {as_text(name): as_text(value) for name, value in query(cursor, variables)}
-    if replication is Replication.GALERA:
+    if replication is ReplicationKind.GALERA:
         fence = _optional(cursor, "SELECT writer FROM writer_fence ORDER BY slot LIMIT 1")
         writer = as_text(fence[0][0]) if fence else ""
         return ServerView(own["wsrep_node_incoming_address"], None, own["hostname"], status, writer)
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
-    group = _read_group(cursor) if replication is Replication.GROUP else ()
+    group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()
     return ServerView(listed, None, own.get("hostname", ""), status, group=group)
 
 

@@ -18,7 +18,7 @@ import pymysql
 from gevent.lock import Semaphore
 
 from app.adapters.metadata.mysql_address import MysqlAddress
-from app.adapters.metadata.mysql_connection import Connection, Replication, connect_error, drop_connection
+from app.adapters.metadata.mysql_connection import Connection, ReplicationKind, connect_error, drop_connection
 from app.adapters.metadata.mysql_errors import FENCE_COLUMN, NO_TABLES, ReadOnlyServer, UnsupportedServer, error_code
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import SQL_PROBE_SECONDS_MAX, SQL_TAKEOVER_SECONDS, SQL_USAGE_SLOTS
@@ -164,9 +164,9 @@ class WriterLocator:
             return error
 
     def _examine(self, server: MysqlAddress, connection: Connection) -> _Candidate:
-        if connection.replication is Replication.GALERA:
+        if connection.replication is ReplicationKind.GALERA:
             return _examine_galera(server, connection)
-        if connection.replication is Replication.GROUP and len(self._servers) > 1:
+        if connection.replication is ReplicationKind.GROUP and len(self._servers) > 1:
             _require_group_primary(server, connection)
         elif server != self._servers[0]:  # the first may be a single server that is about to be converted
             raise UnsupportedServer(

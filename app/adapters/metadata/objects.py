@@ -58,7 +58,7 @@ from app.core.model import (
     VersionRef,
 )
 from app.core.s3.replication import with_tasks
-from app.core.snapshot_model import Holder, HolderCursor, is_same_in_snapshots
+from app.core.snapshot_model import DataHolder, HolderCursor, is_same_in_snapshots
 from app.ports.metadata import (
     AbortUpload,
     Amend,
@@ -165,16 +165,16 @@ def version_at_with_content(
     return version, first_page(version.ref_id, row[2:6])
 
 
-def holder(db: SqlSession, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> Holder:
+def holder(db: SqlSession, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> DataHolder:
     """See SnapshotStore.holder. `obj_version` is read first, because a version moves from there to `obj_held`."""
     ids = ref_id, _parts_id(ref_id)
     live = version_at_or_none(db, bucket_id, key, place)
     if live is not None and live.ref_id in ids:
-        return Holder(live, is_live=True)
+        return DataHolder(live, is_live=True)
     results = [past.held_query(db, bucket_id, key, each) for each in ids]
     for held in [past.held_from_result(bucket_id, key, result) for result in results]:
         if held is not None:
-            return Holder(held, is_live=False)
+            return DataHolder(held, is_live=False)
     raise Missing("no such version")
 
 
@@ -241,14 +241,14 @@ def walk_versions(db: SqlSession, after: tuple[BucketId, bytes, int] | None, lim
     return [version_of(row[0], row[1], SEQ_MAX - row[2], row[4:], bool(row[3])) for row in rows]
 
 
-def walk_holders(db: SqlSession, after: HolderCursor | None, limit: int) -> list[Holder]:
+def walk_holders(db: SqlSession, after: HolderCursor | None, limit: int) -> list[DataHolder]:
     """See SnapshotStore.holders_walk."""
     bucket_id, key, position = after or (b"", b"", SEQ_MAX)
     if isinstance(position, int):
         if live := walk_versions(db, (bucket_id, key, position), limit):
-            return [Holder(version, is_live=True) for version in live]
+            return [DataHolder(version, is_live=True) for version in live]
         bucket_id = key = position = b""
-    return [Holder(version, is_live=False) for version in past.walk_held(db, (bucket_id, key, position), limit)]
+    return [DataHolder(version, is_live=False) for version in past.walk_held(db, (bucket_id, key, position), limit)]
 
 
 def _at_values(bucket_id: BucketId, key: bytes, place: VersionRef) -> dict[str, object]:

@@ -49,7 +49,7 @@ from app.core.limits import (
 )
 from app.core.model import BucketId
 from app.runtime import disk_space
-from app.runtime.tasks import Job, ThreadPool
+from app.runtime.tasks import ThreadJob, ThreadPool
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -540,8 +540,8 @@ class Checkpointer:
         self._turn_fd = os.open(f"{path}.checkpoint", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)  # for its lock
         self._commit_fd = os.open(commit_lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._native = ThreadPool(1)
-        self._job: Job[None] | None = None
-        self._reporting: Job[None] | None = None
+        self._job: ThreadJob[None] | None = None
+        self._reporting: ThreadJob[None] | None = None
         self._since = 0
         self.has_failed = False
 

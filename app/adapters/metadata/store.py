@@ -47,7 +47,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
-from app.core.snapshot_model import DiffPage, Holder, HolderCursor, Snapshot
+from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 from app.ports.metadata import (
     EVERY_ROW,
     AbortUpload,
@@ -278,13 +278,13 @@ class SqlStore:
     ) -> DiffPage:
         return snapshot_reads.diff(self._database, old, new, start, stop, limit)
 
-    def holder(self, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> Holder:
+    def holder(self, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> DataHolder:
         return self._database.read(objects.holder, bucket_id, key, place, ref_id)
 
     def tier_amend(self, version: Version, amend: Amend, announce: Announce | None = None) -> Version:
         return self._database.change(tier_moves.tier_amend, version, amend, announce)
 
-    def holders_walk(self, after: HolderCursor | None, limit: int) -> list[Holder]:
+    def holders_walk(self, after: HolderCursor | None, limit: int) -> list[DataHolder]:
         return self._database.read(objects.walk_holders, after, limit)
 
     def held_versions(self, bucket_id: BucketId, key: bytes) -> list[Version]:

@@ -7,7 +7,7 @@ from app.adapters.metadata.database import SqlSession
 from app.core.errors import Conflict, Missing
 from app.core.model import Version
 from app.core.s3.versions import version_ref_of
-from app.core.snapshot_model import Holder
+from app.core.snapshot_model import DataHolder
 from app.ports.metadata import Amend, Announce, ReturnedContent, TierChange
 
 
@@ -54,7 +54,7 @@ def content_return(db: SqlSession, returned: ReturnedContent) -> None:
     tiers.insert_returned(db, returned)
 
 
-def _write(db: SqlSession, stack: objects.VersionStack, holder: Holder, changed: Version) -> None:
+def _write(db: SqlSession, stack: objects.VersionStack, holder: DataHolder, changed: Version) -> None:
     if holder.is_live:
         objects.update_version(db, stack, holder.version, changed)
     else:
@@ -62,7 +62,7 @@ def _write(db: SqlSession, stack: objects.VersionStack, holder: Holder, changed:
         past.follow(db, holder.version, changed)
 
 
-def _locked(db: SqlSession, version: Version) -> tuple[objects.VersionStack, Holder]:
+def _locked(db: SqlSession, version: Version) -> tuple[objects.VersionStack, DataHolder]:
     """The owner of the version's data as it is now, locked. Raises Missing, Conflict when another one has its place."""
     key, place = (version.bucket_id, version.key), version_ref_of(version)
     db.lock_keys(*key)
@@ -74,7 +74,7 @@ def _locked(db: SqlSession, version: Version) -> tuple[objects.VersionStack, Hol
         raise Conflict("the version was replaced") from None
 
 
-def _locked_exactly(db: SqlSession, version: Version) -> tuple[objects.VersionStack, Holder]:
+def _locked_exactly(db: SqlSession, version: Version) -> tuple[objects.VersionStack, DataHolder]:
     stack, holder = _locked(db, version)
     if holder.version.ref_id != version.ref_id:
         raise Conflict("the version was appended to")

@@ -8,7 +8,7 @@
 
 Only the last batch can be cut short by a crash, because the one before it was durable when it began. So an invalid
 batch is dropped if it is the last one and was written incompletely (short, or with a sector of zeros). Any other one
-may have acknowledged entries, and raises Corrupt.
+may have acknowledged entries, and raises RaftCorrupt.
 
 Manual: docs/internals/cluster.md.
 """
@@ -23,12 +23,12 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, NoReturn, Protocol, overload
 
-from app.adapters.raft.types import Corrupt, NotBootstrapped, StartMode
+from app.adapters.raft.types import NotBootstrapped, RaftCorrupt, StartMode
 from app.core import limits
 from app.runtime.durable_files import write_durably, write_whole
 
 
-class Disk(Protocol):
+class RaftDisk(Protocol):
     """The files of one node, by name. Every write is durable on return. All methods raise OSError.
 
     After a failed `append` the end of the file is undefined.
@@ -62,7 +62,7 @@ class DirectoryDisk:
         self._open: dict[str, int] = {}
 
     def read(self, name: str) -> bytes | None:
-        """See Disk."""
+        """See RaftDisk."""
         try:
             with os.fdopen(self._open_fd(name, os.O_RDONLY), "rb") as file:
                 return file.read()
@@ -70,12 +70,12 @@ class DirectoryDisk:
             return None
 
     def replace(self, name: str, data: bytes) -> None:
-        """See Disk. Writes a new file, syncs it, renames it, and syncs the directory."""
+        """See RaftDisk. Writes a new file, syncs it, renames it, and syncs the directory."""
         self._close_file(name)
         write_durably(Path(name), data, suffix=".new", dir_fd=self._directory)
 
     def append(self, name: str, data: bytes) -> None:
-        """See Disk. One write and one fdatasync."""
+        """See RaftDisk. One write and one fdatasync."""
         fd = self._open.get(name)
         if fd is None:
             fd = self._open[name] = self._open_fd(name, os.O_WRONLY | os.O_APPEND)
@@ -83,7 +83,7 @@ class DirectoryDisk:
         os.fdatasync(fd)
 
     def truncate(self, name: str, size: int) -> None:
-        """See Disk."""
+        """See RaftDisk."""
         fd = self._open_fd(name, os.O_WRONLY)
         try:
             os.ftruncate(fd, size)
@@ -121,7 +121,7 @@ _LENGTH: Final = struct.Struct("<I")
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class RaftSnapshot:
     """A Raft snapshot: `state` after the entry at `index`, which has `term`, and the members (id -> address) at that
     entry."""
 
@@ -131,7 +131,7 @@ class Snapshot:
     state: bytes
 
 
-def encode_snapshot(snapshot: Snapshot) -> bytes:
+def encode_snapshot(snapshot: RaftSnapshot) -> bytes:
     """The bytes of a snapshot, in the file and in transfers."""
     fields = {"index": snapshot.index, "term": snapshot.term, "members": dict(snapshot.members)}
     head = json.dumps(fields, separators=(",", ":")).encode()
@@ -139,18 +139,18 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
     return _MAGIC + sha256(rest).digest() + rest
 
 
-def decode_snapshot(data: bytes) -> Snapshot:
-    """The snapshot from its bytes. Raises Corrupt."""
+def decode_snapshot(data: bytes) -> RaftSnapshot:
+    """The snapshot from its bytes. Raises RaftCorrupt."""
     rest = data[40:]
     if data[:8] != _MAGIC or len(rest) < 4 or sha256(rest).digest() != data[8:40]:
-        raise Corrupt(f"the Raft snapshot is damaged (checksum mismatch); {REMEDY}")
+        raise RaftCorrupt(f"the Raft snapshot is damaged (checksum mismatch); {REMEDY}")
     (size,) = _LENGTH.unpack_from(rest)
     try:
         head = json.loads(rest[4 : 4 + size])
         members = parsed_members(json.dumps(head["members"]).encode())
-        return Snapshot(int(head["index"]), int(head["term"]), members, rest[4 + size :])
+        return RaftSnapshot(int(head["index"]), int(head["term"]), members, rest[4 + size :])
     except (ValueError, KeyError, TypeError, BadMessage) as error:
-        raise Corrupt(f"the Raft snapshot has an invalid header ({error}); {REMEDY}") from error
+        raise RaftCorrupt(f"the Raft snapshot has an invalid header ({error}); {REMEDY}") from error
 
 
 # Incarnations: each directory has a random id, so that a member that lost its disk cannot vote again under its name.
@@ -164,10 +164,10 @@ _BYTES = 16
 class Incarnations:
     """The incarnations this node knows. `own`: of its own directory, written there before any other file.
 
-    Used by the Raft thread only. Raises OSError, Corrupt.
+    Used by the Raft thread only. Raises OSError, RaftCorrupt.
     """
 
-    def __init__(self, disk: Disk, entropy: Callable[[int], bytes]) -> None:
+    def __init__(self, disk: RaftDisk, entropy: Callable[[int], bytes]) -> None:
         self._disk = disk
         own = disk.read(_OWN)
         if own is None:
@@ -177,7 +177,7 @@ class Incarnations:
         try:
             self._seen: dict[str, str] = json.loads(disk.read(_SEEN) or b"{}")
         except ValueError as error:
-            raise Corrupt(f"the file {_SEEN} of the Raft directory is damaged; {REMEDY}") from error
+            raise RaftCorrupt(f"the file {_SEEN} of the Raft directory is damaged; {REMEDY}") from error
 
     def known_incarnation(self, node_id: str) -> str:
         """The incarnation of a member, "" when it is not known yet."""
@@ -338,7 +338,7 @@ class Journal:
     (https://www.usenix.org/conference/atc20/presentation/rebello).
     """
 
-    def __init__(self, disk: Disk, die: Callable[[str], NoReturn]) -> None:
+    def __init__(self, disk: RaftDisk, die: Callable[[str], NoReturn]) -> None:
         self._disk = disk
         self._die = die
         self._entries: list[Entry] = []
@@ -468,20 +468,20 @@ class Journal:
 
     def _open(self, data: bytes) -> None:
         if data[: len(LOG_MAGIC)] != LOG_MAGIC:
-            raise Corrupt(f"the Raft journal has an invalid header; {REMEDY}")
+            raise RaftCorrupt(f"the Raft journal has an invalid header; {REMEDY}")
         at = len(LOG_MAGIC)
         while at < len(data):
             operations = _batch_operations(data, at)
             if operations is None:
                 if at == len(LOG_MAGIC) or not _is_torn_write(data, at):
-                    raise Corrupt(f"the Raft journal is damaged at byte {at} of {len(data)}; {REMEDY}")
+                    raise RaftCorrupt(f"the Raft journal is damaged at byte {at} of {len(data)}; {REMEDY}")
                 self._disk.truncate(LOG_NAME, at)
                 break
             self._replay(operations)
             at += _HEAD_BYTES + len(operations)
         self._end = at
         if not self._entries:
-            raise Corrupt(f"the Raft journal is empty; {REMEDY}")
+            raise RaftCorrupt(f"the Raft journal is empty; {REMEDY}")
 
     def _replay(self, operations: bytes) -> None:
         for kind, index, term, command in _operations(operations):
@@ -491,7 +491,7 @@ class Journal:
             elif kind == _CUT and self._entries and self._entries[0][1] < index < following:
                 del self._entries[index - self._entries[0][1] :]
             else:
-                raise Corrupt(f"the Raft journal is damaged: entry {index} is out of order; {REMEDY}")
+                raise RaftCorrupt(f"the Raft journal is damaged: entry {index} is out of order; {REMEDY}")
 
 
 def _encode_batch(operations: bytes, offset: int) -> bytes:
@@ -550,36 +550,36 @@ def _operations(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
         at += length
 
 
-def _read_vote(disk: Disk) -> tuple[int, str | None]:
+def _read_vote(disk: RaftDisk) -> tuple[int, str | None]:
     data = disk.read(VOTE_NAME)
     if data is None:
         return 0, None
     if data[:8] != b"%08x" % zlib.crc32(data[8:]):
-        raise Corrupt(f"the Raft vote file is damaged (checksum mismatch); {REMEDY}")
+        raise RaftCorrupt(f"the Raft vote file is damaged (checksum mismatch); {REMEDY}")
     body = json.loads(data[8:])
     return body["term"], body["voted_for"]
 
 
 def open_log(
-    disk: Disk, die: Callable[[str], NoReturn], start: StartMode, members: Mapping[str, str]
-) -> tuple[Journal, Snapshot | None]:
+    disk: RaftDisk, die: Callable[[str], NoReturn], start: StartMode, members: Mapping[str, str]
+) -> tuple[Journal, RaftSnapshot | None]:
     """Open or create a node's log, and read its snapshot. `members`: of a new cluster (BOOTSTRAP).
 
-    Raises Corrupt, and NotBootstrapped when the directory is empty and `start` is RESUME.
+    Raises RaftCorrupt, and NotBootstrapped when the directory is empty and `start` is RESUME.
     """
     journal = Journal(disk, die)
     data = disk.read(SNAPSHOT_NAME)
     snapshot = None if data is None else decode_snapshot(data)
     if not journal.exists():
         if snapshot is not None or journal.getCurrentTerm() > 0:
-            raise Corrupt(f"the Raft journal is missing, but there is a vote or a snapshot; {REMEDY}")
+            raise RaftCorrupt(f"the Raft journal is missing, but there is a vote or a snapshot; {REMEDY}")
         _begin(journal, start, members)
     elif disk.read(VOTE_NAME) is None:
-        raise Corrupt(f"the Raft vote file is missing; {REMEDY}")
+        raise RaftCorrupt(f"the Raft vote file is missing; {REMEDY}")
     if snapshot is not None:
         _reconcile(journal, snapshot)
     elif journal.first != 1:
-        raise Corrupt(f"the Raft snapshot is missing, and the journal begins at entry {journal.first}; {REMEDY}")
+        raise RaftCorrupt(f"the Raft snapshot is missing, and the journal begins at entry {journal.first}; {REMEDY}")
     return journal, snapshot
 
 
@@ -593,13 +593,15 @@ def _begin(journal: Journal, start: StartMode, members: Mapping[str, str]) -> No
     journal.create([(members_command(members) if start is StartMode.BOOTSTRAP else NO_OP_ENTRY, 1, 0)])
 
 
-def _reconcile(journal: Journal, snapshot: Snapshot) -> None:
+def _reconcile(journal: Journal, snapshot: RaftSnapshot) -> None:
     """Finish the installation of a leader's snapshot that a crash interrupted.
 
     The journal is replaced after the snapshot. If it does not have the snapshot's last entry, it is still the old one.
     """
     if journal.first > snapshot.index:
-        raise Corrupt(f"the Raft journal begins at {journal.first}, after the snapshot at {snapshot.index}; {REMEDY}")
+        raise RaftCorrupt(
+            f"the Raft journal begins at {journal.first}, after the snapshot at {snapshot.index}; {REMEDY}"
+        )
     last_entry = journal.entry(snapshot.index)
     if last_entry is None or last_entry[2] != snapshot.term:
         journal.reset(snapshot.index, snapshot.term, members_command(snapshot.members))

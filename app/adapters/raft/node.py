@@ -19,15 +19,15 @@ from app.adapters.raft.pysyncobj_adapter import CANDIDATE, LEADER, now
 from app.adapters.raft.raft import Raft, RaftOptions
 from app.adapters.raft.transport import Transport, TransportSettings
 from app.adapters.raft.types import (
-    OutcomeUnknown,
     PeerStatus,
     RaftConfig,
+    RaftOutcomeUnknown,
     RaftRole,
+    RaftStateMachine,
     RaftStatus,
+    RaftUnavailable,
     StartMode,
     StartRefused,
-    StateMachine,
-    Unavailable,
 )
 from app.core import limits
 
@@ -47,7 +47,7 @@ class RaftNode:
     def __init__(
         self,
         config: RaftConfig,
-        machine: StateMachine,
+        machine: RaftStateMachine,
         entropy: Callable[[int], bytes],
         erasures: Callable[[], int] = int,
     ) -> None:
@@ -82,41 +82,46 @@ class RaftNode:
     def propose(self, command: bytes, timeout_s: float) -> bytes:
         """Apply a command; its result, once a majority has the command durably and this node has applied it.
 
-        Raises NotLeader and Unavailable (it was not applied), OutcomeUnknown (it may have been), MachineFault.
+        Raises RaftNotLeader and RaftUnavailable (it was not applied), RaftOutcomeUnknown (it may have been),
+        MachineFault.
         """
         if len(command) > limits.RAFT_COMMAND_BYTES_MAX:
-            raise Unavailable(f"the command has {len(command)} bytes; the limit is {limits.RAFT_COMMAND_BYTES_MAX}")
+            raise RaftUnavailable(f"the command has {len(command)} bytes; the limit is {limits.RAFT_COMMAND_BYTES_MAX}")
         result: bytes = self._request("command", command, timeout_s)
         return result
 
     def read_barrier(self, timeout_s: float) -> int:
         """Wait until this leader has applied every command that any node acknowledged before the call (ReadIndex).
 
-        Returns the applied index. Raises NotLeader, Unavailable.
+        Returns the applied index. Raises RaftNotLeader, RaftUnavailable.
         """
         try:
             index: int = self._request("read", None, timeout_s)
-        except OutcomeUnknown as error:
-            raise Unavailable(self.status().no_quorum_reason or "no majority confirmed this leader in time") from error
+        except RaftOutcomeUnknown as error:
+            raise RaftUnavailable(
+                self.status().no_quorum_reason or "no majority confirmed this leader in time"
+            ) from error
         return index
 
     def change_members(self, members: Mapping[str, str], timeout_s: float) -> None:
         """Set the members (id -> address). One call may add one, remove one, or change the address of one.
 
         A new member catches up before it gets a vote. To replace a member, add the new one first. The leader cannot
-        remove itself: call `transfer_leadership` first. Raises MembersRefused, NotLeader, Unavailable, OutcomeUnknown.
+        remove itself: call `transfer_leadership` first. Raises MembersRefused, RaftNotLeader, RaftUnavailable,
+        RaftOutcomeUnknown.
         """
         self._request("members", dict(members), timeout_s)
 
     def transfer_leadership(self, timeout_s: float) -> None:
-        """Make the most advanced other member the leader. Raises NotLeader, and Unavailable when none takes over."""
+        """Make the most advanced other member the leader. Raises RaftNotLeader, and RaftUnavailable when none takes
+        over."""
         stopped = threading.Event()
         unsubscribe = self._reporter.when_leader_changes(stopped.set)
         try:
             if self._request("transfer", None, timeout_s) is None:
-                raise Unavailable("no other member has every committed entry")
+                raise RaftUnavailable("no other member has every committed entry")
             if not stopped.wait(timeout_s):
-                raise Unavailable("the other member did not become leader in time")
+                raise RaftUnavailable("the other member did not become leader in time")
         finally:
             unsubscribe()
 
@@ -143,16 +148,16 @@ class RaftNode:
 
     def _request(self, kind: str, payload: Any, timeout_s: float) -> Any:
         if self._closing:
-            raise Unavailable("this node is closed")
+            raise RaftUnavailable("this node is closed")
         if self._core.waiting() >= limits.RAFT_WAITING_MAX:
-            raise Unavailable("too many commands are waiting")
+            raise RaftUnavailable("too many commands are waiting")
         waiter: Future[Any] = Future()
         self._core.submit(kind, payload, waiter)
         try:
             return waiter.result(timeout_s)
         except FutureTimeout as error:
             waiter.cancel()
-            raise OutcomeUnknown(self.status().no_quorum_reason or "not confirmed in time") from error
+            raise RaftOutcomeUnknown(self.status().no_quorum_reason or "not confirmed in time") from error
 
     # --- the Raft thread
 

@@ -14,16 +14,25 @@ from dataclasses import dataclass
 from typing import Any, NoReturn, Protocol
 
 from app.adapters.raft import log
-from app.adapters.raft.log import COMMAND_ENTRY, Disk, Entry, Journal, Message, Snapshot, members_command, members_of
+from app.adapters.raft.log import (
+    COMMAND_ENTRY,
+    Entry,
+    Journal,
+    Message,
+    RaftDisk,
+    RaftSnapshot,
+    members_command,
+    members_of,
+)
 from app.adapters.raft.pysyncobj_adapter import CANDIDATE, FOLLOWER, LEADER, Peer, PySyncObjAdapter, configuration, now
 from app.adapters.raft.types import (
-    Corrupt,
     MachineFault,
     MembersRefused,
-    NotLeader,
-    OutcomeUnknown,
+    RaftCorrupt,
     RaftError,
-    StateMachine,
+    RaftNotLeader,
+    RaftOutcomeUnknown,
+    RaftStateMachine,
     Waiter,
     set_waiter_error,
     set_waiter_result,
@@ -68,8 +77,8 @@ class Raft(PySyncObjAdapter):
     def __init__(
         self,
         node_id: str,
-        machine: StateMachine,
-        stored: tuple[Disk, Journal, Snapshot | None],
+        machine: RaftStateMachine,
+        stored: tuple[RaftDisk, Journal, RaftSnapshot | None],
         network: Any,
         options: RaftOptions,
     ) -> None:
@@ -93,7 +102,7 @@ class Raft(PySyncObjAdapter):
         conf.onStateChanged = self._role_changed
         self.reads = ReadIndex(self)
         self.campaign = Election(self)
-        self.replication = Replication(self)
+        self.replication = LogReplication(self)
         self.transfer = SnapshotTransfer(self)
         self.membership = Membership(self, node_id, snapshot)
         super().__init__(node_id, journal, network, conf)
@@ -159,7 +168,7 @@ class Raft(PySyncObjAdapter):
         for _ in range(len(self._queue)):
             kind, payload, waiter = self._queue.popleft()
             if self.role != LEADER:
-                set_waiter_error(waiter, NotLeader(self.leader_id))
+                set_waiter_error(waiter, RaftNotLeader(self.leader_id))
             elif kind == "command":
                 self.append(COMMAND_ENTRY + payload, waiter)
             elif kind == "read":
@@ -196,7 +205,7 @@ class Raft(PySyncObjAdapter):
             if waiter is None:
                 continue
             if waiting_term != term:
-                set_waiter_error(waiter, NotLeader(self.leader_id, "a new leader overwrote the command"))
+                set_waiter_error(waiter, RaftNotLeader(self.leader_id, "a new leader overwrote the command"))
             elif isinstance(result, RaftError):
                 set_waiter_error(waiter, result)
             else:
@@ -241,7 +250,7 @@ class Raft(PySyncObjAdapter):
             self.log_error(f"no snapshot: the state has {len(state)} bytes, the limit is {most}; the log keeps growing")
             return False
         term = self.log.entry(self.applied)[2]
-        snapshot = Snapshot(self.applied, term, self.membership.at(self.applied), state)
+        snapshot = RaftSnapshot(self.applied, term, self.membership.at(self.applied), state)
         try:
             self.disk.replace(log.SNAPSHOT_NAME, log.encode_snapshot(snapshot))
         except OSError as error:
@@ -255,7 +264,7 @@ class Raft(PySyncObjAdapter):
         self.membership.compacted(snapshot)
         return True
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         """Replace log and state by a leader's snapshot, which is durable here already."""
         self.snapshot_index = snapshot.index
         self.transfer.reset_log(snapshot)
@@ -315,10 +324,10 @@ class Raft(PySyncObjAdapter):
             self.membership.on_leadership_lost()
 
     def fail_waiting(self, reason: str) -> None:
-        """Fail all waiting commands with OutcomeUnknown."""
+        """Fail all waiting commands with RaftOutcomeUnknown."""
         waiting, self._waiting = self._waiting, {}
         for _, waiter in waiting.values():
-            set_waiter_error(waiter, OutcomeUnknown(reason))
+            set_waiter_error(waiter, RaftOutcomeUnknown(reason))
 
 
 class Election:
@@ -430,7 +439,7 @@ class Membership:
     `learners`: peers that receive all entries and have no vote yet.
     """
 
-    def __init__(self, core: "Raft", node_id: str, snapshot: Snapshot | None) -> None:
+    def __init__(self, core: "Raft", node_id: str, snapshot: RaftSnapshot | None) -> None:
         self._core = core
         self._node_id = node_id
         self._in_snapshot: tuple[int, Mapping[str, str]] = (snapshot.index, snapshot.members) if snapshot else (0, {})
@@ -462,7 +471,7 @@ class Membership:
         """Whether an entry changes the members."""
         return members_of(command) is not None
 
-    def compacted(self, snapshot: Snapshot) -> None:
+    def compacted(self, snapshot: RaftSnapshot) -> None:
         """Take the members from a durable snapshot: the log may have lost the entries that named them."""
         self._in_snapshot = (snapshot.index, snapshot.members)
         self.refresh()
@@ -555,7 +564,7 @@ class Membership:
             waiter = self._joining[2]
             self._drop_learner()
             if not waiter.done():
-                set_waiter_error(waiter, NotLeader(self._core.leader_id))
+                set_waiter_error(waiter, RaftNotLeader(self._core.leader_id))
 
     def _drop_learner(self) -> None:
         core = self._core
@@ -598,7 +607,9 @@ class ReadIndex:
         self._rounds, self._new = [], []
         for waiter in waiters:
             if not waiter.done():
-                set_waiter_error(waiter, NotLeader(self._core.leader_id, "this node lost leadership during the read"))
+                set_waiter_error(
+                    waiter, RaftNotLeader(self._core.leader_id, "this node lost leadership during the read")
+                )
 
     def tick(self) -> None:
         """Answer the rounds that are proved, and begin one for new reads."""
@@ -631,7 +642,7 @@ class ReadIndex:
         return True
 
 
-class Replication:
+class LogReplication:
     """Sends entries as a leader and takes them as a follower: the messages "append" and "ack".
 
     Messages to a peer are numbered (`seq`), so that a response can be matched to its message.
@@ -917,9 +928,9 @@ class SnapshotTransfer:
         try:
             snapshot = log.decode_snapshot(data)
             if snapshot.index != index:
-                raise Corrupt(f"the snapshot has index {snapshot.index}, but its pieces declared index {index}")
+                raise RaftCorrupt(f"the snapshot has index {snapshot.index}, but its pieces declared index {index}")
             core.disk.replace(log.SNAPSHOT_NAME, data)
-        except (Corrupt, OSError) as error:
+        except (RaftCorrupt, OSError) as error:
             core.log_error(f"the leader's snapshot could not be installed: {error}")
             return False
         core.install(snapshot)
@@ -930,6 +941,6 @@ class SnapshotTransfer:
         response = {"term": core.term, "seq": message["seq"], "ok": True, "index": message["index"]}
         core.respond_when_durable(peer, {"type": "ack", **response})
 
-    def reset_log(self, snapshot: Snapshot) -> None:
+    def reset_log(self, snapshot: RaftSnapshot) -> None:
         """Make the log begin where a durable snapshot ends."""
         self._core.log.reset(snapshot.index, snapshot.term, members_command(snapshot.members))

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from app.core import limits
 
 
-class StateMachine(Protocol):
+class RaftStateMachine(Protocol):
     """The replicated state machine. The node's Raft thread calls its methods, one at a time."""
 
     def apply(self, command: bytes) -> bytes:
@@ -98,7 +98,7 @@ class RaftError(Exception):
     """Base class of the errors of the replicated log."""
 
 
-class NotLeader(RaftError):
+class RaftNotLeader(RaftError):
     """The command was not and will not be applied. Retry at `leader_id`, or after an election when that is None."""
 
     def __init__(self, leader_id: str | None, reason: str = "") -> None:
@@ -106,11 +106,11 @@ class NotLeader(RaftError):
         self.leader_id = leader_id
 
 
-class OutcomeUnknown(RaftError):
+class RaftOutcomeUnknown(RaftError):
     """The command may have been applied, or may still be. Retry with the same request id."""
 
 
-class Unavailable(RaftError):
+class RaftUnavailable(RaftError):
     """The command was not applied: too many commands wait, it is too large, or the node is closed."""
 
 
@@ -130,7 +130,7 @@ class NotBootstrapped(StartRefused):
     """The directory is empty, and the start mode is RESUME."""
 
 
-class Corrupt(StartRefused):
+class RaftCorrupt(StartRefused):
     """A file is damaged in a way that no crash explains. Starting could lose acknowledged commands."""
 
 

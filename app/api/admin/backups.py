@@ -5,12 +5,12 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, ExtraPermission, Shape, build_endpoints
-from app.core.backup.destination import Destination
+from app.core.backup.destination import BackupDestination
 from app.core.errors import CommandRefused, Conflict
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined
 from app.core.limits import BACKUP_CANCEL_SECONDS
-from app.services.backup.jobs import Job, Jobs
+from app.services.backup.jobs import BackupJob, BackupJobs
 
 _BACKUPS = "/server-backups"
 _CHECKPOINTS = "/checkpoints"
@@ -67,10 +67,10 @@ class NewServerBackupShape(BackupDestinationShape):
     initialize: bool = False
 
 
-class Schedule(Protocol):
+class ScheduledCopies(Protocol):
     """What both kinds of copies report."""
 
-    jobs: Jobs
+    jobs: BackupJobs
 
     def status(self) -> tuple[str, int, int]:
         """Return `destination`, `interval_s` and `last_ms` of ScheduleShape."""
@@ -79,19 +79,19 @@ class Schedule(Protocol):
         """Report failures, for the health model."""
 
 
-class ServerBackupActions(Schedule, Protocol):
+class ServerBackupActions(ScheduledCopies, Protocol):
     """Methods raise CommandRefused and StoreError."""
 
-    def destination(self, text: str) -> Destination: ...
+    def destination(self, text: str) -> BackupDestination: ...
 
-    def start_backup(self, destination: Destination, *, initialize: bool) -> Job: ...
+    def start_backup(self, destination: BackupDestination, *, initialize: bool) -> BackupJob: ...
 
-    def start_prune(self, destination: Destination) -> Job: ...
+    def start_prune(self, destination: BackupDestination) -> BackupJob: ...
 
     def promote(self) -> None: ...
 
 
-def checkpoint_endpoints(schedule: Schedule, start: Callable[[], Job]) -> list[Endpoint]:
+def checkpoint_endpoints(schedule: ScheduledCopies, start: Callable[[], BackupJob]) -> list[Endpoint]:
     """For `zapfs server`."""
 
     def status(_: AdminRequest) -> ScheduleShape:
@@ -118,11 +118,11 @@ def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
     def prune(request: AdminRequest) -> JobShape:
         return _job_shape(backups.start_prune(backups.destination(request.body.destination)))
 
-    def named(body: Any) -> Destination:
+    def named(body: Any) -> BackupDestination:
         try:
             return backups.destination(body.destination if body is not None else "")
         except CommandRefused:  # the handler says why, after authorization
-            return Destination(directory="/")
+            return BackupDestination(directory="/")
 
     def resource(_account: str, _path: Mapping[str, str], body: Any) -> str:
         return f"arn:aws:zapfs:::server-backups/{str(named(body)).lstrip('/')}"
@@ -155,7 +155,7 @@ def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
     return [*(replace(each, resource=resource, extra_permissions=use_remote) for each in writing), *others]
 
 
-def _schedule_shape(schedule: Schedule) -> ScheduleShape:
+def _schedule_shape(schedule: ScheduledCopies) -> ScheduleShape:
     destination, interval_s, last_ms = schedule.status()
     jobs = [_job_shape(job) for job in schedule.jobs.recent]
     return ScheduleShape(
@@ -167,7 +167,7 @@ def _schedule_shape(schedule: Schedule) -> ScheduleShape:
     )
 
 
-def _job_shape(job: Job) -> JobShape:
+def _job_shape(job: BackupJob) -> JobShape:
     return JobShape(
         job_id=job.job_id,
         kind=job.kind,

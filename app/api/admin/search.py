@@ -11,7 +11,7 @@ from app.core.errors import S3Error
 from app.core.limits import KEY_BYTES_MAX
 from app.core.model import parse_iso_time, precise_iso_time
 from app.core.search import HITS_MAX, NUMBER_MAX, FolderSize, Hit, Order, SearchFilter
-from app.services.search import Progress, Search, SearchQuery
+from app.services.search import Search, SearchProgress, SearchQuery
 
 _LISTING: Final = "s3:ListBucket for the prefix"
 
@@ -170,7 +170,7 @@ def _cursor(text: str) -> bytes:
     raise S3Error("InvalidRequest", "The cursor is not from a previous response. Start again without it.")
 
 
-def _step(progress: Progress) -> Mapping[str, Any]:
+def _step(progress: SearchProgress) -> Mapping[str, Any]:
     return {**progress._asdict(), "cursor": urlsafe_b64encode(progress.cursor or b"").decode()}
 
 

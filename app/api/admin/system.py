@@ -27,7 +27,7 @@ from app.core.limits import BACKUP_BYTES_MAX, KMS_DELETION_DAYS_MAX, SIMULATED_C
 from app.core.model import iso_time, iso_time_or_empty
 from app.services.auth.simulator import PolicySimulator, RequestTraces, SimulationRequest, SimulationResult
 from app.services.cluster.backups import Backups, TargetStatus
-from app.services.kms import Holder, KmsKeys, MasterKeyRotation, holder_of
+from app.services.kms import KmsKeys, MasterKeyRotation, MaterialHolder, holder_of
 
 # KMS keys.
 
@@ -109,13 +109,13 @@ def kms_endpoints(keys: KmsKeys) -> list[Endpoint]:
 
     def create(request: AdminRequest) -> KmsKeyShape:
         key_id, alias, description, *holder = request.body.model_dump().values()
-        return _kms_key_shape(keys.create(key_id, alias, description, Holder(*holder)))
+        return _kms_key_shape(keys.create(key_id, alias, description, MaterialHolder(*holder)))
 
     def get(request: AdminRequest) -> KmsKeyShape:
         return _kms_key_shape(keys.find(request.path_parameters["key_id"]))
 
     def rotate(request: AdminRequest) -> KmsKeyShape:
-        holder = None if request.body is None else Holder(request.body.service, request.body.service_key)
+        holder = None if request.body is None else MaterialHolder(request.body.service, request.body.service_key)
         keys.rotate(request.path_parameters["key_id"], holder)
         return get(request)
 

@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, build_endpoints
 from app.core.model import iso_time_or_empty
-from app.services.tiering.admin import TierOptions, TierSettings, TierUse
+from app.services.tiering.admin import TierAdmin, TierOptions, TierUse
 
 
 class NewTierShape(Shape):
@@ -56,7 +56,7 @@ _TIERS = "/tiers"
 _TIER = _TIERS + "/{storage_class}"
 
 
-def tier_endpoints(tiers: TierSettings) -> list[Endpoint]:
+def tier_endpoints(tiers: TierAdmin) -> list[Endpoint]:
     """For processes that submit commands and have the metadata database."""
 
     def list_tiers(_: AdminRequest) -> TiersShape:

@@ -10,7 +10,7 @@ from urllib.parse import parse_qs
 
 from app.api.iam.app import QueryOutcome
 from app.api.minio import policies, server, service_accounts, users
-from app.api.minio.request import AdminCall, AdminDeps, Route, invalid, json_response
+from app.api.minio.request import AdminCall, AdminDeps, AdminRoute, invalid, json_response
 from app.api.minio.unsupported import unsupported_call
 from app.api.wsgi import Request, Response, read_whole
 from app.core.auth.sigv4 import SignedRequest
@@ -22,7 +22,7 @@ from app.services.iam.minio_identities import MinioIdentities
 
 _ADMIN: Final = "/minio/admin/"
 PREFIX: Final = f"{_ADMIN}v3/"
-ROUTES: Final[Mapping[tuple[str, str], Route]] = {
+ROUTES: Final[Mapping[tuple[str, str], AdminRoute]] = {
     (route.method, PREFIX + route.path): route
     for route in (*users.ROUTES, *policies.ROUTES, *service_accounts.ROUTES, *server.ROUTES)
 }
@@ -86,7 +86,7 @@ class MinioAdminApi:
             raise S3Error("AccessDenied", "Sign this request with the Authorization header.")
         return identity
 
-    def _run(self, route: Route, request: Request, body: bytes, context: RequestContext) -> Response:
+    def _run(self, route: AdminRoute, request: Request, body: bytes, context: RequestContext) -> Response:
         deps = self._deps
         if deps.submitter.cluster.state().cluster_id:
             deps.catch_up()  # the previous command of a script may have gone to another gateway
@@ -122,7 +122,7 @@ def _read_body(request: Request) -> bytes:
     return bytes(body)
 
 
-def _parse_query(route: Route, target: str) -> dict[str, list[str]]:
+def _parse_query(route: AdminRoute, target: str) -> dict[str, list[str]]:
     """Parameters with an empty value are left out."""
     try:
         query = parse_qs(target.partition("?")[2], errors="strict", max_num_fields=_PARAMETERS_MAX)

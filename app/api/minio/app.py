@@ -16,7 +16,7 @@ from app.services.cluster.availability import Availability
 from app.services.context import RequestContext
 
 
-class AdminApi(Protocol):
+class AdminHandler(Protocol):
     """See admin.py."""
 
     def answer(self, request: Request, call: RequestContext, note: Callable[[QueryOutcome], None]) -> Response: ...
@@ -25,7 +25,7 @@ class AdminApi(Protocol):
 class MinioApplication:
     """One per worker process. `availability`: the results of the node's checks; raises Unavailable without them."""
 
-    def __init__(self, availability: Callable[[], Availability], load_admin: Callable[[], AdminApi]) -> None:
+    def __init__(self, availability: Callable[[], Availability], load_admin: Callable[[], AdminHandler]) -> None:
         self._availability = availability
         self._admin = cache(load_admin)
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from app.api.minio.request import AdminCall, Route, invalid, json_response
+from app.api.minio.request import AdminCall, AdminRoute, invalid, json_response
 from app.api.wsgi import Response
 from app.core.cluster import Group, ManagedPolicy, User
 from app.core.errors import CommandRefused
@@ -130,12 +130,14 @@ _ASSOCIATE: Final = ("UpdatePolicyAssociation", "AttachUserOrGroupPolicy")
 _SET_PARAMETERS: Final = ("policyName", "userOrGroup", "isGroup")
 _FILTERS: Final = ("user", "group", "policy")
 ROUTES: Final = (
-    Route("PUT", "add-canned-policy", "PutPolicy", ("CreatePolicy",), _put_policy, ("name",)),
-    Route("DELETE", "remove-canned-policy", "RemovePolicy", ("DeletePolicy",), _remove_policy, ("name",)),
-    Route("GET", "info-canned-policy", "GetPolicy", ("GetPolicy",), _get_policy, ("name", "v")),
-    Route("GET", "list-canned-policies", "ListPolicies", ("ListUserPolicies",), _list_policies),
-    Route("POST", "idp/builtin/policy/attach", "AttachPolicies", _ASSOCIATE, partial(_change_attached, "Attach")),
-    Route("POST", "idp/builtin/policy/detach", "DetachPolicies", _ASSOCIATE, partial(_change_attached, "Detach")),
-    Route("PUT", "set-user-or-group-policy", "SetPolicies", _ASSOCIATE[1:], _set_attached, _SET_PARAMETERS),
-    Route("GET", "idp/builtin/policy-entities", "ListPolicyEntities", ("ListUserPolicies",), _list_entities, _FILTERS),
+    AdminRoute("PUT", "add-canned-policy", "PutPolicy", ("CreatePolicy",), _put_policy, ("name",)),
+    AdminRoute("DELETE", "remove-canned-policy", "RemovePolicy", ("DeletePolicy",), _remove_policy, ("name",)),
+    AdminRoute("GET", "info-canned-policy", "GetPolicy", ("GetPolicy",), _get_policy, ("name", "v")),
+    AdminRoute("GET", "list-canned-policies", "ListPolicies", ("ListUserPolicies",), _list_policies),
+    AdminRoute("POST", "idp/builtin/policy/attach", "AttachPolicies", _ASSOCIATE, partial(_change_attached, "Attach")),
+    AdminRoute("POST", "idp/builtin/policy/detach", "DetachPolicies", _ASSOCIATE, partial(_change_attached, "Detach")),
+    AdminRoute("PUT", "set-user-or-group-policy", "SetPolicies", _ASSOCIATE[1:], _set_attached, _SET_PARAMETERS),
+    AdminRoute(
+        "GET", "idp/builtin/policy-entities", "ListPolicyEntities", ("ListUserPolicies",), _list_entities, _FILTERS
+    ),
 )

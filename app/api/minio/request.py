@@ -43,7 +43,7 @@ class AdminDeps(NamedTuple):
     catch_up: Callable[[], object]
 
 
-class Route(NamedTuple):
+class AdminRoute(NamedTuple):
     """A route of MinIO's admin API.
 
     `path`: after /minio/admin/v3/. `operation`: in logs, metrics and the audit log. `actions`: those that allow the
@@ -90,7 +90,7 @@ class Fields:
 @dataclass(slots=True, repr=False)
 class AdminCall:
     """An authenticated call. A handler authorizes it before it reveals or changes anything. `secret`: the caller's.
-    `actions`: see Route; a handler narrows them where they depend on the arguments."""
+    `actions`: see AdminRoute; a handler narrows them where they depend on the arguments."""
 
     deps: AdminDeps
     context: RequestContext

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from app.api.minio.request import AdminCall, Fields, Route, invalid, json_response, system_arn
+from app.api.minio.request import AdminCall, AdminRoute, Fields, invalid, json_response, system_arn
 from app.api.wsgi import Response
 from app.core import limits
 from app.core.cluster.state import NO_LIMITS, SCOPE_BUCKET, Scope
@@ -111,8 +111,8 @@ def _set_quota(call: AdminCall) -> Response:
 
 
 ROUTES: Final = (
-    Route("GET", "info", "GetServerInfo", ("ServerInfo",), _get_info, ("metrics",)),
-    Route("GET", "datausageinfo", "GetDataUsage", ("DataUsageInfo",), _get_usage, ("capacity",)),
-    Route("GET", "get-bucket-quota", "GetBucketQuota", ("GetBucketQuota",), _get_quota, ("bucket",)),
-    Route("PUT", "set-bucket-quota", "SetBucketQuota", ("SetBucketQuota",), _set_quota, ("bucket",)),
+    AdminRoute("GET", "info", "GetServerInfo", ("ServerInfo",), _get_info, ("metrics",)),
+    AdminRoute("GET", "datausageinfo", "GetDataUsage", ("DataUsageInfo",), _get_usage, ("capacity",)),
+    AdminRoute("GET", "get-bucket-quota", "GetBucketQuota", ("GetBucketQuota",), _get_quota, ("bucket",)),
+    AdminRoute("PUT", "set-bucket-quota", "SetBucketQuota", ("SetBucketQuota",), _set_quota, ("bucket",)),
 )

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
 
-from app.api.minio.request import AdminCall, Fields, Route, invalid, is_disabled, system_arn
+from app.api.minio.request import AdminCall, AdminRoute, Fields, invalid, is_disabled, system_arn
 from app.api.wsgi import Response
 from app.core.cluster import User
 from app.core.cluster.state import ServiceTerms, parent_user
@@ -172,11 +172,11 @@ def _list_by_user(call: AdminCall) -> Response:
 _KEY: Final = ("accessKey",)
 _LIST: Final = ("ListServiceAccounts",)
 ROUTES: Final = (
-    Route("PUT", "add-service-account", "AddServiceAccount", ("CreateServiceAccount",), _add),
-    Route("POST", "update-service-account", "UpdateServiceAccount", ("UpdateServiceAccount",), _update, _KEY),
-    Route("DELETE", "delete-service-account", "RemoveServiceAccount", ("RemoveServiceAccount",), _remove, _KEY),
-    Route("GET", "info-service-account", "GetServiceAccount", _LIST, _get, _KEY),
-    Route("GET", "info-access-key", "GetAccessKey", _LIST, _get, _KEY),
-    Route("GET", "list-service-accounts", "ListServiceAccounts", _LIST, _list, ("user",)),
-    Route("GET", "list-access-keys-bulk", "ListAccessKeys", _LIST, _list_by_user, ("users", "all", "listType")),
+    AdminRoute("PUT", "add-service-account", "AddServiceAccount", ("CreateServiceAccount",), _add),
+    AdminRoute("POST", "update-service-account", "UpdateServiceAccount", ("UpdateServiceAccount",), _update, _KEY),
+    AdminRoute("DELETE", "delete-service-account", "RemoveServiceAccount", ("RemoveServiceAccount",), _remove, _KEY),
+    AdminRoute("GET", "info-service-account", "GetServiceAccount", _LIST, _get, _KEY),
+    AdminRoute("GET", "info-access-key", "GetAccessKey", _LIST, _get, _KEY),
+    AdminRoute("GET", "list-service-accounts", "ListServiceAccounts", _LIST, _list, ("user",)),
+    AdminRoute("GET", "list-access-keys-bulk", "ListAccessKeys", _LIST, _list_by_user, ("users", "all", "listType")),
 )

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from app.api.minio.request import AdminCall, Fields, Route, is_disabled, json_response
+from app.api.minio.request import AdminCall, AdminRoute, Fields, is_disabled, json_response
 from app.api.wsgi import Response
 from app.core.cluster import Group, User
 from app.services.iam.minio_identities import policy_names, shown_name
@@ -111,13 +111,15 @@ def _set_group_status(call: AdminCall) -> Response:
 
 
 ROUTES: Final = (
-    Route("PUT", "add-user", "AddUser", ("CreateUser",), _add_user, ("accessKey",)),
-    Route("DELETE", "remove-user", "RemoveUser", ("DeleteUser",), _remove_user, ("accessKey",)),
-    Route("GET", "user-info", "GetUser", ("GetUser",), _get_user, ("accessKey",)),
-    Route("GET", "list-users", "ListUsers", ("ListUsers",), _list_users),
-    Route("PUT", "set-user-status", "SetUserStatus", ("EnableUser",), _set_user_status, ("accessKey", "status")),
-    Route("PUT", "update-group-members", "UpdateGroup", ("AddUserToGroup", "RemoveUserFromGroup"), _update_members),
-    Route("GET", "group", "GetGroup", ("GetGroup",), _get_group, ("group",)),
-    Route("GET", "groups", "ListGroups", ("ListGroups",), _list_groups),
-    Route("PUT", "set-group-status", "SetGroupStatus", ("EnableGroup",), _set_group_status, ("group", "status")),
+    AdminRoute("PUT", "add-user", "AddUser", ("CreateUser",), _add_user, ("accessKey",)),
+    AdminRoute("DELETE", "remove-user", "RemoveUser", ("DeleteUser",), _remove_user, ("accessKey",)),
+    AdminRoute("GET", "user-info", "GetUser", ("GetUser",), _get_user, ("accessKey",)),
+    AdminRoute("GET", "list-users", "ListUsers", ("ListUsers",), _list_users),
+    AdminRoute("PUT", "set-user-status", "SetUserStatus", ("EnableUser",), _set_user_status, ("accessKey", "status")),
+    AdminRoute(
+        "PUT", "update-group-members", "UpdateGroup", ("AddUserToGroup", "RemoveUserFromGroup"), _update_members
+    ),
+    AdminRoute("GET", "group", "GetGroup", ("GetGroup",), _get_group, ("group",)),
+    AdminRoute("GET", "groups", "ListGroups", ("ListGroups",), _list_groups),
+    AdminRoute("PUT", "set-group-status", "SetGroupStatus", ("EnableGroup",), _set_group_status, ("group", "status")),
 )

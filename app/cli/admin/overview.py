@@ -8,7 +8,7 @@ from app.cli.admin.commands import EXIT_CODES_HELP, SINGLE_COMMANDS, SUBJECTS
 _COLUMN: Final = 17
 
 
-class Task(NamedTuple):
+class HelpGroup(NamedTuple):
     """A group in the help. `names`: subjects and single commands. `examples`: the words after `zapfs admin`."""
 
     title: str
@@ -17,41 +17,45 @@ class Task(NamedTuple):
 
 
 TASKS: Final = (
-    Task(
+    HelpGroup(
         "Monitor and troubleshoot",
         ("status", "usage", "history", "work", "requests", "request", "audit", "config"),
         ("status", "requests list --status 5xx"),
     ),
-    Task(
+    HelpGroup(
         "Manage users and permissions",
         ("account", "user", "group", "role", "policy", "key", "oidc-provider", "simulate"),
         ("user create ann", "user attach ann arn:aws:iam::aws:policy/AmazonS3FullAccess", "key create ann"),
     ),
-    Task("Manage buckets", ("bucket", "limit", "lifecycle"), ("bucket list", "limit set bucket photos --bytes 10GiB")),
-    Task(
+    HelpGroup(
+        "Manage buckets", ("bucket", "limit", "lifecycle"), ("bucket list", "limit set bucket photos --bytes 10GiB")
+    ),
+    HelpGroup(
         "Undo changes to buckets",
         ("snapshot", "job"),
         ("snapshot create photos before-cleanup", "snapshot schedule set photos --every 1h --keep 2d"),
     ),
-    Task("Search objects", ("find", "du"), ("find photos --iname '*.jpg' --sort largest", "du photos --prefix 2026")),
-    Task("Declare buckets and users in a file", ("apply", "export"), ("apply zapfs-state.toml --dry-run",)),
-    Task(
+    HelpGroup(
+        "Search objects", ("find", "du"), ("find photos --iname '*.jpg' --sort largest", "du photos --prefix 2026")
+    ),
+    HelpGroup("Declare buckets and users in a file", ("apply", "export"), ("apply zapfs-state.toml --dry-run",)),
+    HelpGroup(
         "Manage disks and clusters",
         ("disk", "cluster", "gc"),
         ("disk add /disks/e/zapfs", "cluster status --endpoint https://manager-1:8060"),
     ),
-    Task(
+    HelpGroup(
         "Replicate, tier and migrate",
         ("remote", "replication", "tier", "migrate", "import"),
         ("remote add old https://old.example.com --access-key KEY", "migrate start move-1 --from old --dry-run"),
     ),
-    Task("Manage encryption keys", ("kms", "master-key"), ("kms create --alias alias/photos",)),
-    Task(
+    HelpGroup("Manage encryption keys", ("kms", "master-key"), ("kms create --alias alias/photos",)),
+    HelpGroup(
         "Back up the control state (for objects, see `zapfs backup`)",
         ("backup", "backups", "restore"),
         ("backup control.backup",),
     ),
-    Task("Use the admin API directly", ("token", "api"), ("token --seconds 900",)),
+    HelpGroup("Use the admin API directly", ("token", "api"), ("token --seconds 900",)),
 )
 _NOTES: Final = (
     "`zapfs admin SUBJECT --help` lists the verbs of a subject. Every command accepts --endpoint, --profile, "

@@ -13,8 +13,8 @@ from app.config.settings import Settings
 from app.core.errors import Missing
 from app.operations.backup import master_keys, stored_checkpoints
 from app.operations.backup.checkpoint_restore import (
-    RecoveryReport,
-    RecoveryRequest,
+    CheckpointRestoreReport,
+    CheckpointRestoreRequest,
     restore_checkpoint,
     restore_control_state,
 )
@@ -89,7 +89,7 @@ def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Che
         os.chown(settings.data_dir, owner.st_uid, owner.st_gid)  # a new directory, or a new disk with lost+found
     act_as_owner(settings.data_dir)
     with closing(ThreadPool(_THREADS)) as offload, shown_progress("restore") as progress:
-        request = RecoveryRequest(chosen, keys, given.with_control_state, given.dry_run, progress, print_line)
+        request = CheckpointRestoreRequest(chosen, keys, given.with_control_state, given.dry_run, progress, print_line)
         if given.keep_database:
             print_line(_kept_database_line(restore_control_state(settings, request), dry_run=given.dry_run))
             return 0
@@ -110,7 +110,7 @@ def _kept_database_line(has_new_state: bool, *, dry_run: bool) -> str:
     return f"restored {what}; the database is unchanged. {step}."
 
 
-def _report_lines(report: RecoveryReport) -> list[str]:
+def _report_lines(report: CheckpointRestoreReport) -> list[str]:
     manifest, is_done = report.checkpoint.manifest, report.set_aside is not None
     lines = [
         f"{'restored' if is_done else 'would restore'} checkpoint {manifest.name} of "

@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from app.adapters.backup.database_archive import DatabaseArchive, list_database_backups
-from app.adapters.backup.repository import MARKER, Listing, Repository
+from app.adapters.backup.repository import MARKER, BackupListing, Repository
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.mysql_restore import DatabaseInUse
 from app.adapters.remotes import RemoteClients
 from app.cli.output import format_size, format_table, format_time, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup.database_backups import DatabaseManifest
-from app.core.backup.destination import Destination, parse_destination
+from app.core.backup.destination import BackupDestination, parse_destination
 from app.core.errors import Corrupt, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
 from app.core.typed_text import decode_text
@@ -55,7 +55,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     return 1
 
 
-def _destination(given: argparse.Namespace, settings: Settings) -> Destination:
+def _destination(given: argparse.Namespace, settings: Settings) -> BackupDestination:
     if given.verb in ("backup", "restore") and not settings.metadata_url:
         raise ValueError(
             "metadata_url is not set; pass a gateway's --config. For the SQLite database of `zapfs server`, see "
@@ -67,7 +67,7 @@ def _destination(given: argparse.Namespace, settings: Settings) -> Destination:
     return parse_destination(text, str(Path.cwd()))
 
 
-def _back_up(given: argparse.Namespace, settings: Settings, destination: Destination, offload: ThreadPool) -> int:
+def _back_up(given: argparse.Namespace, settings: Settings, destination: BackupDestination, offload: ThreadPool) -> int:
     sealer, state = _sealer(settings), gateway_database.saved_state(settings)
     expected = gateway_database.RememberedMark(settings).expected(state)
     if destination.directory and str(destination) == settings.database_backup_to:
@@ -85,14 +85,14 @@ def _back_up(given: argparse.Namespace, settings: Settings, destination: Destina
     return 0
 
 
-def _list(given: argparse.Namespace, settings: Settings, destination: Destination, offload: ThreadPool) -> int:
+def _list(given: argparse.Namespace, settings: Settings, destination: BackupDestination, offload: ThreadPool) -> int:
     _, listing = _open(given, settings, destination, offload)
     rows = [_row(backup) for backup in listing.backups]
     print_lines([json.dumps({"backups": rows}, indent=1)] if given.json else format_table(rows))
     return int(bool(listing.unreadable))
 
 
-def _verify(given: argparse.Namespace, settings: Settings, destination: Destination, offload: ThreadPool) -> int:
+def _verify(given: argparse.Namespace, settings: Settings, destination: BackupDestination, offload: ThreadPool) -> int:
     repository, listing = _open(given, settings, destination, offload)
     archive = DatabaseArchive(repository.files, _sealer(settings), offload.call)
     damaged, unverified = 0 if given.name else len(listing.unreadable), 0
@@ -117,7 +117,7 @@ def _verify(given: argparse.Namespace, settings: Settings, destination: Destinat
     return int(bool(damaged or unverified))
 
 
-def _restore(given: argparse.Namespace, settings: Settings, destination: Destination, offload: ThreadPool) -> int:
+def _restore(given: argparse.Namespace, settings: Settings, destination: BackupDestination, offload: ThreadPool) -> int:
     try:
         database_backups.require_unused_database(settings)
     except DatabaseInUse:
@@ -150,8 +150,8 @@ def _suggesting_older_backups() -> Iterator[None]:
 
 
 def _open(
-    given: argparse.Namespace, settings: Settings, destination: Destination, offload: ThreadPool
-) -> tuple[Repository, Listing[DatabaseManifest]]:
+    given: argparse.Namespace, settings: Settings, destination: BackupDestination, offload: ThreadPool
+) -> tuple[Repository, BackupListing[DatabaseManifest]]:
     def remotes() -> RemoteClients:
         state = gateway_database.saved_state(settings)
         if not state.remotes:
@@ -171,7 +171,9 @@ def _open(
     return repository, listing
 
 
-def _chosen(repository: Repository, listing: Listing[DatabaseManifest], name: str | None) -> Sequence[DatabaseManifest]:
+def _chosen(
+    repository: Repository, listing: BackupListing[DatabaseManifest], name: str | None
+) -> Sequence[DatabaseManifest]:
     chosen = [backup for backup in listing.backups if name in (None, backup.name)]
     if not chosen and name is not None:
         raise Missing(f"{repository.name} has no backup {name}; `zapfs database backups` shows the names")

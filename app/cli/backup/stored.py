@@ -12,7 +12,7 @@ from pathlib import Path
 from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
-from app.adapters.backup.repository import MARKER, Listing, Repository
+from app.adapters.backup.repository import MARKER, BackupListing, Repository
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
@@ -73,14 +73,14 @@ def _remotes(settings: Settings) -> Remotes:
     return remote_clients(StateFileFollower(directory.cluster), Sealer(keys[0], os.urandom, keys[1:]))
 
 
-def _named(listing: Listing[BackupManifest], name: str) -> BackupManifest:
+def _named(listing: BackupListing[BackupManifest], name: str) -> BackupManifest:
     for backup in listing.backups:
         if backup.name == name:
             return backup
     raise Missing(f"there is no backup {name}; `zapfs backup list` shows the names")
 
 
-def _list(listing: Listing[BackupManifest], *, as_json: bool) -> int:
+def _list(listing: BackupListing[BackupManifest], *, as_json: bool) -> int:
     rows = [
         {
             "name": backup.name,
@@ -130,7 +130,7 @@ def _restore(
     given: argparse.Namespace,
     settings: Settings,
     repository: Repository,
-    listing: Listing[BackupManifest],
+    listing: BackupListing[BackupManifest],
     offload: ThreadPool,
 ) -> int:
     name = given.name or restore.unfinished_backup(settings)

@@ -69,7 +69,7 @@ class SignedRequest(NamedTuple):
     of_control: bool = False
 
 
-class Scope(NamedTuple):
+class CredentialScope(NamedTuple):
     """The credential scope: what the signature is valid for. `date`: yyyymmdd."""
 
     date: str
@@ -90,7 +90,7 @@ class SignatureV4(NamedTuple):
     """
 
     access_key: str
-    scope: Scope
+    scope: CredentialScope
     timestamp: str
     time_s: int
     signed_headers: str
@@ -237,7 +237,7 @@ class _Signer(NamedTuple):
     """What an Authorization header has besides the signature. `signed`: the names of the signed headers."""
 
     access_key: str
-    scope: Scope
+    scope: CredentialScope
     signed: str
 
 
@@ -352,7 +352,7 @@ def _credential_error(presigned: bool, text: str) -> S3Error:
     return S3Error("AuthorizationHeaderMalformed", f"The authorization header is malformed; {text}")
 
 
-def _credential(text: str, parameter: str | None) -> tuple[str, Scope]:
+def _credential(text: str, parameter: str | None) -> tuple[str, CredentialScope]:
     """The access key and scope of a credential. It is split from the right: an access key may contain slashes."""
     pieces = text.rsplit("/", 4)
     # The region enters the cache of signing keys before the signature is verified, so its length is bounded. Clients
@@ -364,7 +364,7 @@ def _credential(text: str, parameter: str | None) -> tuple[str, Scope]:
     if terminal != "aws4_request":
         text = f'incorrect terminal "{terminal}". This endpoint uses "aws4_request".'
         raise _credential_error(parameter is not None, text)
-    return access_key, Scope(date, region, service)
+    return access_key, CredentialScope(date, region, service)
 
 
 def _check_scope(claim: SignatureV4, service: str) -> None:

@@ -11,7 +11,7 @@ _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:")
 FORMS: Final = "a directory, remote:NAME/BUCKET[/PREFIX] or http(s)://HOST[:PORT]/BUCKET[/PREFIX]"
 
 
-class Destination(NamedTuple):
+class BackupDestination(NamedTuple):
     """Exactly one of `directory`, `remote` (its name) and `url` (scheme, host and port) is set. `prefix` is empty or
     ends with a slash."""
 
@@ -25,15 +25,15 @@ class Destination(NamedTuple):
         return self.directory or f"{self.url or 'remote:' + self.remote}/{self.bucket}/{self.prefix}".rstrip("/")
 
 
-def parse_destination(text: str, working_directory: str = "") -> Destination:
+def parse_destination(text: str, working_directory: str = "") -> BackupDestination:
     """Parse and normalize a destination. A relative path needs a `working_directory`. Raises ValueError."""
     if match := _URL.fullmatch(text) or _REMOTE.fullmatch(text):
         folders = [folder for folder in (match["prefix"] or "").split("/") if folder]
         if {".", ".."} & set(folders):
             raise ValueError("the prefix must not contain . or ..")
-        return Destination(**{**match.groupdict(), "prefix": "".join(f"{folder}/" for folder in folders)})
+        return BackupDestination(**{**match.groupdict(), "prefix": "".join(f"{folder}/" for folder in folders)})
     if not text or not text.isprintable() or _SCHEME.match(text):
         raise ValueError(f"must be {FORMS}")
     if not text.startswith("/") and not working_directory:
         raise ValueError("a directory must be an absolute path")
-    return Destination(directory="/" + posixpath.normpath(posixpath.join(working_directory, text)).lstrip("/"))
+    return BackupDestination(directory="/" + posixpath.normpath(posixpath.join(working_directory, text)).lstrip("/"))

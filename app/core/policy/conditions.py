@@ -493,7 +493,7 @@ def parse_operator(text: str) -> Operator:
     return Operator(name, qualifier, if_exists)
 
 
-class Condition:
+class PolicyCondition:
     """One operator and one key with its values, any of which may match. `values`: as written in the policy."""
 
     __slots__ = ("_family", "_fixed", "_templates", "key", "operator", "values")
@@ -572,14 +572,14 @@ def _passes(value: str, tests: list[Test]) -> bool:
 # characters.
 
 
-class Variable(NamedTuple):
+class PolicyVariable(NamedTuple):
     """Replaced by the value of its key, else by `default`. Without either the text matches nothing."""
 
     key: str
     default: str | None
 
 
-TemplatePart = Token | Variable
+TemplatePart = Token | PolicyVariable
 
 _MARK: Final = re.compile(r"\$\{([^}]*)\}")
 _NAMED: Final = re.compile(r"\s*([A-Za-z0-9-]+:[^\s,']{1,256})\s*(?:,\s*'([^']*)'\s*)?")
@@ -610,7 +610,7 @@ def fill_template(parts: Sequence[TemplatePart], context: Context) -> tuple[Toke
     POLICY_PATTERN_CHARS_MAX, which would only slow down matching."""
     tokens: list[Token] = []
     for part in parts:
-        if not isinstance(part, Variable):
+        if not isinstance(part, PolicyVariable):
             tokens.append(part)
             continue
         values = context.get(part.key) or ()
@@ -625,12 +625,12 @@ def fill_template(parts: Sequence[TemplatePart], context: Context) -> tuple[Toke
 
 def constant_tokens(parts: Sequence[TemplatePart]) -> tuple[Token, ...] | None:
     """The tokens of a text without variables, else None."""
-    return tuple(part for part in parts if not isinstance(part, Variable)) if not has_variables(parts) else None
+    return tuple(part for part in parts if not isinstance(part, PolicyVariable)) if not has_variables(parts) else None
 
 
 def has_variables(parts: Sequence[TemplatePart]) -> bool:
     """Whether any part is a variable."""
-    return any(isinstance(part, Variable) for part in parts)
+    return any(isinstance(part, PolicyVariable) for part in parts)
 
 
 def _part(inner: str) -> TemplatePart:
@@ -639,7 +639,7 @@ def _part(inner: str) -> TemplatePart:
     named = _NAMED.fullmatch(inner)
     if named is None:
         raise ValueError("malformed variable")
-    return Variable(canonical_key(named[1]), named[2])
+    return PolicyVariable(canonical_key(named[1]), named[2])
 
 
 def _pattern(text: str) -> Sequence[Token]:

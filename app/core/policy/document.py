@@ -17,12 +17,12 @@ from app.core import limits
 from app.core.errors import S3Error
 from app.core.policy.conditions import (
     ArnPattern,
-    Condition,
     Context,
     NoContext,
     Pattern,
+    PolicyCondition,
+    PolicyVariable,
     TemplatePart,
-    Variable,
     canonical_key,
     constant_tokens,
     fill_template,
@@ -351,7 +351,7 @@ class ResourcePattern:
     @property
     def variable_keys(self) -> tuple[str, ...]:
         """The keys of its variables."""
-        return tuple(part.key for part in self._parts if isinstance(part, Variable))
+        return tuple(part.key for part in self._parts if isinstance(part, PolicyVariable))
 
 
 class Negation(NamedTuple):
@@ -376,7 +376,7 @@ class Statement:
     audience: PrincipalElement | None
     actions: Actions
     resources: tuple[ResourcePattern, ...] | None
-    conditions: tuple[Condition, ...]
+    conditions: tuple[PolicyCondition, ...]
     negation: Negation
 
     @property
@@ -766,8 +766,8 @@ def _resource(text: str, variables: bool, element: str) -> ResourcePattern:
     return ResourcePattern(text, parts)
 
 
-def _conditions(value: object, variables: bool) -> tuple[Condition, ...]:
-    conditions: list[Condition] = []
+def _conditions(value: object, variables: bool) -> tuple[PolicyCondition, ...]:
+    conditions: list[PolicyCondition] = []
     for name, block in _object(value, "Condition").items():
         try:
             operator = parse_operator(name)
@@ -778,7 +778,7 @@ def _conditions(value: object, variables: bool) -> tuple[Condition, ...]:
             if not (family and colon and rest) or len(key) > limits.POLICY_PATTERN_CHARS_MAX:
                 raise malformed_policy("Policy has an invalid condition key", "Condition", name, key)
             try:
-                conditions.append(Condition(operator, canonical_key(key), _values(values), variables))
+                conditions.append(PolicyCondition(operator, canonical_key(key), _values(values), variables))
             except ValueError:
                 message = f"Policy has an invalid condition value for {_shown(key)}"
                 raise malformed_policy(message, "Condition", name, key) from None

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from app.core.errors import S3Error
 from app.core.policy import conditions
-from app.core.policy.conditions import FOR_ALL_VALUES, ArnPattern, Condition, parse_pattern, tokenize
+from app.core.policy.conditions import FOR_ALL_VALUES, ArnPattern, PolicyCondition, parse_pattern, tokenize
 from app.core.policy.document import (
     ANONYMOUS_USER_ID,
     IDENTITY_POLICY,
@@ -300,7 +300,7 @@ def _is_public_statement(statement: Statement) -> bool:
     return not any(_has_fixed_values(condition) for condition in statement.conditions)
 
 
-def _has_fixed_values(condition: Condition) -> bool:
+def _has_fixed_values(condition: PolicyCondition) -> bool:
     """Whether the condition restricts a policy to known callers. Conditions that are true for an absent key do not,
     nor do values with variables."""
     operator = condition.operator
@@ -322,7 +322,7 @@ def _has_fixed_values(condition: Condition) -> bool:
     return False
 
 
-def _allows_anonymous_id(condition: Condition) -> bool:
+def _allows_anonymous_id(condition: PolicyCondition) -> bool:
     """Whether the values include the user id that all unsigned requests have."""
     return any(value.lower() == ANONYMOUS_USER_ID for value in condition.values)
 

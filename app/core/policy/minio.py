@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 from app.core.policy.conditions import (
     FOR_ALL_VALUES,
     FOR_ANY_VALUE,
-    Condition,
     NoContext,
     Operator,
+    PolicyCondition,
     canonical_key,
     parse_operator,
     parse_pattern,
@@ -412,7 +412,7 @@ def _holds_if_absent(operator: Operator, key: str, values: tuple[str, ...]) -> b
     """Whether the condition holds at MinIO for a request without the key."""
     if operator.name.startswith(("Numeric", "Date")):
         return operator.if_exists
-    condition = Condition(_as_read_here(operator), canonical_key(key), values, variables=True)
+    condition = PolicyCondition(_as_read_here(operator), canonical_key(key), values, variables=True)
     return condition.holds(_EmptyValues() if condition.key in _EMPTY_IF_ABSENT else NoContext())
 
 
@@ -423,7 +423,7 @@ def _condition(operator: Operator, key: str, values: tuple[str, ...]) -> list[Js
     values = tuple(value.replace(_USER_VARIABLES[1], _USER_VARIABLES[0]) for value in values)
     if_absent_there = _holds_if_absent(operator, key, values)
     operator = _as_read_here(operator)
-    condition = Condition(operator, canonical_key(key), values, variables=True)
+    condition = PolicyCondition(operator, canonical_key(key), values, variables=True)
     if_absent_here = condition.holds(NoContext())
     if condition.key in _EMPTY_IF_ABSENT and operator.name == "Null":
         return [] if if_absent_there else None

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from app.core.errors import S3Error
 from app.core.policy import minio
-from app.core.policy.conditions import Condition, parse_operator, parse_pattern
+from app.core.policy.conditions import PolicyCondition, parse_operator, parse_pattern
 from app.core.policy.document import BUCKET_POLICY, S3_ACTIONS, malformed_policy, parse_policy
 from app.core.typed_text import parse_json
 
@@ -59,7 +59,7 @@ def _denies_everyone(stored: bytes) -> bool:
     )
 
 
-def _is_anonymous(condition: Condition) -> bool:
+def _is_anonymous(condition: PolicyCondition) -> bool:
     wanted = parse_operator("StringEquals"), "aws:principaltype", ("Anonymous",)
     return (condition.operator, condition.key.lower(), condition.values) == wanted
 

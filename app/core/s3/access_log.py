@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from app.core import limits
 from app.core.s3.acl import WRITE, RequestedGrant
-from app.core.s3.xml import XSI_TYPE, Choice, Field, Grammar, Node, Record, malformed_xml, text_leaf, word_leaf
+from app.core.s3.xml import XSI_TYPE, Choice, Field, Grammar, Record, XmlNode, malformed_xml, text_leaf, word_leaf
 
 # The logging configuration.
 
@@ -19,7 +19,7 @@ _GRANTEES: Final = {"CanonicalUser": "ID", "AmazonCustomerByEmail": "EmailAddres
 _KINDS: Final = {"ID": "id", "EmailAddress": "email", "URI": "uri"}
 
 
-def _check_grantee(node: Node) -> None:
+def _check_grantee(node: XmlNode) -> None:
     needed = _GRANTEES.get(node.text(XSI_TYPE))
     if needed is None or needed not in node:
         raise malformed_xml("a grantee of an unknown type, or without its id")
@@ -72,24 +72,24 @@ def parse_log_rule(document: bytes) -> LogRule:
     return _parse_logging(LOGGING_GRAMMAR.parse_stored(document))
 
 
-def _parse_logging(node: Node) -> LogRule:
-    enabled = node.node("LoggingEnabled") or Node([])
-    named = enabled.node("TargetObjectKeyFormat") or Node([])
+def _parse_logging(node: XmlNode) -> LogRule:
+    enabled = node.node("LoggingEnabled") or XmlNode([])
+    named = enabled.node("TargetObjectKeyFormat") or XmlNode([])
     partitioned = named.node("PartitionedPrefix")
     return LogRule(
         enabled.text("TargetBucket"),
         enabled.text("TargetPrefix"),
         partitioned is not None,
         partitioned is not None and partitioned.text("PartitionDateSource") == "EventTime",
-        _parse_target_grants(enabled.node("TargetGrants") or Node([])),
+        _parse_target_grants(enabled.node("TargetGrants") or XmlNode([])),
     )
 
 
-def _parse_target_grants(target_grants: Node) -> tuple[RequestedGrant, ...]:
+def _parse_target_grants(target_grants: XmlNode) -> tuple[RequestedGrant, ...]:
     """The grants without WRITE, which permits nothing on an object."""
     found = []
     for grant in target_grants.nodes("Grant"):
-        grantee, permission = grant.node("Grantee") or Node([]), grant.text("Permission")
+        grantee, permission = grant.node("Grantee") or XmlNode([]), grant.text("Permission")
         element = _GRANTEES[grantee.text(XSI_TYPE)]
         if permission != WRITE:
             found.append(RequestedGrant(_KINDS[element], grantee.text(element), permission))

@@ -18,8 +18,8 @@ from app.core.s3.xml import (
     Choice,
     Field,
     Grammar,
-    Node,
     Record,
+    XmlNode,
     local_name,
     malformed_xml,
     number_leaf,
@@ -119,7 +119,7 @@ ABAC_GRAMMAR: Final = Grammar("AbacStatus", Record(Field("Status", word_leaf("En
 ABAC_ABSENT: Final = ABAC_GRAMMAR.canonical(b"<AbacStatus><Status>Disabled</Status></AbacStatus>").decode()
 
 
-def check_accelerate(bucket: Bucket, node: Node) -> None:
+def check_accelerate(bucket: Bucket, node: XmlNode) -> None:
     """Raises InvalidRequest for a bucket with dots in its name, as S3 does."""
     if "." in bucket.name:
         message = "S3 Transfer Acceleration is not supported for buckets with periods (.) in their names"
@@ -140,7 +140,7 @@ _TAG: Final = Record(
 )
 
 
-def _two_or_more(node: Node) -> None:
+def _two_or_more(node: XmlNode) -> None:
     if len(node.items) < 2:
         raise malformed_xml("And needs two or more conditions")
 
@@ -197,7 +197,7 @@ _TIER_DAYS_MIN: Final = {"ARCHIVE_ACCESS": 90, "DEEP_ARCHIVE_ACCESS": 180}
 _TIER_DAYS_MAX: Final = 730
 
 
-def _check_tiering(node: Node) -> None:
+def _check_tiering(node: XmlNode) -> None:
     days, least = node.number("Days") or 0, _TIER_DAYS_MIN[node.text("AccessTier")]
     if days < least:
         fields = {"ArgumentName": "Days", "ArgumentValue": str(days)}
@@ -205,7 +205,7 @@ def _check_tiering(node: Node) -> None:
         raise S3Error("InvalidArgument", message, fields=fields)
 
 
-def _check_tiers(root: Node) -> None:
+def _check_tiers(root: XmlNode) -> None:
     tiers = [tiering.text("AccessTier") for tiering in root.nodes("Tiering")]
     if len(set(tiers)) < len(tiers):
         raise malformed_xml("an AccessTier is repeated")
@@ -258,21 +258,21 @@ def _bucket(found: str) -> str:
     return found
 
 
-def replication_destinations(root: Node) -> tuple[str, ...]:
+def replication_destinations(root: XmlNode) -> tuple[str, ...]:
     """The names of the destination buckets here."""
     found = (rule.node("Destination") for rule in root.nodes("Rule"))
     arns = (destination.text("Bucket") for destination in found if destination is not None)
     return tuple(dict.fromkeys(arn.rpartition(":")[2] for arn in arns if ":s3:::" in arn))
 
 
-def check_replication(bucket: Bucket, node: Node) -> None:
+def check_replication(bucket: Bucket, node: XmlNode) -> None:
     """Raises InvalidRequest unless the bucket's versioning is enabled."""
     if bucket.versioning is not Versioning.ENABLED:
         message = "Versioning must be 'Enabled' on the bucket to apply a replication configuration"
         raise S3Error("InvalidRequest", message)
 
 
-def _check_replication_rule(rule: Node) -> None:
+def _check_replication_rule(rule: XmlNode) -> None:
     if "Filter" in rule and "Priority" not in rule:
         message = "Priority must be specified for this version of Cross Region Replication configuration schema"
         raise S3Error("InvalidRequest", message)
@@ -281,7 +281,7 @@ def _check_replication_rule(rule: Node) -> None:
         raise S3Error("InvalidRequest", "Destination account must be specified to translate the owner of replicas.")
 
 
-def _check_replication_rules(root: Node) -> None:
+def _check_replication_rules(root: XmlNode) -> None:
     for name in ("ID", "Priority"):
         found = [rule.text(name) for rule in root.nodes("Rule") if name in rule]
         if len(set(found)) < len(found):
@@ -349,15 +349,15 @@ REPLICATION_GRAMMAR: Final = Grammar(
 # The kinds of configurations.
 
 
-def _accept(bucket: Bucket, node: Node) -> None:
+def _accept(bucket: Bucket, node: XmlNode) -> None:
     """The grammar has checked everything."""
 
 
-def _no_buckets(node: Node) -> tuple[str, ...]:
+def _no_buckets(node: XmlNode) -> tuple[str, ...]:
     return ()
 
 
-def _never_empty(node: Node) -> bool:
+def _never_empty(node: XmlNode) -> bool:
     return False
 
 
@@ -375,9 +375,9 @@ class ConfigKind(NamedTuple):
     reads: str
     writes: str
     absent: str
-    check: Callable[[Bucket, Node], None] = _accept
-    buckets: Callable[[Node], tuple[str, ...]] = _no_buckets
-    is_empty: Callable[[Node], bool] = _never_empty
+    check: Callable[[Bucket, XmlNode], None] = _accept
+    buckets: Callable[[XmlNode], tuple[str, ...]] = _no_buckets
+    is_empty: Callable[[XmlNode], bool] = _never_empty
 
 
 class NamedConfigKind(NamedTuple):
@@ -390,11 +390,11 @@ class NamedConfigKind(NamedTuple):
     listed: str
 
 
-def _check_tagging(bucket: Bucket, node: Node) -> None:
+def _check_tagging(bucket: Bucket, node: XmlNode) -> None:
     tag_rules.parse_bucket_tags(node.node("TagSet"))
 
 
-def _is_untagged(node: Node) -> bool:
+def _is_untagged(node: XmlNode) -> bool:
     return not tag_rules.parse_bucket_tags(node.node("TagSet"))
 
 

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import Encryption
-from app.core.s3.xml import Field, Grammar, Node, Record, flag_leaf, text_leaf, word_leaf
+from app.core.s3.xml import Field, Grammar, Record, XmlNode, flag_leaf, text_leaf, word_leaf
 
 SSE_S3: Final = "AES256"
 SSE_KMS: Final = "aws:kms"
@@ -207,7 +207,7 @@ class DefaultEncryption(NamedTuple):
     blocks_customer_keys: bool = False
 
 
-def _check_default(node: Node) -> None:
+def _check_default(node: XmlNode) -> None:
     if node.get("KMSMasterKeyID") is not None and node.text("SSEAlgorithm") not in KMS_SCHEMES:
         raise S3Error(
             "InvalidArgument",
@@ -231,9 +231,9 @@ ENCRYPTION_GRAMMAR: Final = Grammar("ServerSideEncryptionConfiguration", Record(
 
 def default_encryption_document(scheme: str) -> bytes:
     """The configuration of a bucket with the default `scheme`, as AWS returns it for a new bucket."""
-    default = Node([("SSEAlgorithm", scheme)])
-    rule = Node([("ApplyServerSideEncryptionByDefault", default), ("BucketKeyEnabled", "false")])
-    return ENCRYPTION_GRAMMAR.write(Node([("Rule", rule)]))
+    default = XmlNode([("SSEAlgorithm", scheme)])
+    rule = XmlNode([("ApplyServerSideEncryptionByDefault", default), ("BucketKeyEnabled", "false")])
+    return ENCRYPTION_GRAMMAR.write(XmlNode([("Rule", rule)]))
 
 
 @lru_cache(limits.CONFIGS_PARSED_MAX)
@@ -241,7 +241,7 @@ def default_encryption(document: bytes) -> DefaultEncryption:
     """The default in a stored configuration. Raises Corrupt: an unreadable one must not lead to plaintext."""
     rule = ENCRYPTION_GRAMMAR.parse_stored(document).nodes("Rule")[0]
     blocked = rule.node("BlockedEncryptionTypes")
-    default = rule.node("ApplyServerSideEncryptionByDefault") or Node(())
+    default = rule.node("ApplyServerSideEncryptionByDefault") or XmlNode(())
     return DefaultEncryption(
         default.text("SSEAlgorithm"),
         default.text("KMSMasterKeyID"),

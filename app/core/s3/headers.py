@@ -18,7 +18,7 @@ from app.core.s3 import acl as acl_requests
 from app.core.s3 import encryption, object_lock
 from app.core.s3.acl import AclRequest
 from app.core.s3.encryption import EncryptionRequest
-from app.core.s3.xml import Field, Grammar, Node, Record, Writer, text_leaf
+from app.core.s3.xml import Field, Grammar, Record, Writer, XmlNode, text_leaf
 
 DEFAULT_CONTENT_TYPE: Final = "binary/octet-stream"
 STANDARD: Final = "STANDARD"
@@ -257,7 +257,7 @@ def parse_object_tags(document: bytes) -> dict[str, str]:
     return tags
 
 
-def parse_bucket_tags(tag_list: Node | None) -> dict[str, str]:
+def parse_bucket_tags(tag_list: XmlNode | None) -> dict[str, str]:
     """The tags in a TAG_LIST for a bucket; {} for None. Raises BadRequest (more than 50), InvalidTag."""
     tags = _tags(tag_list)
     check_bucket_tag_count(tags)
@@ -293,7 +293,7 @@ def stored_tags(stored: bytes | None) -> Tags:
     return {} if stored is None else dict(_pairs(TAGGING_GRAMMAR.parse_stored(stored).node("TagSet")))
 
 
-def _tags(tag_list: Node | None) -> dict[str, str]:
+def _tags(tag_list: XmlNode | None) -> dict[str, str]:
     pairs = _pairs(tag_list)
     check_tags(pairs)
     tags = dict(pairs)
@@ -302,7 +302,7 @@ def _tags(tag_list: Node | None) -> dict[str, str]:
     return tags
 
 
-def _pairs(tag_list: Node | None) -> list[tuple[str, str]]:
+def _pairs(tag_list: XmlNode | None) -> list[tuple[str, str]]:
     return [] if tag_list is None else [(tag.text("Key"), tag.text("Value")) for tag in tag_list.nodes("Tag")]
 
 

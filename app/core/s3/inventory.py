@@ -16,7 +16,7 @@ from app.core.errors import S3Error
 from app.core.model import Bucket, Version, precise_iso_time
 from app.core.s3.encryption import KMS_KEY_ID_HEADER, SSE_HEADER, SSE_KMS, SSE_S3, EncryptionRequest
 from app.core.s3.versions import version_text
-from app.core.s3.xml import Choice, Field, Grammar, Node, Record, flag_leaf, text_leaf, word_leaf
+from app.core.s3.xml import Choice, Field, Grammar, Record, XmlNode, flag_leaf, text_leaf, word_leaf
 
 CSV: Final = "CSV"
 
@@ -72,7 +72,7 @@ def parse_inventory_config(document: bytes) -> InventoryConfig:
     )
 
 
-def _requested_encryption(node: Node | None) -> EncryptionRequest | None:
+def _requested_encryption(node: XmlNode | None) -> EncryptionRequest | None:
     if node is None or not node.items:
         return None
     kms = node.node("SSE-KMS")

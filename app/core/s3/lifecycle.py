@@ -24,8 +24,8 @@ from app.core.s3.xml import (
     Field,
     Grammar,
     Leaf,
-    Node,
     Record,
+    XmlNode,
     escape,
     flag_leaf,
     malformed_xml,
@@ -153,7 +153,7 @@ def enabled_rules(document: bytes) -> tuple[LifecycleRule, ...]:
     )
 
 
-def _rule(node: Node) -> LifecycleRule:
+def _rule(node: XmlNode) -> LifecycleRule:
     filter_node = node.node("Filter")
     conditions = node if filter_node is None else filter_node.node("And") or filter_node
     expiration, noncurrent = node.node("Expiration"), node.node("NoncurrentVersionExpiration")
@@ -183,7 +183,7 @@ def _rule(node: Node) -> LifecycleRule:
     )
 
 
-def _when(node: Node) -> ActionTime:
+def _when(node: XmlNode) -> ActionTime:
     seconds = parse_iso_time(node.text("Date")) if "Date" in node else None
     return ActionTime(node.number("Days"), 0 if seconds is None else seconds * 1000)
 
@@ -385,7 +385,7 @@ _TAG: Final = Record(Field("Key", text_leaf(1, 128), least=1), Field("Value", te
 _SIZE: Final = number_leaf(0, limits.OBJECT_BYTES_MAX * 10)
 
 
-def _check_and(node: Node) -> None:
+def _check_and(node: XmlNode) -> None:
     if len(node.items) < 2:
         raise malformed_xml("And needs two or more conditions")
     keys = [tag.text("Key") for tag in node.nodes("Tag")]
@@ -414,12 +414,12 @@ _FILTER: Final = Record(
 )
 
 
-def _check_all_versions(expiration: Node) -> None:
+def _check_all_versions(expiration: XmlNode) -> None:
     if expiration.flag(_ALL_VERSIONS) and "Days" not in expiration:
         raise _invalid(f"'{_ALL_VERSIONS}' requires 'Days'")
 
 
-def _check_noncurrent_expiration(expiration: Node) -> None:
+def _check_noncurrent_expiration(expiration: XmlNode) -> None:
     if not expiration.items:
         raise malformed_xml("NoncurrentDays is missing")
 
@@ -462,14 +462,14 @@ _ACTIONS: Final = frozenset(
 )
 
 
-def _check_rule(rule: Node) -> None:
+def _check_rule(rule: XmlNode) -> None:
     if not any(name in _ACTIONS for name, _ in rule.items):
         raise _refused("At least one action needs to be specified in a rule")
     for check in (_check_filter_fits, _check_transitions, _check_noncurrent):
         check(rule)
 
 
-def _check_filter_fits(rule: Node) -> None:
+def _check_filter_fits(rule: XmlNode) -> None:
     """Uploads in progress and delete markers have no tags and no size, so their actions cannot depend on these."""
     filter_node = rule.node("Filter")
     conditions = (filter_node.node("And") or filter_node) if filter_node is not None else None
@@ -485,7 +485,7 @@ def _check_filter_fits(rule: Node) -> None:
         raise _refused(f"ExpiredObjectDeleteMarker cannot be specified with {kind}.")
 
 
-def _check_transitions(rule: Node) -> None:
+def _check_transitions(rule: XmlNode) -> None:
     transitions, expiration = rule.nodes("Transition"), rule.node("Expiration")
     _check_distinct(transitions, "Transition")
     dated = [part for part in (*transitions, *([expiration] if expiration else [])) if _timed(part)]
@@ -502,11 +502,11 @@ def _check_transitions(rule: Node) -> None:
         raise _invalid("'Date' in the Expiration action must be later than 'Date' in the Transition action")
 
 
-def _timed(part: Node) -> bool:
+def _timed(part: XmlNode) -> bool:
     return "Date" in part or "Days" in part
 
 
-def _check_noncurrent(rule: Node) -> None:
+def _check_noncurrent(rule: XmlNode) -> None:
     transitions, expiration = rule.nodes("NoncurrentVersionTransition"), rule.node("NoncurrentVersionExpiration")
     _check_distinct(transitions, "NoncurrentVersionTransition")
     _check_aged(transitions, "NoncurrentDays")
@@ -518,13 +518,13 @@ def _check_noncurrent(rule: Node) -> None:
         )
 
 
-def _check_distinct(transitions: list[Node], action: str) -> None:
+def _check_distinct(transitions: list[XmlNode], action: str) -> None:
     classes = [transition.text("StorageClass") for transition in transitions]
     if len(set(classes)) != len(classes):
         raise _refused(f"'StorageClass' must be different for '{action}' actions in same 'Rule'")
 
 
-def _check_aged(transitions: list[Node], element: str) -> None:
+def _check_aged(transitions: list[XmlNode], element: str) -> None:
     for transition in transitions:
         name, days = transition.text("StorageClass"), transition.number(element)
         if name in _AGED_CLASSES and days is not None and days < _AGED_DAYS_MIN:
@@ -549,7 +549,7 @@ RULE: Final = Record(
 )
 
 
-def _check_ids(configuration: Node) -> None:
+def _check_ids(configuration: XmlNode) -> None:
     ids = [rule.text("ID") for rule in configuration.nodes("Rule") if rule.get("ID")]
     if len(set(ids)) != len(ids):
         raise _invalid("Rule ID must be unique. Found same ID for more than one rule")
@@ -576,7 +576,7 @@ def normalize_lifecycle(
         if not is_class(name):
             raise S3Error("MalformedXML", f"This server has no storage class {name}")
     rules = [_with_id(rule, index) for index, rule in enumerate(configuration.nodes("Rule"))]
-    return LIFECYCLE_GRAMMAR.write(Node([("Rule", rule) for rule in rules]))
+    return LIFECYCLE_GRAMMAR.write(XmlNode([("Rule", rule) for rule in rules]))
 
 
 _SINGULARS: Final = {
@@ -608,7 +608,7 @@ def _element(name: str, value: object) -> str:
     return "".join(f"<{tag}>{_markup(item)}</{tag}>" for item in each)
 
 
-def _extensions(configuration: Node) -> Iterator[str]:
+def _extensions(configuration: XmlNode) -> Iterator[str]:
     for rule in configuration.nodes("Rule"):
         if any(_ALL_VERSIONS in expiration for expiration in rule.nodes("Expiration")):
             yield _ALL_VERSIONS
@@ -622,17 +622,17 @@ def check_fits_object_lock(document: bytes) -> None:
         raise _refused(f"{_ALL_VERSIONS} cannot be used on a bucket with object lock.")
 
 
-def _classes(configuration: Node) -> Iterator[str]:
+def _classes(configuration: XmlNode) -> Iterator[str]:
     for rule in configuration.nodes("Rule"):
         for action in (*rule.nodes("Transition"), *rule.nodes("NoncurrentVersionTransition")):
             yield action.text("StorageClass")
 
 
-def _with_id(rule: Node, index: int) -> Node:
+def _with_id(rule: XmlNode, index: int) -> XmlNode:
     """The rule with an ID. A missing one is derived from the rule and its position, as the core draws no random
     numbers."""
     if rule.get("ID"):
         return rule
     digest = sha256(f"{index} {rule!r}".encode()).digest()
     others = [item for item in rule.items if item[0] != "ID"]
-    return Node([("ID", b64encode(digest[:30]).decode()), *others])
+    return XmlNode([("ID", b64encode(digest[:30]).decode()), *others])

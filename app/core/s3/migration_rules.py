@@ -19,7 +19,7 @@ _OR_SET: Final = " (minio_compatibility keeps the rule as it is)"
 _SELECTION: Final = ("ID", "Status", "Filter")
 
 
-class Translation(NamedTuple):
+class RuleTranslation(NamedTuple):
     """A rule configuration translated from a migration source.
 
     `document`: as stored, None if no rule is left. `changes`: rules that apply with a difference. `omissions`: rules
@@ -41,7 +41,7 @@ def error_text(error: S3Error) -> str:
 
 def translate_lifecycle(
     document: bytes, is_class: Callable[[str], bool], extensions: Extensions = Extensions.OFF
-) -> Translation:
+) -> RuleTranslation:
     """Raises S3Error if the document as a whole is invalid."""
 
     def normalize(rules: Iterable[Element]) -> bytes:
@@ -64,7 +64,7 @@ def translate_lifecycle(
                 omissions.append(f"{name}: {action.tag} skipped: {error_text(error)}")
         if len(accepted) > selection:
             kept.append(_element("Rule", accepted))
-    return Translation(normalize(kept) if kept else None, changes, omissions)
+    return RuleTranslation(normalize(kept) if kept else None, changes, omissions)
 
 
 def _rewrite_filter(rule: Element, *, mixed: bool) -> None:
@@ -116,7 +116,7 @@ def _add_omitted_days(rule: Element) -> None:
 
 def translate_notifications(
     document: bytes, arns: Collection[str], extensions: Extensions = Extensions.OFF
-) -> Translation:
+) -> RuleTranslation:
     """Translate the notification rules of a migration source.
 
     `arns`: the configured targets. Raises S3Error if the document as a whole is invalid.
@@ -140,7 +140,7 @@ def translate_notifications(
             kept.append(rule)
         except S3Error as error:
             omissions.append(f"{name}: skipped: {error_text(error)}")
-    return Translation(stored, changes, omissions)
+    return RuleTranslation(stored, changes, omissions)
 
 
 def _parse(document: bytes, root: str) -> Element:

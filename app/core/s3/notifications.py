@@ -21,7 +21,7 @@ from app.core.s3.buckets import canonical_region
 from app.core.s3.compatibility import Extensions
 from app.core.s3.headers import visible_metadata
 from app.core.s3.versions import version_text
-from app.core.s3.xml import Field, Grammar, Node, Record, text_leaf
+from app.core.s3.xml import Field, Grammar, Record, XmlNode, text_leaf
 
 # The notification configuration.
 
@@ -89,7 +89,7 @@ def _side(found: str) -> str:
     return found
 
 
-def _check_sides(node: Node) -> None:
+def _check_sides(node: XmlNode) -> None:
     sides = [rule.text("Name") for rule in node.nodes("FilterRule")]
     if len(set(sides)) != len(sides):
         raise S3Error("InvalidArgument", "Cannot specify more than one prefix or suffix rule in a filter.")
@@ -119,7 +119,7 @@ def _rule(target: str) -> Record:
     )
 
 
-def _check_overlaps(configuration: Node) -> None:
+def _check_overlaps(configuration: XmlNode) -> None:
     """As on S3, no event of a key may match two rules, and ids are unique."""
     rules = _parse_rules(configuration)
     if len({rule.rule_id for rule in rules if rule.rule_id}) != sum(bool(rule.rule_id) for rule in rules):
@@ -158,7 +158,7 @@ NOTIFICATION_GRAMMAR: Final = Grammar(
 )
 
 
-def _parse_rules(configuration: Node) -> list[NotificationRule]:
+def _parse_rules(configuration: XmlNode) -> list[NotificationRule]:
     found = []
     for kind, target in TARGET_ELEMENTS.items():
         for rule in configuration.nodes(kind):
@@ -173,7 +173,7 @@ def _parse_rules(configuration: Node) -> list[NotificationRule]:
     return found
 
 
-def notification_rules(configuration: Node) -> list[NotificationRule]:
+def notification_rules(configuration: XmlNode) -> list[NotificationRule]:
     """Every rule of a configuration. EventBridge receives all events."""
     found = _parse_rules(configuration)
     if EVENT_BRIDGE in configuration:
@@ -205,14 +205,14 @@ def normalize_notifications(
         message = "Unable to validate the following destination configurations"
         raise S3Error("InvalidArgument", message, fields=argument)
     items = [(name, _with_id(value, i)) for i, (name, value) in enumerate(configuration.items)]
-    return NOTIFICATION_GRAMMAR.write(Node(items))
+    return NOTIFICATION_GRAMMAR.write(XmlNode(items))
 
 
-def _with_id(rule: "Node | str", index: int) -> "Node | str":
+def _with_id(rule: "XmlNode | str", index: int) -> "XmlNode | str":
     if isinstance(rule, str) or not rule.items or rule.get("Id"):
         return rule
     name = b64encode(sha256(f"{index} {rule!r}".encode()).digest()[:24]).decode()
-    return Node([("Id", name), *(item for item in rule.items if item[0] != "Id")])
+    return XmlNode([("Id", name), *(item for item in rule.items if item[0] != "Id")])
 
 
 NOTIFICATION_CONFIG: Final = "notification"

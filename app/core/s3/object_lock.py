@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import NO_LOCK, Bucket, ObjectLock, Version, iso_time
-from app.core.s3.xml import Choice, Field, Grammar, Node, Record, Writer, unimplemented_element, word_leaf
+from app.core.s3.xml import Choice, Field, Grammar, Record, Writer, XmlNode, unimplemented_element, word_leaf
 
 OBJECT_LOCK_CONFIG: Final = "object-lock"
 GOVERNANCE: Final = "GOVERNANCE"
@@ -198,7 +198,7 @@ class DefaultRetention(NamedTuple):
         return int(later.timestamp()) * 1000 + (_DAY_MS if leap_day else 0)
 
 
-def default_retention(node: Node) -> DefaultRetention | None:
+def default_retention(node: XmlNode) -> DefaultRetention | None:
     """The default retention of a configuration, None without one."""
     rule = node.node("Rule")
     found = None if rule is None else rule.node("DefaultRetention")

@@ -35,7 +35,7 @@ from app.core.model import (
 from app.core.s3.buckets import DESTINATION_ARN, REPLICATION, REPLICATION_GRAMMAR
 from app.core.s3.encryption import KMS_SCHEMES, SSE_C
 from app.core.s3.object_lock import COMPLIANCE
-from app.core.s3.xml import Node
+from app.core.s3.xml import XmlNode
 
 ACTIVE_CONFIG: Final = "replicates"
 """Kind of the configuration that makes a bucket replicate. Documents that earlier releases stored do without, and have
@@ -102,14 +102,14 @@ def destination_of(arn: str) -> Destination:
     return Destination(match[1], match[2]) if match else Destination("", "")
 
 
-def _is_on(node: Node | None, *names: str) -> bool:
+def _is_on(node: XmlNode | None, *names: str) -> bool:
     for name in names:
         node = None if node is None else node.node(name)
     return node is not None and node.text("Status") == "Enabled"
 
 
-def _rule(node: Node) -> ReplicationRule:
-    target = node.node("Destination") or Node(())
+def _rule(node: XmlNode) -> ReplicationRule:
+    target = node.node("Destination") or XmlNode(())
     chosen = node.node("Filter")
     several = chosen if chosen is None else chosen.node("And") or chosen
     encryption = target.node("EncryptionConfiguration")
@@ -131,7 +131,7 @@ def _rule(node: Node) -> ReplicationRule:
     )
 
 
-def rules_of(configuration: Node) -> tuple[ReplicationRule, ...]:
+def rules_of(configuration: XmlNode) -> tuple[ReplicationRule, ...]:
     """The enabled rules, those of the highest priority last."""
     enabled = [_rule(node) for node in configuration.nodes("Rule") if node.text("Status") == "Enabled"]
     return tuple(sorted(enabled, key=lambda rule: rule.priority))

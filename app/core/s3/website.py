@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from app.core import limits
 from app.core.errors import S3Error
-from app.core.s3.xml import Choice, Field, Grammar, Node, Record, malformed_xml, number_leaf, text_leaf
+from app.core.s3.xml import Choice, Field, Grammar, Record, XmlNode, malformed_xml, number_leaf, text_leaf
 
 _MOVED: Final = 301
 _IN_LOCATION: Final = "/#!?=&%:@+,;~$'()*[]"  # characters of a configured replacement that stay unescaped
@@ -87,9 +87,9 @@ def parse_website_config(stored: bytes) -> WebsiteConfig:
     )
 
 
-def _rule(node: Node) -> RoutingRule:
-    condition = node.node("Condition") or Node(())
-    redirect = node.node("Redirect") or Node(())
+def _rule(node: XmlNode) -> RoutingRule:
+    condition = node.node("Condition") or XmlNode(())
+    redirect = node.node("Redirect") or XmlNode(())
     return RoutingRule(
         prefix=condition.text("KeyPrefixEquals"),
         error=condition.number("HttpErrorCodeReturnedEquals") or 0,
@@ -216,12 +216,12 @@ def _suffix(found: str) -> str:
     return text_leaf(1, limits.KEY_BYTES_MAX)(found)
 
 
-def _not_empty(node: Node) -> None:
+def _not_empty(node: XmlNode) -> None:
     if not node.items:
         raise malformed_xml("Condition and Redirect must not be empty")
 
 
-def _check_website(root: Node) -> None:
+def _check_website(root: XmlNode) -> None:
     if "RedirectAllRequestsTo" in root:
         if len(root.items) > 1:
             raise _refused("RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules.")
@@ -405,7 +405,7 @@ def _method(found: str) -> str:
     return found
 
 
-def _check_cors_rule(rule: Node) -> None:
+def _check_cors_rule(rule: XmlNode) -> None:
     for name in ("AllowedOrigin", "AllowedHeader"):
         for value in rule.texts(name):
             if value.count("*") > 1:
@@ -420,7 +420,7 @@ def _check_cors_rule(rule: Node) -> None:
             raise malformed_xml("ExposeHeader is not a header name")
 
 
-def _check_cors_rule_count(root: Node) -> None:
+def _check_cors_rule_count(root: XmlNode) -> None:
     if len(root.nodes("CORSRule")) > limits.CORS_RULES_MAX:
         message = f"The number of CORS rules should not exceed allowed limit of {limits.CORS_RULES_MAX} rules."
         raise S3Error("InvalidRequest", message)

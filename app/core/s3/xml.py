@@ -300,14 +300,14 @@ def _requested_parts(root: Element) -> Iterator[RequestedPart]:
 Leaf = Callable[[str], str]
 """Returns the canonical form of an element's text. Raises ValueError (answered as MalformedXML) or an S3Error."""
 ElementShape = Union["Record", Leaf]
-NodeValue = Union[str, "Node"]
+NodeValue = Union[str, "XmlNode"]
 
 XSI_TYPE: Final = "xsi:type"
 
 _XSI_ATTRIBUTE: Final = "{" + _XSI + "}type"
 
 
-class Node:
+class XmlNode:
     """A parsed record: names and values in the grammar's order. Immutable and comparable."""
 
     __slots__ = ("_items",)
@@ -319,7 +319,7 @@ class Node:
         return any(name == own for own, _ in self._items)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Node) and self._items == other._items
+        return isinstance(other, XmlNode) and self._items == other._items
 
     def __hash__(self) -> int:
         return hash(self._items)
@@ -329,16 +329,16 @@ class Node:
 
     @property
     def items(self) -> tuple[tuple[str, NodeValue], ...]:
-        """Every (name, value). A value is a text or a Node."""
+        """Every (name, value). A value is a text or a XmlNode."""
         return self._items
 
     def texts(self, name: str) -> list[str]:
         """The texts of all leaves `name`."""
         return [value for own, value in self._items if own == name and isinstance(value, str)]
 
-    def nodes(self, name: str) -> list["Node"]:
+    def nodes(self, name: str) -> list["XmlNode"]:
         """All records `name`."""
-        return [value for own, value in self._items if own == name and isinstance(value, Node)]
+        return [value for own, value in self._items if own == name and isinstance(value, XmlNode)]
 
     def get(self, name: str) -> str | None:
         """The text of the leaf `name`, None when absent."""
@@ -357,7 +357,7 @@ class Node:
         """The boolean in the leaf `name`, False when absent."""
         return self.get(name) == "true"
 
-    def node(self, name: str) -> "Node | None":
+    def node(self, name: str) -> "XmlNode | None":
         """The record `name`, None when absent."""
         return next(iter(self.nodes(name)), None)
 
@@ -398,7 +398,7 @@ class Record:
         self,
         *fields: Field,
         choices: Iterable[Choice] = (),
-        rule: Callable[[Node], None] | None = None,
+        rule: Callable[[XmlNode], None] | None = None,
         typed: bool = False,
         unimplemented: Iterable[str] = (),
     ) -> None:
@@ -416,14 +416,14 @@ class Grammar:
         self.root = root
         self.record = record
         self.elements_max = elements_max
-        self.parse_stored: Callable[[bytes], Node] = lru_cache(limits.CONFIGS_PARSED_MAX)(self._stored)
+        self.parse_stored: Callable[[bytes], XmlNode] = lru_cache(limits.CONFIGS_PARSED_MAX)(self._stored)
         """Parses a document that this grammar wrote; cached. Raises Corrupt."""
 
-    def parse(self, document: bytes) -> Node:
+    def parse(self, document: bytes) -> XmlNode:
         """The parsed document. Raises MalformedXML, and what leaves and rules raise."""
         return _read(self.record, parse_xml(document, self.root, self.elements_max))
 
-    def write(self, node: Node) -> bytes:
+    def write(self, node: XmlNode) -> bytes:
         """The canonical document of a node from this grammar."""
         writer = Writer(self.root)
         _write(writer, node)
@@ -433,7 +433,7 @@ class Grammar:
         """Normalize a document: `write(parse(document))`."""
         return self.write(self.parse(document))
 
-    def _stored(self, document: bytes) -> Node:
+    def _stored(self, document: bytes) -> XmlNode:
         try:
             return self.parse(document)
         except S3Error as error:
@@ -450,7 +450,7 @@ def unimplemented_element(name: str) -> S3Error:
     return S3Error("NotImplemented", f"The element {name} is not implemented by this server.")
 
 
-def _read(record: Record, element: Element) -> Node:
+def _read(record: Record, element: Element) -> XmlNode:
     if (element.text or "").strip() or any((child.tail or "").strip() for child in element):
         raise malformed_xml(f"text between the elements of {local_name(element)[:64]}")
     found: dict[str, list[NodeValue]] = {}
@@ -472,7 +472,7 @@ def _read(record: Record, element: Element) -> Node:
     items = [(name, value) for name in record.fields for value in found.get(name, ())]
     if record.typed:
         items.insert(0, (XSI_TYPE, _type_of(element)))
-    node = Node(items)
+    node = XmlNode(items)
     if record.rule is not None:
         record.rule(node)
     return node
@@ -505,7 +505,7 @@ def _type_of(element: Element) -> str:
     return kind
 
 
-def _write(writer: Writer, node: Node) -> None:
+def _write(writer: Writer, node: XmlNode) -> None:
     for name, value in node.items:
         if name == XSI_TYPE:
             continue

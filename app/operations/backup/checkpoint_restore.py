@@ -19,7 +19,7 @@ from app.adapters.backup import checkpoints
 from app.adapters.backup.checkpoints import Checkpoint
 from app.adapters.backup.chunk_map import ChunkMap, finish_database, newer_objects
 from app.adapters.backup.files import private_opener
-from app.adapters.backup.snapshot import Snapshot
+from app.adapters.backup.snapshot import SqliteSnapshot
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.standby.set_aside import new_folder
 from app.adapters.storage import recovery
@@ -53,7 +53,7 @@ _NEWER: Final = "newer-objects.jsonl"
 _KEY: Final = f"secrets/{credentials.MASTER_KEY_FILE}"
 
 
-class RecoveryRequest(NamedTuple):
+class CheckpointRestoreRequest(NamedTuple):
     """The parameters of a checkpoint restore.
 
     `candidates`: the first one with an intact copy is used. `keys`: master keys that the operator gave.
@@ -69,7 +69,7 @@ class RecoveryRequest(NamedTuple):
 
 
 @dataclass(slots=True)
-class RecoveryReport:
+class CheckpointRestoreReport:
     """The result of a checkpoint restore.
 
     `lost`: objects of the checkpoint whose data is gone. `newer`: objects that only the replaced database has; None
@@ -90,16 +90,21 @@ class RecoveryReport:
         return bool(self.lost.count or self.unnamed_chunks or (self.newer and self.newer.count))
 
 
-def restore_checkpoint(settings: NodeOptions, request: RecoveryRequest, offload: ThreadPool) -> RecoveryReport:
+def restore_checkpoint(
+    settings: NodeOptions, request: CheckpointRestoreRequest, offload: ThreadPool
+) -> CheckpointRestoreReport:
     """Raises CannotStart, StoreError, OSError, sqlite3.Error."""
     current = stored_checkpoints.database_directory(settings)
     with _stopped(settings, current) as stage:
         checkpoint, source = _unpack(request, stage)
         state = _stage_control_state(settings, current, (checkpoint, source), request)
         staged = _stage_devices(settings, checkpoint, state, request.say)
-        report = RecoveryReport(checkpoint, has_tiers=bool(state.tiers))
+        report = CheckpointRestoreReport(checkpoint, has_tiers=bool(state.tiers))
         with closing(ChunkMap(stage.root / "chunks.db")) as moved:
-            with closing(Snapshot(stage.database)) as snapshot, offline.open_chunks(staged, state, offload) as chunks:
+            with (
+                closing(SqliteSnapshot(stage.database)) as snapshot,
+                offline.open_chunks(staged, state, offload) as chunks,
+            ):
                 _assess(_Stored(snapshot, chunks, state), moved, report, request.progress)
             report.lost = offline.write_object_list(moved.lost_objects(stage.database), stage.root / _LOST)
             with suppress(sqlite3.Error):  # the usual reason for a recovery
@@ -112,7 +117,7 @@ def restore_checkpoint(settings: NodeOptions, request: RecoveryRequest, offload:
     return report
 
 
-def restore_control_state(settings: NodeOptions, request: RecoveryRequest) -> bool:
+def restore_control_state(settings: NodeOptions, request: CheckpointRestoreRequest) -> bool:
     """Restore only the master key and the control state, as far as they are lost. The database is not changed. Returns
     whether the control state was replaced. Raises as `restore_checkpoint`."""
     root = settings.data_dir
@@ -174,7 +179,7 @@ def _stopped(settings: NodeOptions, current: Path) -> Iterator[DataDir]:
         yield stage
 
 
-def _unpack(request: RecoveryRequest, stage: DataDir) -> tuple[Checkpoint, Path]:
+def _unpack(request: CheckpointRestoreRequest, stage: DataDir) -> tuple[Checkpoint, Path]:
     """Write the database of the first intact copy; returns its checkpoint and its directory."""
     request.progress.begin("verifying the checkpoint")
     for checkpoint in request.candidates:
@@ -184,7 +189,7 @@ def _unpack(request: RecoveryRequest, stage: DataDir) -> tuple[Checkpoint, Path]
                     checkpoints.verify_copy(directory, checkpoint.manifest, file)
                     file.flush()
                     os.fsync(file.fileno())
-                with closing(Snapshot(stage.database)) as snapshot:
+                with closing(SqliteSnapshot(stage.database)) as snapshot:
                     snapshot.verify()
             except Corrupt as error:
                 request.say(f"skipping a damaged copy of checkpoint {checkpoint.manifest.name}: {error}")
@@ -197,7 +202,7 @@ def _unpack(request: RecoveryRequest, stage: DataDir) -> tuple[Checkpoint, Path]
 
 
 def _stage_control_state(
-    settings: NodeOptions, current: Path, chosen: tuple[Checkpoint, Path], request: RecoveryRequest
+    settings: NodeOptions, current: Path, chosen: tuple[Checkpoint, Path], request: CheckpointRestoreRequest
 ) -> ClusterState:
     """Stage the newest usable control state, and a master key file that decrypts it. A newer state than the
     checkpoint's has the present layout of the disks, and does not revive deleted access keys."""
@@ -247,7 +252,7 @@ def _key_sets(settings: NodeOptions, given: Sequence[bytes], files: Sequence[Pat
 
 
 def _surviving_states(
-    places: Sequence[Path], root_id: str, request: RecoveryRequest
+    places: Sequence[Path], root_id: str, request: CheckpointRestoreRequest
 ) -> list[tuple[ClusterState, Path]]:
     """The readable control states of this server, newest first."""
     found = []
@@ -295,7 +300,7 @@ def _stage_devices(
 
 
 class _Stored(NamedTuple):
-    snapshot: Snapshot
+    snapshot: SqliteSnapshot
     chunks: ChunkStore
     state: ClusterState
 
@@ -304,7 +309,7 @@ class _Stored(NamedTuple):
         return is_readable(self.chunks, entry, 1 if profile is None else profile.needed)
 
 
-def _assess(stored: _Stored, moved: ChunkMap, report: RecoveryReport, progress: Progress) -> None:
+def _assess(stored: _Stored, moved: ChunkMap, report: CheckpointRestoreReport, progress: Progress) -> None:
     """Look for every chunk of the checkpoint. One that was rewritten since, as after adding disks or uploading it
     again, is found by its hash."""
     snapshot = stored.snapshot
@@ -330,7 +335,9 @@ def _assess(stored: _Stored, moved: ChunkMap, report: RecoveryReport, progress: 
 # --- the replacement
 
 
-def _install(settings: NodeOptions, stage: DataDir, report: RecoveryReport, say: Callable[[str], object]) -> None:
+def _install(
+    settings: NodeOptions, stage: DataDir, report: CheckpointRestoreReport, say: Callable[[str], object]
+) -> None:
     """The database moves out first and in last, so an interruption never leaves a mixture that a server starts on."""
     root, reason = settings.data_dir, f"checkpoint {report.checkpoint.manifest.name} was restored"
     finish_database(stage.database, {PAUSE_NOTE: Pause(reason, now_ms(), lifecycle=True).encode()}, is_new_server=False)

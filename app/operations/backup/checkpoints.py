@@ -26,14 +26,14 @@ from app.ports.storage import DEVICE_UP
 from app.runtime.side_thread import call_within
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.metrics import Readings
-from app.services.backup.jobs import Job, Jobs
+from app.services.backup.jobs import BackupJob, BackupJobs
 
 T = TypeVar("T")
 _RETENTION: Final = Retention(limits.CHECKPOINTS_NEWEST, limits.CHECKPOINT_DAYS, limits.CHECKPOINT_WEEKS)
 
 
 class Checkpoints:
-    """app.api.admin.backups.Schedule. `disks`: None for a server that stores objects in its data directory."""
+    """app.api.admin.backups.ScheduledCopies. `disks`: None for a server that stores objects in its data directory."""
 
     def __init__(self, source: MetadataSource, disks: ServerDisks | None) -> None:
         self._source = source
@@ -42,7 +42,7 @@ class Checkpoints:
         self._log = source.running.log
         self._known: list[Checkpoint] | None = None
         self._failures = 0
-        self.jobs = Jobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("checkpoint failed", error))
+        self.jobs = BackupJobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("checkpoint failed", error))
 
     def step(self) -> None:
         """Start a checkpoint if one is due."""
@@ -57,7 +57,7 @@ class Checkpoints:
         if is_due:
             self.start()
 
-    def start(self) -> Job:
+    def start(self) -> BackupJob:
         """Raises Conflict while a checkpoint is being created."""
         return self.jobs.start("checkpoint", "", self._create)
 
@@ -101,7 +101,7 @@ class Checkpoints:
     def _is_own(self, manifest: CheckpointManifest) -> bool:
         return manifest.database.database_id == self._source.database_id
 
-    def _report(self, job: Job) -> None:
+    def _report(self, job: BackupJob) -> None:
         if job.error:
             self._failures += 1
             self._log.write("warning", "checkpoint failed", reason=job.error)
@@ -131,7 +131,7 @@ class Checkpoints:
 
     # --- one checkpoint
 
-    def _create(self, job: Job) -> None:
+    def _create(self, job: BackupJob) -> None:
         with self._source.workspace("checkpoint") as (directory, offload):
             known = self._known = self._list(offload)
             with self._source.copy(job, directory, offload) as copy:
@@ -173,7 +173,7 @@ class Checkpoints:
         return files
 
     def _manifest(
-        self, job: Job, copy: MetadataCopy, sequence: int, packed: tuple[Mapping[str, str], int]
+        self, job: BackupJob, copy: MetadataCopy, sequence: int, packed: tuple[Mapping[str, str], int]
     ) -> CheckpointManifest:
         root = root_account(copy.state)
         return CheckpointManifest(
@@ -189,7 +189,7 @@ class Checkpoints:
         )
 
     def _write_copies(
-        self, job: Job, manifest: CheckpointManifest, packed: Path, offload: ThreadPool
+        self, job: BackupJob, manifest: CheckpointManifest, packed: Path, offload: ThreadPool
     ) -> tuple[list[Path], str]:
         """Write one copy more than object data survives disk failures, taking turns among the disks. Returns where they
         are, and why there are too few."""

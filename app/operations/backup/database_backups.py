@@ -15,15 +15,15 @@ import gevent
 
 from app.adapters.backup.database_archive import DatabaseArchive, list_database_backups
 from app.adapters.backup.repository import DestinationLock, Repository
-from app.adapters.backup.watchdog import Watchdog
+from app.adapters.backup.watchdog import CallWatchdog
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql_dump import Snapshot, existing_tables, query
+from app.adapters.metadata.mysql_dump import MysqlSnapshot, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord, DatabaseManifest, record_note
-from app.core.backup.destination import Destination, parse_destination
+from app.core.backup.destination import BackupDestination, parse_destination
 from app.core.backup.manifests import copy_name
 from app.core.backup.retention import Retention
 from app.core.cluster.database import DatabaseMark, wrong_database_reason
@@ -92,7 +92,7 @@ class DatabaseBackups:
             with suppress(StoreError):  # the lease expires
                 self._lease.release()
 
-    def back_up(self, destination: Destination) -> DatabaseManifest:
+    def back_up(self, destination: BackupDestination) -> DatabaseManifest:
         """Write and verify a backup. At the scheduled destination, also record the result and apply the retention."""
         try:
             return self._back_up(destination)
@@ -112,7 +112,7 @@ class DatabaseBackups:
             elif repository.damage_report():
                 self._save(destination, BackupRecord(error=f"`zapfs database verify` found damage at {destination}"))
 
-    def _back_up(self, destination: Destination) -> DatabaseManifest:
+    def _back_up(self, destination: BackupDestination) -> DatabaseManifest:
         with self._open(destination, limits.BACKUP_LOCK_SECONDS, create=True) as repository:
             if repository is None:
                 raise Unavailable(f"{destination} cannot be created")
@@ -154,10 +154,10 @@ class DatabaseBackups:
             return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))
 
     @contextmanager
-    def _snapshot(self) -> Iterator[tuple[Snapshot, DatabaseMark]]:
+    def _snapshot(self) -> Iterator[tuple[MysqlSnapshot, DatabaseMark]]:
         expected = self._deps.expected()  # first: a position that is learned later may be newer than the snapshot
         with mysql.cursor(mysql.parse_mysql_url(self._settings.metadata_url)) as cursor:
-            snapshot = Snapshot(cursor)
+            snapshot = MysqlSnapshot(cursor)
             _require_known_schema(snapshot.schema, "the database was migrated")
             found = snapshot.identity()
             if reason := wrong_database_reason(found, expected):
@@ -167,8 +167,10 @@ class DatabaseBackups:
             yield snapshot, DatabaseMark(found.database_id, found.position)
 
     @contextmanager
-    def _open(self, destination: Destination, seconds: float, *, create: bool) -> Iterator[Repository | None]:
-        with self._access.open(destination, Watchdog(str(destination), seconds), self._deps.run, create=create) as it:
+    def _open(self, destination: BackupDestination, seconds: float, *, create: bool) -> Iterator[Repository | None]:
+        with self._access.open(
+            destination, CallWatchdog(str(destination), seconds), self._deps.run, create=create
+        ) as it:
             yield it
 
     def _archive(self, repository: Repository, on_part: Callable[[], object] = bool) -> DatabaseArchive:
@@ -178,16 +180,16 @@ class DatabaseBackups:
         if not self._lease.take():
             raise BackupRunning("another process is backing up the database; try again when it has finished")
 
-    def _record_of(self, manifest: DatabaseManifest, destination: Destination) -> BackupRecord:
+    def _record_of(self, manifest: DatabaseManifest, destination: BackupDestination) -> BackupRecord:
         record = BackupRecord(manifest.name, manifest.created_ms)
         if destination.directory and not may_be_shared(Path(destination.directory)):
             return record._replace(node_id=self._settings.node_id or self._deps.holder, host=socket.gethostname())
         return record
 
-    def _is_scheduled(self, destination: Destination) -> bool:
+    def _is_scheduled(self, destination: BackupDestination) -> bool:
         return str(destination) == self._settings.database_backup_to
 
-    def _save(self, destination: Destination, record: BackupRecord) -> None:
+    def _save(self, destination: BackupDestination, record: BackupRecord) -> None:
         if self._is_scheduled(destination):
             self._deps.store.note_put(record_note(str(destination)), record.encode())
 

@@ -7,11 +7,11 @@ from pathlib import Path
 from app.adapters.backup.file_process import FileProcesses
 from app.adapters.backup.files import BucketFiles, DirectoryFiles
 from app.adapters.backup.repository import Repository
-from app.adapters.backup.watchdog import Watchdog, WatchedFiles
+from app.adapters.backup.watchdog import CallWatchdog, WatchedFiles
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.remotes import RemoteClients
 from app.adapters.standby import records
-from app.core.backup.destination import Destination
+from app.core.backup.destination import BackupDestination
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote
 from app.core.errors import Conflict, Corrupt, Unavailable
@@ -23,7 +23,7 @@ from app.runtime.mounts import mount_points
 
 
 def open_repository(
-    destination: Destination,
+    destination: BackupDestination,
     settings: DestinationOptions,
     remotes: Callable[[], Remotes],
     run: RunBlocking,
@@ -62,7 +62,7 @@ class DestinationAccess:
 
     @contextmanager
     def open(
-        self, destination: Destination, watchdog: Watchdog, run: RunBlocking, *, create: bool
+        self, destination: BackupDestination, watchdog: CallWatchdog, run: RunBlocking, *, create: bool
     ) -> Iterator[Repository | None]:
         """None for a directory that does not exist; `create` creates it. Raises StoreError."""
         settings = self._settings

@@ -22,7 +22,7 @@ from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.chunk_map import ChunkMap, finish_database
 from app.adapters.backup.repository import Repository
-from app.adapters.backup.snapshot import Snapshot, file_digest
+from app.adapters.backup.snapshot import SqliteSnapshot, file_digest
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.adapters.storage.recovery import read_marker
 from app.core import limits
@@ -97,7 +97,7 @@ def restore_backup(settings: NodeOptions, request: RestoreRequest, offload: Thre
         state = _prepare_server(settings, original, keys, request)
         with closing(ChunkMap(work / "chunks.db")) as moved:
             with (
-                closing(Snapshot(work / "zapfs.db")) as snapshot,
+                closing(SqliteSnapshot(work / "zapfs.db")) as snapshot,
                 offline.open_chunks(settings, state, offload) as chunks,
             ):
                 _ChunkRestore(snapshot, moved, chunks, original.placement, state.placement).run(blocks, request)
@@ -258,7 +258,7 @@ def _install_database(settings: NodeOptions, request: RestoreRequest, path: Path
     notes[PAUSE_NOTE] = Pause(RESTORE_PAUSE, now_ms(), lifecycle=True).encode()
     finish_database(path, notes, is_new_server=True)
     sync_file(path)
-    with closing(Snapshot(path)) as snapshot:
+    with closing(SqliteSnapshot(path)) as snapshot:
         snapshot.verify()
     database = DataDir(settings.data_dir).database
     path.replace(database)
@@ -273,7 +273,7 @@ class _ChunkRestore:
     contain the profile, so both are new."""
 
     def __init__(
-        self, snapshot: Snapshot, moved: ChunkMap, chunks: ChunkStore, original: Placement, placement: Placement
+        self, snapshot: SqliteSnapshot, moved: ChunkMap, chunks: ChunkStore, original: Placement, placement: Placement
     ) -> None:
         self._snapshot = snapshot
         self._moved = moved

@@ -18,9 +18,9 @@ from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.repository import DestinationLock, Repository
-from app.adapters.backup.watchdog import Watchdog
+from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
-from app.core.backup.destination import Destination, parse_destination
+from app.core.backup.destination import BackupDestination, parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
@@ -39,7 +39,7 @@ from app.runtime.telemetry.metrics import Readings
 from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
-from app.services.backup.jobs import Job, Jobs
+from app.services.backup.jobs import BackupJob, BackupJobs
 from app.services.storage.reader import ChunkOpener
 
 OWNER_NOTE: Final = "backup/owner"
@@ -72,11 +72,13 @@ class ServerBackups:
         self._log = source.running.log
         self._failures = 0
         self._state = ScheduleState(source.store, self._settings.server_backup_to)
-        self.jobs = Jobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error))
+        self.jobs = BackupJobs(
+            CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error)
+        )
 
     # --- requests
 
-    def destination(self, text: str) -> Destination:
+    def destination(self, text: str) -> BackupDestination:
         """The destination of a request; "" for the scheduled one."""
         if not text and not self._settings.server_backup_to:
             raise CommandRefused("InvalidInput", "Specify a destination, or set server_backup_to.")
@@ -85,11 +87,11 @@ class ServerBackups:
         except ValueError as error:
             raise CommandRefused("InvalidInput", f"destination: {error}") from error
 
-    def start_backup(self, destination: Destination, *, initialize: bool = False) -> Job:
+    def start_backup(self, destination: BackupDestination, *, initialize: bool = False) -> BackupJob:
         """Raises Conflict while a backup or a prune is running."""
         return self.jobs.start(_BACKUP, str(destination), partial(self._back_up, destination, initialize))
 
-    def start_prune(self, destination: Destination) -> Job:
+    def start_prune(self, destination: BackupDestination) -> BackupJob:
         """Raises Conflict while a backup or a prune is running."""
         return self.jobs.start("prune", str(destination), partial(self._prune_only, destination))
 
@@ -119,7 +121,7 @@ class ServerBackups:
         `zapfs backup verify` needs no server, so it leaves its report at the destination.
         """
         destination, offload, jobs = self.destination(""), self._source.running.offload, list(self.jobs.recent)
-        watchdog = Watchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
+        watchdog = CallWatchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
         with (
             suppress(StoreError),  # the next backup reports a destination that cannot be used
             self._access.open(destination, watchdog, offload.call, create=False) as repository,
@@ -182,7 +184,7 @@ class ServerBackups:
     def _record(self, name: str, **times_ms: int) -> None:
         self._source.store.note_put(_HISTORY_NOTE + name, json.dumps(self._history(name) | times_ms).encode())
 
-    def _report(self, job: Job) -> None:
+    def _report(self, job: BackupJob) -> None:
         if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
             with suppress(StoreError):  # `step` saves it later
                 if not job.error:
@@ -201,7 +203,7 @@ class ServerBackups:
 
     # --- the jobs
 
-    def _back_up(self, destination: Destination, initialize: bool, job: Job) -> None:
+    def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
         with self._session(job, destination, initialize=initialize) as session:
             backups = session.repository.list_backups().backups
             with self._reads.held(now_ms()), self._source.copy(job, session.directory, session.offload) as copy:
@@ -223,7 +225,7 @@ class ServerBackups:
                 f"({writer.first_error}). `zapfs fsck` lists the affected objects"
             )
 
-    def _pace(self, job: Job, lock: DestinationLock) -> Throttle:
+    def _pace(self, job: BackupJob, lock: DestinationLock) -> Throttle:
         def pause(seconds: float) -> None:
             gevent.sleep(min(seconds, 1))
             job.progress.advance(0)
@@ -242,11 +244,11 @@ class ServerBackups:
             "master_key_location": master_keys.key_location(self._settings),
         }
 
-    def _prune_only(self, destination: Destination, job: Job) -> None:
+    def _prune_only(self, destination: BackupDestination, job: BackupJob) -> None:
         with self._session(job, destination, initialize=None) as session:
             self._prune(job, session)
 
-    def _prune(self, job: Job, session: _Session) -> None:
+    def _prune(self, job: BackupJob, session: _Session) -> None:
         job.progress.begin("pruning")
         settings = self._settings
         retention = Retention(
@@ -256,7 +258,9 @@ class ServerBackups:
         job.result = {**job.result, "pruned_backups": pruned.backups, "freed_bytes": pruned.freed_bytes}
 
     @contextmanager
-    def _session(self, job: Job, destination: Destination, *, initialize: bool | None) -> Iterator[_Session]:
+    def _session(
+        self, job: BackupJob, destination: BackupDestination, *, initialize: bool | None
+    ) -> Iterator[_Session]:
         """Open and lock a destination for one operation.
 
         `initialize`: None never begins a destination, False only one that this server has not used.
@@ -286,12 +290,12 @@ class ServerBackups:
 
     @contextmanager
     def _open(
-        self, job: Job, destination: Destination, offload: ThreadPool, initialize: bool | None
+        self, job: BackupJob, destination: BackupDestination, offload: ThreadPool, initialize: bool | None
     ) -> Iterator[Repository]:
         name = str(destination)
         was_used = bool(self._source.note(_HISTORY_NOTE + name))
         may_begin = bool(initialize) or (initialize is not None and not was_used)
-        watchdog = Watchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
+        watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
         with self._access.open(destination, watchdog, offload.call, create=may_begin) as repository:
             if repository is None:
                 raise _no_backups(name, was_used=was_used)

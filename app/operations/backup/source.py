@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from app.adapters.backup.files import translating_os_errors
-from app.adapters.backup.snapshot import DATABASE_NOTE, Snapshot, take_snapshot, translating_sqlite_errors
+from app.adapters.backup.snapshot import DATABASE_NOTE, SqliteSnapshot, take_snapshot, translating_sqlite_errors
 from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import DatabaseSummary
@@ -22,7 +22,7 @@ from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.log import Log
-from app.services.backup.jobs import Job
+from app.services.backup.jobs import BackupJob
 from app.services.lookups import read_note
 
 
@@ -32,7 +32,7 @@ class MetadataCopy(NamedTuple):
     `control`: the encrypted backup of `state`. `master_keys`: ids of the keys that it needs.
     """
 
-    snapshot: Snapshot
+    snapshot: SqliteSnapshot
     database: DatabaseSummary
     state: ClusterState
     control: bytes
@@ -83,7 +83,7 @@ class MetadataSource:
                 offload.call(shutil.rmtree, directory, True)
 
     @contextmanager
-    def copy(self, job: Job, directory: Path, offload: ThreadPool) -> Iterator[MetadataCopy]:
+    def copy(self, job: BackupJob, directory: Path, offload: ThreadPool) -> Iterator[MetadataCopy]:
         """Copy and verify the database. Raises StoreError; damage is also reported, and pauses garbage collection."""
         path = directory / "zapfs.db"
         if self._file is None:
@@ -97,7 +97,7 @@ class MetadataSource:
         # After the database, so that the state has every account, key and profile that the database refers to.
         state, keys = self.cluster.state(), self.sealer.key_ids
         control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
-        with closing(Snapshot(path)) as snapshot:
+        with closing(SqliteSnapshot(path)) as snapshot:
             with self._reporting_damage():
                 job.progress.begin("checking the database")
                 summary = offload.call(snapshot.verify, job.should_stop)

@@ -15,13 +15,13 @@ from app.adapters.galera import programs
 from app.adapters.galera.directory import MemberDirectory
 from app.adapters.galera.disk_probe import DiskProbe
 from app.adapters.galera.peers import Peers
-from app.adapters.galera.server import NO_HISTORY, MemberServer, Position
+from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer
 from app.core.database_members import (
     DISK_HANG_SECONDS,
     Action,
     Data,
-    Decision,
-    Lineage,
+    MemberDecision,
+    MemberLineage,
     Phase,
     Report,
     Reports,
@@ -68,7 +68,7 @@ class MemberSupervisor:
         self._peers = peers
         self._log = log
         self._order: tuple[Sequence[str], float] = (), 0.0
-        self._position = Position()
+        self._position = GaleraPosition()
         self._failed_starts = 0
 
     def respond(self, without: Sequence[str]) -> Report:
@@ -102,7 +102,7 @@ class MemberSupervisor:
     def _check_data(self) -> None:
         self._publish(Phase.CHECKING, "reading the position")
         data, lineage = self._directory.examine()
-        self._position, detail = Position(), ""
+        self._position, detail = GaleraPosition(), ""
         if data in (Data.INTACT, Data.SINGLE):
             self._server.configure(lineage)
             try:
@@ -111,7 +111,7 @@ class MemberSupervisor:
                 data, detail = Data.DAMAGED, str(error)
             else:
                 number = max(recovered.number, self._directory.saved_position(recovered.history))
-                self._position = recovered._replace(number=number) if data is Data.INTACT else Position()
+                self._position = recovered._replace(number=number) if data is Data.INTACT else GaleraPosition()
         elif data is Data.DAMAGED:
             detail = f"{self._directory.data} is neither empty nor a readable member's directory"
         if detail:
@@ -119,7 +119,7 @@ class MemberSupervisor:
         position, token = self._position.number, os.urandom(8).hex()
         self._publish(Phase.WAITING, f"the data is {data}", data=data, lineage=lineage, position=position, token=token)
 
-    def _wait_for_decision(self) -> Decision | None:
+    def _wait_for_decision(self) -> MemberDecision | None:
         """None if the data must be checked again, because an operator may have changed it."""
         earlier: Reports = {}
         began, files = time.monotonic(), self._directory.examine()
@@ -138,7 +138,7 @@ class MemberSupervisor:
             self.stopping.wait(_POLL_SECONDS)
         return None
 
-    def _start(self, decision: Decision) -> Lineage:
+    def _start(self, decision: MemberDecision) -> MemberLineage:
         """Returns the lineage that the member has once it is synced."""
         before, lineage = self._report, decision.lineage
         is_bootstrap = decision.action is Action.BOOTSTRAP
@@ -151,7 +151,7 @@ class MemberSupervisor:
         self._server.start(self._position, bootstrap=is_bootstrap)
         return lineage
 
-    def _prepare_bootstrap(self, before: Report, lineage: Lineage) -> None:
+    def _prepare_bootstrap(self, before: Report, lineage: MemberLineage) -> None:
         directory = self._directory
         if before.data in (Data.EMPTY, Data.INCOMPLETE):
             if before.data is Data.INCOMPLETE:  # every complete copy is lost, so an operator may want even this one
@@ -166,7 +166,7 @@ class MemberSupervisor:
             directory.allow_bootstrap(*self._position)
         directory.complete(lineage)
 
-    def _prepare_join(self, before: Report, decision: Decision) -> None:
+    def _prepare_join(self, before: Report, decision: MemberDecision) -> None:
         if decision.action is Action.SET_ASIDE:
             self._set_aside(decision.reason)
         elif before.data is Data.INCOMPLETE:
@@ -178,7 +178,7 @@ class MemberSupervisor:
             or decision.action is Action.SET_ASIDE
             or self._failed_starts > _FULL_COPY_AFTER
         ):
-            self._position = Position()
+            self._position = GaleraPosition()
             self._directory.forget_history()
         self._directory.begin_copy()
 
@@ -186,7 +186,7 @@ class MemberSupervisor:
         target = self._directory.set_aside(time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
         self._log("warning", "database set aside", f"{reason}; the files are in {target}, delete them when not needed")
 
-    def _supervise(self, lineage: Lineage, disk: DiskProbe) -> None:
+    def _supervise(self, lineage: MemberLineage, disk: DiskProbe) -> None:
         """Follow the server until it exits or must stop."""
         is_admitted, situation, since = False, None, time.monotonic()
         latest: Reports = {}
@@ -217,7 +217,7 @@ class MemberSupervisor:
                 return
         self._publish(Phase.CHECKING, f"mariadbd exited with code {code}; its messages are above", "error")
 
-    def _observe(self, lineage: Lineage, *, is_admitted: bool) -> bool:
+    def _observe(self, lineage: MemberLineage, *, is_admitted: bool) -> bool:
         """Publish the server's state, and admit writes when it is first synced. Returns whether they are admitted."""
         status = self._server.status()
         if status is not None and status.is_caught_up:

@@ -16,7 +16,7 @@ from app.adapters.standby.page_scrub import PageScrub
 from app.core.errors import StoreError
 from app.core.limits import COPY_AT_START_BYTES_MAX, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX, SCRUB_PAGES_PER_SECOND
 from app.operations.database import standbys
-from app.operations.database.standbys import Target
+from app.operations.database.standbys import StandbyTarget
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
 from app.runtime.tasks import Throttle
@@ -48,7 +48,7 @@ def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object], *, cr
             warn(f"warning: no standby could be created in {target.path}: {error}. The server will retry")
 
 
-def _kept_notice(target: Target, kept: Path) -> str:
+def _kept_notice(target: StandbyTarget, kept: Path) -> str:
     return (
         f"{target.path} contained a database that is damaged or has diverged from this server's; it is kept in {kept}"
     )
@@ -157,7 +157,7 @@ class StandbyPlacement:
             self._log.write("warning", "no second disk", reason="the database is on one disk only")
         self._is_alone = is_alone
 
-    def _create(self, target: Target, throttle: Throttle) -> None:
+    def _create(self, target: StandbyTarget, throttle: Throttle) -> None:
         self._log.write("warning", "copy begins", reason=f"creating a standby of the database in {target.path}")
         self._tried[target.path] = time.monotonic() + COPY_STUCK_SECONDS_MAX  # in case it hangs
         try:
@@ -169,7 +169,7 @@ class StandbyPlacement:
         self._log.write("info", "copy complete", reason=f"the standby in {target.path} is current")
         self._next = 0.0
 
-    def _retire(self, surplus: list[StandbyLink], targets: list[Target]) -> None:
+    def _retire(self, surplus: list[StandbyLink], targets: list[StandbyTarget]) -> None:
         """A standby stays while there are too few others, unless its disk is being removed."""
         state = self._cluster.state()
         for standby in surplus:

@@ -45,7 +45,7 @@ _PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
 """An outdated standby, until the new one in its place is complete."""
 
 
-class Target(NamedTuple):
+class StandbyTarget(NamedTuple):
     """A place for a standby."""
 
     place: str
@@ -58,7 +58,7 @@ def standbys_wanted(state: ClusterState) -> int:
     return min(STANDBYS_MAX, max([1, *(profile.width - profile.needed for profile in profiles)]))
 
 
-def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[Path] = ()) -> list[Target]:
+def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[Path] = ()) -> list[StandbyTarget]:
     """Where the standbys belong: each on a file system of its own, not on a disk that is being removed. First comes the
     configured data directory, to which the next start returns; then present standbys; `failed` ones come last. Raises
     OSError, StoreError."""
@@ -68,10 +68,10 @@ def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[P
     if usable and update(record) != record:
         with commits_stopped(directory.database):
             record = records.change_record(directory.root, update)
-    places = [Target(place, record.path_of(place)) for place in record.places if place != record.database]
+    places = [StandbyTarget(place, record.path_of(place)) for place in record.places if place != record.database]
     places = [one for one in places if one.path in usable or not record.places[one.place].is_device]
     places.sort(key=lambda one: (one.path in failed, one.path in usable, one.place not in record.standbys))
-    targets: list[Target] = []
+    targets: list[StandbyTarget] = []
     file_systems = {mounts.file_system(directory.root)}
     for target in places:
         if len(targets) < standbys_wanted(state):
@@ -112,14 +112,14 @@ def _own_record(directory: DataDir) -> ServerRecord:
     return found.record
 
 
-def _probe(target: Target, record: ServerRecord, database_id: str) -> int | None:
+def _probe(target: StandbyTarget, record: ServerRecord, database_id: str) -> int | None:
     """The file system of a place; None if its disk is not there."""
     if not server_places.claim_place(target.place, record, database_id):
         return None
     return mounts.file_system(target.path)
 
 
-def create_standby(settings: NodeOptions, target: Target, spend: Callable[[int], object]) -> Path | None:
+def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable[[int], object]) -> Path | None:
     """Create a standby of the database in `settings.data_dir`.
 
     An earlier state of the same database in that place is removed once the new standby is verified. Anything else
@@ -166,7 +166,7 @@ def server_files(settings: NodeOptions, *folders: str) -> ServerFiles:
     return ServerFiles(directory.root, directory.database, folders, is_valid)
 
 
-def _complete(settings: NodeOptions, target: Target) -> None:
+def _complete(settings: NodeOptions, target: StandbyTarget) -> None:
     """Copy and verify the small files, and record that this standby is complete. Commits wait meanwhile. The record in
     the standby itself comes last, and must be there: the other disks may all be lost."""
     root = settings.data_dir

@@ -67,7 +67,7 @@ _FORMER_FIELDS: Final = TRACE_FIELDS.index("action")
 """Lines of earlier releases have so many."""
 
 
-class Caller(Protocol):
+class TracedCaller(Protocol):
     """What a trace needs of services.context.Caller; this layer must not import services."""
 
     @property
@@ -76,7 +76,7 @@ class Caller(Protocol):
     def principal(self) -> Any: ...
 
 
-class RequestTrace(Protocol):
+class TracedStages(Protocol):
     """What a trace needs of services.context.Stages."""
 
     decision: Decision | None
@@ -88,11 +88,11 @@ class TracedRequest(CompletedRequest, Protocol):
     """A completed request, with the fields that its log line does not have."""
 
     @property
-    def caller(self) -> Caller: ...
+    def caller(self) -> TracedCaller: ...
     @property
     def key(self) -> bytes: ...
     @property
-    def marks(self) -> RequestTrace: ...
+    def marks(self) -> TracedStages: ...
 
 
 class TraceWriter:
@@ -156,7 +156,7 @@ class TraceWriter:
             file.write(text)
 
 
-def arn_of(caller: Caller) -> str:
+def arn_of(caller: TracedCaller) -> str:
     """The ARN of the caller, "" for an anonymous one. Called for every request, so it creates no principal."""
     principal = caller.principal
     if principal is not None:

@@ -18,7 +18,7 @@ FAILED: Final = "failed"
 
 
 @dataclass(slots=True)
-class Job:
+class BackupJob:
     """One run of a backup or checkpoint operation.
 
     `result`: JSON values; a failed job may have a partial one. `error`: why it failed.
@@ -56,16 +56,16 @@ class Job:
             raise Unavailable("cancelled")
 
 
-class Jobs:
+class BackupJobs:
     """Runs backup and checkpoint operations in the background.
 
     `on_end` gets each finished job. `on_bug` gets exceptions other than store errors.
     """
 
     def __init__(
-        self, sources: ClockAndIds, on_end: Callable[[Job], object], on_bug: Callable[[Exception], object]
+        self, sources: ClockAndIds, on_end: Callable[[BackupJob], object], on_bug: Callable[[Exception], object]
     ) -> None:
-        self.recent: deque[Job] = deque(maxlen=JOBS_REMEMBERED)
+        self.recent: deque[BackupJob] = deque(maxlen=JOBS_REMEMBERED)
         self.is_closed = False
         self._sources = sources
         self._on_end = on_end
@@ -73,15 +73,15 @@ class Jobs:
         self._greenlet: Any = None
 
     @property
-    def running(self) -> Job | None:
+    def running(self) -> BackupJob | None:
         """The job in progress."""
         return self.recent[0] if self.recent and self.recent[0].state == RUNNING else None
 
-    def start(self, kind: str, destination: str, work: Callable[[Job], object]) -> Job:
+    def start(self, kind: str, destination: str, work: Callable[[BackupJob], object]) -> BackupJob:
         """Raises Conflict while another job is running."""
         if self.running is not None:
             raise Conflict(f"a {self.running.kind} is in progress; try again when it has finished")
-        job = Job(self._sources.new_id().hex(), kind, destination, self._sources.now_ms(), self._sources.now_ms)
+        job = BackupJob(self._sources.new_id().hex(), kind, destination, self._sources.now_ms(), self._sources.now_ms)
         self.recent.appendleft(job)
         self._greenlet = gevent.spawn(self._run, job, work)
         return job
@@ -101,7 +101,7 @@ class Jobs:
         if self._greenlet is not None:
             self._greenlet.join()
 
-    def _run(self, job: Job, work: Callable[[Job], object]) -> None:
+    def _run(self, job: BackupJob, work: Callable[[BackupJob], object]) -> None:
         try:
             work(job)
         except StoreError as error:

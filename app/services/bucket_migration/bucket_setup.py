@@ -28,7 +28,7 @@ from app.core.s3.acl import (
 from app.core.s3.compatibility import Extensions
 from app.core.s3.encryption import ENCRYPTION_CONFIG, SSE_S3, default_encryption, default_encryption_document
 from app.core.s3.migration import MovingBucket, SourceMarker, SourceVersion
-from app.core.s3.migration_rules import Translation, error_text, translate_lifecycle, translate_notifications
+from app.core.s3.migration_rules import RuleTranslation, error_text, translate_lifecycle, translate_notifications
 from app.core.s3.object_lock import OBJECT_LOCK_CONFIG, OBJECT_LOCK_GRAMMAR
 from app.core.s3.versions import MIGRATION_CONFIG, SHARED_CONFIG
 from app.ports.remotes import RemoteRefusal, RemoteStore
@@ -247,7 +247,7 @@ class BucketAdopter:
             adopted.configs[kind] = document
             adopted.at_source.add(kind)
 
-    def _translate(self, adopted: AdoptedBucket, kind: str, translate: Callable[[], Translation]) -> None:
+    def _translate(self, adopted: AdoptedBucket, kind: str, translate: Callable[[], RuleTranslation]) -> None:
         def make() -> bytes | None:
             document, changes, omissions = translate()
             adopted.remarks += [f"{SETTING_NAMES[kind]}: {change}" for change in changes]

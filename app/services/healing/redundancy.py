@@ -29,7 +29,7 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.group_assignment import handoffs, handoffs_of_group
-from app.core.snapshot_model import Holder, HolderCursor
+from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.storage import DEVICE_DOWN, BlobName, DeviceStore, DiskError, ErasureCodec
 from app.runtime.tasks import ThreadPool
 from app.services.context import ClockAndIds
@@ -307,7 +307,7 @@ class RepairQueueReader(Protocol):
         ...
 
 
-class Cursor(Protocol):
+class CursorStore(Protocol):
     """A small document on disk, replaced as a whole, and durable when `store` returns."""
 
     def load(self) -> bytes:
@@ -347,8 +347,8 @@ class DataDeps:
     device: Callable[[int], DeviceStore]
     codec: Callable[[int, int], ErasureCodec]
     offload: ThreadPool
-    cursor: Cursor
-    damage: Cursor
+    cursor: CursorStore
+    damage: CursorStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -445,14 +445,14 @@ class BucketRedundancyChecker:
         self._count(waiting, report)
         return asdict(report)
 
-    def _versions(self, bucket_id: bytes, after: HolderCursor) -> Iterator[Holder]:
+    def _versions(self, bucket_id: bytes, after: HolderCursor) -> Iterator[DataHolder]:
         """The bucket's live versions, then those that only its snapshots hold."""
         if isinstance(after[2], int):
             yield from takewhile(lambda each: each.is_live, self._walk(bucket_id, after))
             after = bucket_id, b"", b""
         yield from self._walk(bucket_id, after)
 
-    def _walk(self, bucket_id: bytes, after: HolderCursor) -> Iterator[Holder]:
+    def _walk(self, bucket_id: bytes, after: HolderCursor) -> Iterator[DataHolder]:
         while page := self._store.holders_walk(after, limits.SWEEP_ROWS):
             for holder in page:
                 if holder.version.bucket_id != bucket_id:

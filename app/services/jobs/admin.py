@@ -32,7 +32,7 @@ from app.services.jobs.records import (
     JobStatus,
 )
 from app.services.jobs.restores import authorize_restore
-from app.services.jobs.sources import Selection, authorize_listing
+from app.services.jobs.sources import KeySelection, authorize_listing
 from app.services.jobs.submitters import owner_of, submitter_of
 from app.services.jobs.transfers import ObjectServices
 from app.services.s3.buckets import Buckets, NewBucket
@@ -104,7 +104,7 @@ class Jobs:
         if is_restore:
             authorize_restore(call, bucket, request)
         lists_versions = request.operation in (DELETE_VERSIONS, UNDELETE) or (is_restore and not request.snapshot)
-        for keys in Selection(request.keys, request.prefixes).ranges:
+        for keys in KeySelection(request.keys, request.prefixes).ranges:
             if keys.prefix is not None or is_restore or lists_versions:
                 action = "s3:ListBucketVersions" if lists_versions else "s3:ListBucket"
                 authorize_listing(call, self._guard, bucket.name, action, keys)
@@ -141,7 +141,7 @@ class Jobs:
 
     def _require_matches(self, request: JobRequest, bucket: Bucket, source: Snapshot | None) -> None:
         """A mistyped key or prefix would otherwise look like one that needs no restore."""
-        for keys in Selection(request.keys, request.prefixes).ranges:
+        for keys in KeySelection(request.keys, request.prefixes).ranges:
             if not keys.start or (source and self._store.snapshot_scan(source, keys.start, True, keys.stop, 1)):
                 continue
             may_be_live = source is None or request.delete_newer

@@ -27,7 +27,7 @@ ABSENT: Final = "absent"
 _CLOCK_SKEW_MS: Final = 900_000  # as for signatures; a later date was written by a wrong clock
 
 
-class Operation(Protocol):
+class JobOperation(Protocol):
     """Changes one key with the permissions of the call."""
 
     def apply(self, call: RequestContext, item: Item) -> str:
@@ -39,7 +39,7 @@ class Plan(NamedTuple):
     `nothing`: the error if there is no item, "" for success."""
 
     source: KeySource
-    operation: Operation
+    operation: JobOperation
     inspect: Callable[[Item], None] = lambda item: None
     nothing: str = "No object matches the given keys, prefixes and filter."
 
@@ -55,7 +55,7 @@ def with_headers(call: RequestContext, headers: Mapping[str, str]) -> RequestCon
     return call._replace(facts=call.facts._replace(headers=headers)) if headers else call
 
 
-class Deletion:
+class DeleteOperation:
     """Deletes the item's version permanently, or the current object if the item names none."""
 
     def __init__(self, job: JobDefinition, deleter: ObjectDeleter) -> None:
@@ -106,7 +106,7 @@ class Undeletion:
     def __init__(self, job: JobDefinition, store: MetadataStore, deleter: ObjectDeleter) -> None:
         self._job = job
         self._store = store
-        self._deletion = Deletion(job, deleter)
+        self._deletion = DeleteOperation(job, deleter)
 
     def apply(self, call: RequestContext, item: Item) -> str:
         bucket_id, stop = bytes.fromhex(self._job.bucket_id), item.key + b"\0"

@@ -5,22 +5,22 @@ from functools import partial
 from app.core.errors import LaterRelease, Missing
 from app.core.search import SearchFilter
 from app.core.snapshot_model import Snapshot, SnapshotDeleted
-from app.services.jobs.operations import Deletion, Plan, Tagging, Undeletion
+from app.services.jobs.operations import DeleteOperation, Plan, Tagging, Undeletion
 from app.services.jobs.records import CLONE, COPY, DELETE, DELETE_VERSIONS, MOVE, RESTORE, TAG, UNDELETE, JobDefinition
 from app.services.jobs.restores import Restoration, RestoreScans, RestoreSnapshots
-from app.services.jobs.sources import BucketScans, SelectedKeys, Selection
+from app.services.jobs.sources import BucketScans, KeySelection, SelectedKeys
 from app.services.jobs.transfers import ObjectServices, Transfer, transfer_selection
 
 
 def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
     """Raises LaterRelease for an unknown operation."""
     request, store = job.request, services.store
-    selection = Selection(request.keys, request.prefixes)
+    selection = KeySelection(request.keys, request.prefixes)
     scans = BucketScans(store, services.guard, request.bucket, job.bucket_id)
     objects = partial(scans.matches, SearchFilter(**request.filter)) if request.filter else scans.objects
     if request.operation in (DELETE, DELETE_VERSIONS):
         scan = objects if request.operation == DELETE else scans.versions
-        return Plan(SelectedKeys(selection, scan), Deletion(job, services.deleter))
+        return Plan(SelectedKeys(selection, scan), DeleteOperation(job, services.deleter))
     if request.operation == UNDELETE:
         undeletion = Undeletion(job, store, services.deleter)
         return Plan(SelectedKeys(selection, scans.deleted), undeletion, nothing="None of the selected keys is deleted.")

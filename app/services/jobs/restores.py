@@ -39,8 +39,8 @@ from app.services.jobs.records import (
 from app.services.jobs.sources import (
     BucketScans,
     Item,
-    KeyRange,
-    Page,
+    ItemPage,
+    SelectedRange,
     after_key,
     authorize_listing,
     require_same_bucket,
@@ -80,28 +80,30 @@ class RestoreScans:
         self._snapshots = snapshots
         self._live = BucketScans(services.store, services.guard, job.request.bucket, job.bucket_id)
 
-    def _authorize(self, call: RequestContext, keys: KeyRange) -> Snapshot:
+    def _authorize(self, call: RequestContext, keys: SelectedRange) -> Snapshot:
         bucket = authorize_listing(call, self._guard, self._job.request.bucket, "s3:ListBucket", keys)
         require_same_bucket(bucket, self._job.bucket_id)
         authorize_restore(call, bucket, self._job.request)
         assert self._snapshots.source is not None
         return self._snapshots.source
 
-    def differences(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+    def differences(self, call: RequestContext, keys: SelectedRange, _: int, limit: int) -> ItemPage:
         """The keys that differ from the snapshot."""
         page = self._store.snapshot_diff(
             self._authorize(call, keys), self._snapshots.undo, keys.start, keys.stop, limit
         )
-        return Page(
+        return ItemPage(
             [Item(*entry) for entry in page.entries], None if page.next_start is None else Position(page.next_start)
         )
 
-    def contents(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+    def contents(self, call: RequestContext, keys: SelectedRange, _: int, limit: int) -> ItemPage:
         """Every object of the snapshot."""
         found = self._store.snapshot_versions(self._authorize(call, keys), keys.start, keys.stop, limit)
-        return Page([Item(each.key, each) for each in found], after_key(found[-1].key) if len(found) == limit else None)
+        return ItemPage(
+            [Item(each.key, each) for each in found], after_key(found[-1].key) if len(found) == limit else None
+        )
 
-    def history(self, call: RequestContext, keys: KeyRange, seq: int, limit: int) -> Page:
+    def history(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
         """The keys whose current object is not the one that they had at the job's time."""
         request = self._job.request
         authorize_restore(call, self._guard.bucket_get(request.bucket), request)
@@ -118,7 +120,7 @@ class RestoreScans:
             Item(key, None if each is None or each.delete_marker else each, self._expected(key))
             for key, each in wanted.items()
         )
-        return Page([item for item in found if not is_same_object(item.version, item.expected)], following)
+        return ItemPage([item for item in found if not is_same_object(item.version, item.expected)], following)
 
     def _expected(self, key: bytes) -> Version | None:
         undo = self._snapshots.undo

@@ -25,7 +25,7 @@ class Item(NamedTuple):
     expected: Version | None = None
 
 
-class Page(NamedTuple):
+class ItemPage(NamedTuple):
     """One page of the items that a job processes.
 
     `following`: where the next page begins, None after the last. A page may be empty without being the last.
@@ -38,12 +38,12 @@ class Page(NamedTuple):
 class KeySource(Protocol):
     """Keys in a stable order, so that a job can resume at a position."""
 
-    def page(self, call: RequestContext, position: Position, limit: int) -> Page:
+    def page(self, call: RequestContext, position: Position, limit: int) -> ItemPage:
         """At most `limit` items from `position` on, with bounded work. Raises S3Error or JobFailed if the caller may
         not learn them."""
 
 
-class KeyRange(NamedTuple):
+class SelectedRange(NamedTuple):
     """Keys from `start` on and below `stop`, None for all. `prefix`: the selected prefix, None for a single key."""
 
     start: bytes
@@ -54,13 +54,13 @@ class KeyRange(NamedTuple):
         return isinstance(key, bytes) and self.start <= key and (self.stop is None or key < self.stop)
 
 
-class Selection:
+class KeySelection:
     """Single keys and prefixes as disjoint ranges in order. `excluded`: a prefix that is left out of the prefixes."""
 
     def __init__(self, keys: Iterable[str], prefixes: Iterable[str], excluded: bytes | None = None) -> None:
-        named = [KeyRange(prefix, end_of_prefix(prefix), prefix) for prefix in map(str.encode, prefixes)]
-        named += [KeyRange(key, key + b"\0", None) for key in map(str.encode, keys)]
-        disjoint: list[KeyRange] = []
+        named = [SelectedRange(prefix, end_of_prefix(prefix), prefix) for prefix in map(str.encode, prefixes)]
+        named += [SelectedRange(key, key + b"\0", None) for key in map(str.encode, keys)]
+        disjoint: list[SelectedRange] = []
         for each in sorted(named, key=lambda each: (each.start, each.prefix is None)):
             if not disjoint or each.start not in disjoint[-1]:
                 disjoint.append(each)
@@ -71,14 +71,14 @@ class Selection:
         index = bisect_right(self._starts, key)
         return index > 0 and key in self.ranges[index - 1]
 
-    def remaining(self, start: bytes) -> Iterator[KeyRange]:
+    def remaining(self, start: bytes) -> Iterator[SelectedRange]:
         """The ranges without the keys below `start`."""
         for each in self.ranges[max(0, bisect_right(self._starts, start) - 1) :]:
             if each.stop is None or start < each.stop:
                 yield each._replace(start=max(start, each.start))
 
 
-def _without(whole: KeyRange, excluded: bytes | None) -> list[KeyRange]:
+def _without(whole: SelectedRange, excluded: bytes | None) -> list[SelectedRange]:
     if excluded is None or whole.prefix is None or not excluded.startswith(whole.prefix):
         return [whole]
     after = end_of_prefix(excluded)
@@ -88,27 +88,27 @@ def _without(whole: KeyRange, excluded: bytes | None) -> list[KeyRange]:
 class RangeScan(Protocol):
     """Reads the items of one range."""
 
-    def __call__(self, call: RequestContext, keys: KeyRange, seq: int, limit: int, /) -> Page:
+    def __call__(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int, /) -> ItemPage:
         """At most `limit` items from the start of `keys` on; `seq` as in Position. `following` is None at its end."""
 
 
 class SelectedKeys:
     """A KeySource that scans each range of a selection."""
 
-    def __init__(self, selection: Selection, scan: RangeScan) -> None:
+    def __init__(self, selection: KeySelection, scan: RangeScan) -> None:
         self._selection = selection
         self._scan = scan
 
-    def page(self, call: RequestContext, position: Position, limit: int) -> Page:
+    def page(self, call: RequestContext, position: Position, limit: int) -> ItemPage:
         items: list[Item] = []
         for scanned, keys in enumerate(self._selection.remaining(position.key)):
             if max(len(items), scanned) >= limit:
-                return Page(items, Position(keys.start))
+                return ItemPage(items, Position(keys.start))
             page = self._scan(call, keys, position.seq if keys.start == position.key else 0, limit - len(items))
             items += page.items
             if page.following is not None:
-                return Page(items, page.following)
-        return Page(items, None)
+                return ItemPage(items, page.following)
+        return ItemPage(items, None)
 
 
 def after_key(key: bytes) -> Position:
@@ -116,7 +116,7 @@ def after_key(key: bytes) -> Position:
     return Position(key + b"\0")
 
 
-def authorize_listing(call: RequestContext, guard: Authorizer, name: str, action: str, keys: KeyRange) -> Bucket:
+def authorize_listing(call: RequestContext, guard: Authorizer, name: str, action: str, keys: SelectedRange) -> Bucket:
     """Authorize `action` as for a listing of the range's prefix or key. Raises AccessDenied, NoSuchBucket."""
     prefix = (keys.start if keys.prefix is None else keys.prefix).decode()
     return guard.authorize(call._replace(facts=call.facts._replace(parameters={"prefix": prefix})), name, action).bucket
@@ -137,15 +137,15 @@ class BucketScans:
         self._name = name
         self._bucket_id = bucket_id
 
-    def objects(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+    def objects(self, call: RequestContext, keys: SelectedRange, _: int, limit: int) -> ItemPage:
         """The keys of current objects. A single key is not looked up, so it needs no permission to list."""
         if keys.prefix is None:
-            return Page([Item(keys.start)], None)
+            return ItemPage([Item(keys.start)], None)
         bucket = self._authorize(call, "s3:ListBucket", keys)
         found = self._store.currents_scan(bucket.bucket_id, keys.start, True, keys.stop, limit)
-        return Page([Item(each.key) for each in found], after_key(found[-1].key) if len(found) == limit else None)
+        return ItemPage([Item(each.key) for each in found], after_key(found[-1].key) if len(found) == limit else None)
 
-    def matches(self, wanted: SearchFilter, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+    def matches(self, wanted: SearchFilter, call: RequestContext, keys: SelectedRange, _: int, limit: int) -> ItemPage:
         """The keys that a search of the range's prefix finds."""
         self._authorize(call, "s3:ListBucket", keys)
         search = Search(self._store.scans(), self._guard, float, ScanLimits(seconds=0))  # one window at a time
@@ -153,25 +153,25 @@ class BucketScans:
         if progress.migrating:
             raise JobFailed("A filter cannot be used while the bucket is being migrated: it would miss objects.")
         following = progress.cursor if progress.cursor is not None and progress.cursor in keys else None
-        return Page(
+        return ItemPage(
             [Item(hit.key) for hit in hits if hit.key in keys], None if following is None else Position(following)
         )
 
-    def versions(self, call: RequestContext, keys: KeyRange, seq: int, limit: int) -> Page:
+    def versions(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
         """Every version and delete marker."""
         bucket = self._authorize(call, "s3:ListBucketVersions", keys)
         found = self._store.versions_scan(bucket.bucket_id, keys.start, seq or None, keys.stop, limit)
         following = Position(found[-1].key, found[-1].seq) if len(found) == limit else None
-        return Page([Item(each.key, each) for each in found], following)
+        return ItemPage([Item(each.key, each) for each in found], following)
 
-    def deleted(self, call: RequestContext, keys: KeyRange, _: int, limit: int) -> Page:
+    def deleted(self, call: RequestContext, keys: SelectedRange, _: int, limit: int) -> ItemPage:
         """The keys whose newest version is a delete marker."""
         page = self.versions(call, keys, 0, limit)
         newest = [next(items) for _, items in groupby(page.items, lambda item: item.key)]
         markers = [item for item in newest if item.version is not None and item.version.delete_marker]
-        return Page(markers, page.following and after_key(page.following.key))
+        return ItemPage(markers, page.following and after_key(page.following.key))
 
-    def _authorize(self, call: RequestContext, action: str, keys: KeyRange) -> Bucket:
+    def _authorize(self, call: RequestContext, action: str, keys: SelectedRange) -> Bucket:
         try:
             bucket = authorize_listing(call, self._guard, self._name, action, keys)
         except S3Error as error:

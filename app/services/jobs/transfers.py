@@ -26,7 +26,7 @@ from app.services.context import ClockAndIds, ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate, Duplicator
 from app.services.jobs.operations import delete_if_present, is_same_object, require_older, with_headers
 from app.services.jobs.records import MOVE, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
-from app.services.jobs.sources import Item, Selection, require_same_bucket
+from app.services.jobs.sources import Item, KeySelection, require_same_bucket
 from app.services.s3.copy import CopyPlan, ObjectCopier, ObjectRenamer, RenameRequest
 from app.services.s3.objects import NewObject, NewObjectBuilder, ObjectDeleter
 from app.services.storage.reader import ObjectReader
@@ -46,10 +46,10 @@ class ObjectServices(NamedTuple):
     sources: ClockAndIds
 
 
-def transfer_selection(request: JobRequest) -> Selection:
+def transfer_selection(request: JobRequest) -> KeySelection:
     """The sources. A destination inside a selected prefix is left out, so that no copy is copied again."""
     is_inside = request.target_bucket == request.bucket and request.to not in request.prefixes
-    return Selection(request.keys, request.prefixes, request.to.encode() if is_inside else None)
+    return KeySelection(request.keys, request.prefixes, request.to.encode() if is_inside else None)
 
 
 def write_headers(attributes: Attributes, grants: tuple[acl.Grant, ...] = ()) -> dict[str, str]:
@@ -87,7 +87,7 @@ def _requested_grant(grant: acl.Grant) -> acl.RequestedGrant:
 class Transfer:
     """Copies or moves one key. A move within a bucket is a rename."""
 
-    def __init__(self, job: JobDefinition, services: ObjectServices, selection: Selection) -> None:
+    def __init__(self, job: JobDefinition, services: ObjectServices, selection: KeySelection) -> None:
         self._job = job
         self._request = job.request
         self._services = services

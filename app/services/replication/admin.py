@@ -14,7 +14,7 @@ from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.context import ClockAndIds
 from app.services.replication.config import RESYNCS, ROUTES, Resync, Route, start_resync
 from app.services.replication.owners import stop_reason
-from app.services.replication.routes import RETRIED, STANDINGS, Standing, failed_since_resync, routes
+from app.services.replication.routes import RETRIED, STANDINGS, RouteStatistics, failed_since_resync, routes
 
 
 class Backlog(NamedTuple):
@@ -85,7 +85,7 @@ class ReplicationStatus:
             if source is None:
                 continue
             queue = queue_name(route.bucket_id, route.destination)
-            standing, oldest = Standing.read(store, route), store.tasks_due(queue, now_ms, 1)
+            standing, oldest = RouteStatistics.read(store, route), store.tasks_due(queue, now_ms, 1)
             stopped = stop_reason(store, source, route.destination)
             found.append(
                 RouteStatus(
@@ -121,7 +121,8 @@ class ReplicationStatus:
         own = (
             each for each in routes(self._store) if each.bucket_id == bucket.bucket_id and each.destination in served
         )
-        failed = {route: Standing.read(self._store, route).failed for route in own}  # the resync may miss later ones
+        # the resync may miss later ones
+        failed = {route: RouteStatistics.read(self._store, route).failed for route in own}
         start_resync(self._store, bucket.bucket_id, Resync(only_failed, self._sources.now_ms()))
         for route, count in failed.items():
             self._store.note_put(route.note_below(RETRIED), b"%d" % count)

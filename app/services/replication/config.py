@@ -20,7 +20,7 @@ from app.core.s3.buckets import REPLICATION, check_replication
 from app.core.s3.migration import moving_bucket
 from app.core.s3.replication import ACTIVE_CONFIG, Destination, ReplicationRule, rules_of
 from app.core.s3.versions import SHARED_CONFIG
-from app.core.s3.xml import Node
+from app.core.s3.xml import XmlNode
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.auth.acls import BucketRef, amend_bucket
@@ -114,7 +114,7 @@ class ReplicationSettings:
                 raise S3Error("InvalidRequest", reason)
         self.activate(bucket.bucket, node, call.now_ms, owners)
 
-    def activate(self, bucket: Bucket, node: Node, now_ms: int, owners: Mapping[str, str] | None = None) -> None:
+    def activate(self, bucket: Bucket, node: XmlNode, now_ms: int, owners: Mapping[str, str] | None = None) -> None:
         """Store a configuration that was checked, and begin to act on it. `owners`: of the local destinations."""
         if self._state().written_formats < REMOTES:
             text = (

@@ -11,7 +11,7 @@ from app.ports.metadata import MetadataStore
 from app.services.replication.config import ROUTES, Route
 
 STANDINGS: Final = "replicated/"
-"""Prefix of the notes with each route's Standing; the rest of the name is as in ROUTES."""
+"""Prefix of the notes with each route's RouteStatistics; the rest of the name is as in ROUTES."""
 RETRIED: Final = "retried/"
 """Prefix of the notes with each route's count of failed versions at its last resync, which queued them again."""
 _WRITE_MS: Final = 2_000  # between two writes of the counts
@@ -31,7 +31,7 @@ def routes(store: MetadataStore) -> Iterator[Route]:
 
 
 @dataclass(slots=True)
-class Standing:
+class RouteStatistics:
     """The counters and last error of a replication route.
 
     `completed`, `failed`: versions since the route was created. `error`: the last one, at `error_ms`.
@@ -43,7 +43,7 @@ class Standing:
     error_ms: int = 0
 
     @classmethod
-    def read(cls, store: MetadataStore, route: Route) -> "Standing":
+    def read(cls, store: MetadataStore, route: Route) -> "RouteStatistics":
         """As it was last written."""
         try:
             return cls(**json.loads(store.note_get(route.note_below(STANDINGS))))
@@ -69,7 +69,7 @@ class Standings:
     def __init__(self, store: MetadataStore, now_ms: Callable[[], int]) -> None:
         self._store = store
         self._now_ms = now_ms
-        self._known: dict[Route, Standing] = {}
+        self._known: dict[Route, RouteStatistics] = {}
         self._unwritten: set[Route] = set()
         self._written_ms = 0
 
@@ -101,9 +101,9 @@ class Standings:
             route = self._unwritten.pop()
             self._known[route].write(self._store, route)
 
-    def _changed(self, route: Route) -> Standing:
+    def _changed(self, route: Route) -> RouteStatistics:
         if route not in self._known:
-            stored = Standing.read(self._store, route)
+            stored = RouteStatistics.read(self._store, route)
             self._known.setdefault(route, stored)  # another greenlet may have been quicker
         self._unwritten.add(route)
         return self._known[route]

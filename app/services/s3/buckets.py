@@ -46,7 +46,7 @@ from app.core.s3.listing import ListingPage, ListingQuery, list_page
 from app.core.s3.notifications import WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import MIGRATION_CONFIG, parse_version_id, version_ref_of
-from app.core.s3.xml import Node
+from app.core.s3.xml import XmlNode
 from app.core.snapshot_model import BucketHasSnapshots
 from app.ports.metadata import MetadataStore
 from app.ports.version_reader import VersionReader
@@ -410,7 +410,7 @@ class BucketConfigs:
             without = partial(_without_config, kind.name)
             amend_bucket(self._store, bucket, without)
 
-    def _check_other_buckets(self, kind: ConfigKind, node: Node) -> None:
+    def _check_other_buckets(self, kind: ConfigKind, node: XmlNode) -> None:
         """Check the rules on other buckets named in the document, such as a replication's destination. They are
         checked only when the document is put: a later change of those buckets is not refused."""
         for name in kind.buckets(node):

@@ -54,7 +54,7 @@ from app.services.s3.objects import (
 )
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ByteStream, ObjectReader
-from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, StorageOptions
+from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ContentOptions
 from app.services.storage.writer import ObjectWriter, PendingContent
 
 COPY_ATTEMPTS_MAX = 4  # a copy starts again when its source is replaced and its chunks released
@@ -128,7 +128,7 @@ class CopyPlan(NamedTuple):
     algorithm: str
     sealed: OpenedEncryption | None = None
     check: VersionCheck | None = None
-    storage_options: StorageOptions = SINGLE_MACHINE_OPTIONS
+    storage_options: ContentOptions = SINGLE_MACHINE_OPTIONS
 
 
 class ObjectCopier:

@@ -48,7 +48,7 @@ from app.services.events import (
 from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ByteStream, ObjectReader
-from app.services.storage.storage_classes import NO_PROFILES, SINGLE_MACHINE_OPTIONS, ProfileSelector, StorageOptions
+from app.services.storage.storage_classes import NO_PROFILES, SINGLE_MACHINE_OPTIONS, ContentOptions, ProfileSelector
 from app.services.storage.writer import ObjectWriter, PendingContent
 
 # A new object's owner, attributes, encryption and storage options, from the request and the bucket's settings.
@@ -64,7 +64,7 @@ class NewObject(NamedTuple):
     owner: str
     attributes: Attributes
     sealed: OpenedEncryption | None = None
-    storage_options: StorageOptions = SINGLE_MACHINE_OPTIONS
+    storage_options: ContentOptions = SINGLE_MACHINE_OPTIONS
 
     @property
     def data_key(self) -> DataKey | None:
@@ -207,7 +207,7 @@ class Objects:
         self._reader = reader
         self._guard = guard
         self._new_objects = new_objects
-        self._single_machine_options = StorageOptions(inline_bytes=inline_bytes)
+        self._single_machine_options = ContentOptions(inline_bytes=inline_bytes)
 
     # --- writing
 
@@ -304,7 +304,7 @@ class Objects:
         if call.stages.bucket is not None and call.stages.snapshot is None:
             announce_read(self._store, call, call.stages.bucket, f"ObjectAccessed:{event}", version)
 
-    def storage_options(self, bucket: Bucket, storage_class: str) -> StorageOptions:
+    def storage_options(self, bucket: Bucket, storage_class: str) -> ContentOptions:
         """The redundancy profile and inline threshold of a new object of this class."""
         return self._new_objects.profiles.options_for(bucket, storage_class)
 

@@ -12,7 +12,7 @@ from app.core.model import Attributes, Bucket, ObjectLock, Version, Versioning, 
 from app.core.s3 import object_lock as rules
 from app.core.s3.headers import TAGGING_HEADER, Tags, write_tagging_header
 from app.core.s3.versions import parse_version_id
-from app.core.s3.xml import Node
+from app.core.s3.xml import XmlNode
 from app.ports.metadata import MetadataStore
 from app.services.auth.acls import BucketRef, amend_bucket
 from app.services.auth.authorization import Authorization, Authorizer, delete_marker_error, missing_version_error
@@ -101,7 +101,7 @@ class ObjectLocks:
             raise S3Error("ObjectLockConfigurationNotFoundError", fields={"BucketName": bucket.name})
         stored = bucket.configs.get(rules.OBJECT_LOCK_CONFIG)
         if stored is None:
-            return rules.OBJECT_LOCK_GRAMMAR.write(Node([("ObjectLockEnabled", "Enabled")]))
+            return rules.OBJECT_LOCK_GRAMMAR.write(XmlNode([("ObjectLockEnabled", "Enabled")]))
         rules.OBJECT_LOCK_GRAMMAR.parse_stored(stored)
         return stored
 

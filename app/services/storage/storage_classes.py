@@ -19,7 +19,7 @@ from app.ports.metadata import MetadataStore
 CONFIG_KIND: Final = "profile"  # the bucket configuration whose document is a storage class
 
 
-class StorageOptions(NamedTuple):
+class ContentOptions(NamedTuple):
     """The options that determine how content is stored.
 
     `profile`: number of the redundancy profile, 0 on a single machine. `inline_bytes`: contents up to this size
@@ -37,7 +37,7 @@ class StorageOptions(NamedTuple):
         return all(profile_number_of(each.blob_id) == self.profile for each in contents if isinstance(each, ChunkEntry))
 
 
-SINGLE_MACHINE_OPTIONS: Final = StorageOptions()
+SINGLE_MACHINE_OPTIONS: Final = ContentOptions()
 """The options of every object on a single machine."""
 
 
@@ -56,7 +56,7 @@ class ProfileSelector:
         self.tiers = tiers
         self._catch_up = catch_up
 
-    def options_for(self, bucket: Bucket, storage_class: str) -> StorageOptions:
+    def options_for(self, bucket: Bucket, storage_class: str) -> ContentOptions:
         """The storage options of a new object of this class. A class without a profile gets that of STANDARD, which
         the bucket may have set. Raises Unavailable while the cluster has no such profile."""
         placement = self._placement()
@@ -68,7 +68,7 @@ class ProfileSelector:
         profile = None if number is None else placement.profiles.get(number)
         if profile is None:
             raise Unavailable(f"the cluster has no redundancy profile for storage class {storage_class}")
-        return StorageOptions(profile.number, min(profile.inline_bytes, INLINE_BYTES_MAX))
+        return ContentOptions(profile.number, min(profile.inline_bytes, INLINE_BYTES_MAX))
 
     def knows(self, storage_class: str) -> bool:
         """Whether the cluster has a profile or a tier for this storage class."""

@@ -34,10 +34,10 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore
 from app.runtime.buffers import Buffer, BufferPool, NoMemory
 from app.runtime.greenlets import run_beside
-from app.runtime.tasks import Job, ThreadPool
+from app.runtime.tasks import ThreadJob, ThreadPool
 from app.services.context import ClockAndIds, RequestContext
 from app.services.storage.reader import ChunkOpener
-from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, StorageOptions
+from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ContentOptions
 
 # Hashing while receiving: each algorithm runs in a native thread of its own, in order.
 
@@ -52,8 +52,8 @@ class ParallelHasher:
         self._offload = offload
         self._hashers: dict[str, Hasher] = {name: hasher(name) for name in algorithms}
         self._chunk: Hasher | None = None
-        self._jobs: list[Job[object]] = []
-        self._chunk_job: Job[object] | None = None
+        self._jobs: list[ThreadJob[object]] = []
+        self._chunk_job: ThreadJob[object] | None = None
 
     def update(self, view: memoryview, in_chunk: bool) -> None:
         """Hash the next slice. On return the slice *before* it is no longer read; this one may still be.
@@ -620,7 +620,7 @@ class ObjectWriter:
         call: RequestContext,
         body: Body,
         algorithms: Iterable[str],
-        storage_options: StorageOptions = SINGLE_MACHINE_OPTIONS,
+        storage_options: ContentOptions = SINGLE_MACHINE_OPTIONS,
         data_key: DataKey | None = None,
     ) -> PendingContent:
         """Receive the whole body. On return every chunk is durable and every digest known, but nothing is visible yet.
@@ -642,7 +642,7 @@ class ObjectWriter:
         return self._receive(pending, body, receiver, algorithms, storage_options.inline_bytes)
 
     def write_frames(
-        self, call: RequestContext, body: Body, algorithms: Iterable[str], storage_options: StorageOptions
+        self, call: RequestContext, body: Body, algorithms: Iterable[str], storage_options: ContentOptions
     ) -> PendingContent:
         """As `write`, for a body of frames that are encrypted already. No frame is divided between chunks."""
         if body.length is None:
@@ -692,7 +692,7 @@ class ObjectWriter:
         call: RequestContext,
         size: int,
         contents: Sequence[ChunkEntry | bytes],
-        storage_options: StorageOptions = SINGLE_MACHINE_OPTIONS,
+        storage_options: ContentOptions = SINGLE_MACHINE_OPTIONS,
     ) -> PendingContent:
         """A content of `size` bytes made of stored chunks, without reading or writing them.
 

@@ -62,7 +62,7 @@ class TierUse(NamedTuple):
     error_ms: int = 0
 
 
-class TierSettings:
+class TierAdmin:
     """Changes are durable on return. Raises CommandRefused, Unavailable, Full."""
 
     def __init__(self, commands: CommandSubmitter, store: MetadataStore, remotes: Remotes) -> None:

@@ -12,7 +12,7 @@ from app.services.context import SYSTEM, RequestContext, RequestFacts
 from app.services.s3.copy import SpanBody
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ByteStream, FrameDecryptor, ObjectReader, StoredContent
-from app.services.storage.storage_classes import StorageOptions
+from app.services.storage.storage_classes import ContentOptions
 from app.services.storage.writer import ObjectWriter, PendingContent
 
 _WHOLE: Final = "FULL_OBJECT"
@@ -28,7 +28,7 @@ class TierFetcher:
 
     @contextmanager
     def fetch(
-        self, call: RequestContext, version: Version, content: StoredContent, options: StorageOptions
+        self, call: RequestContext, version: Version, content: StoredContent, options: ContentOptions
     ) -> Iterator[PendingContent]:
         """One content of a version, durable and ready to be committed. Raises Corrupt if it fails verification."""
         encrypted = version.attributes.encryption is not None

@@ -18,7 +18,7 @@ from app.services.s3.objects import Objects
 from app.services.storage.reader import ObjectReader
 
 
-class RestoreResult(NamedTuple):
+class RestoreObjectResult(NamedTuple):
     """The result of RestoreObject. `was_here`: a restored copy already existed, and now has the requested lifetime."""
 
     was_here: bool
@@ -34,7 +34,7 @@ class ObjectRestorer:
         self._objects = objects
         self._clock = clock
 
-    def restore(self, call: RequestContext, target: ObjectRef, days: int) -> RestoreResult:
+    def restore(self, call: RequestContext, target: ObjectRef, days: int) -> RestoreObjectResult:
         """Have a copy here for `days`; FOR_GOOD takes the version out of its tier. Durably queued on return.
         A request to a snapshot acts on the version that owns the data, which may be the live one.
 
@@ -73,7 +73,7 @@ class ObjectRestorer:
             changed = self._store.tier_amend(version, amend, announce)
         except Missing:
             raise S3Error("NoSuchKey", fields={"Key": version.key.decode("utf-8", "replace")}) from None
-        return RestoreResult(was_here, response_version_id(changed, bucket.versioning))
+        return RestoreObjectResult(was_here, response_version_id(changed, bucket.versioning))
 
     def _is_archived_there(self, version: Version) -> bool:
         """Whether the remote of a tier that is no archive has archived the object by a rule of its own. Raises

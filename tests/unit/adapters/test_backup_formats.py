@@ -16,7 +16,7 @@ from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, key_of
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.files import DirectoryFiles
 from app.adapters.backup.repository import DestinationLock, Repository
-from app.adapters.backup.snapshot import Snapshot, file_digest, take_snapshot
+from app.adapters.backup.snapshot import SqliteSnapshot, file_digest, take_snapshot
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.core import limits
 from app.core.backup.destination import parse_destination
@@ -206,7 +206,7 @@ def test_snapshot_with_a_damaged_index_or_without_room_is_refused(tmp_path):
         take_snapshot(database, copy, shutil.disk_usage(tmp_path).total, bool)
     database.write_bytes(database.read_bytes().replace(b"a reference id..", b"a reference id.,", 1))
     take_snapshot(database, copy, 0, bool)
-    with closing(Snapshot(copy)) as snapshot, pytest.raises(Corrupt, match="missing from index"):
+    with closing(SqliteSnapshot(copy)) as snapshot, pytest.raises(Corrupt, match="missing from index"):
         snapshot.verify()
 
 

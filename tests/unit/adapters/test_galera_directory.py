@@ -3,9 +3,9 @@
 import pytest
 
 from app.adapters.galera.directory import MemberDirectory
-from app.core.database_members import Data, Lineage
+from app.core.database_members import Data, MemberLineage
 
-LINEAGE = Lineage("db", "branch")
+LINEAGE = MemberLineage("db", "branch")
 
 
 @pytest.fixture

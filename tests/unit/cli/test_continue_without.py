@@ -6,14 +6,14 @@ import pytest
 
 from app.adapters.galera.peers import Peers
 from app.cli import main
-from app.core.database_members import Data, Lineage, Phase, Report
+from app.core.database_members import Data, MemberLineage, Phase, Report
 
 NAMES = ("127.0.0.1:1001", "127.0.0.1:1011", "127.0.0.1:1021")
-A, B, C = (Report(name, NAMES, Phase.WAITING, Data.INTACT, Lineage("db", "first"), 5, "token") for name in NAMES)
+A, B, C = (Report(name, NAMES, Phase.WAITING, Data.INTACT, MemberLineage("db", "first"), 5, "token") for name in NAMES)
 
 
 def empty(report):
-    return replace(report, data=Data.EMPTY, lineage=Lineage(), position=-1)
+    return replace(report, data=Data.EMPTY, lineage=MemberLineage(), position=-1)
 
 
 @pytest.mark.parametrize(

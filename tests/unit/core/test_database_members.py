@@ -5,11 +5,11 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from app.core.database_members import Action, Data, Lineage, Phase, Report, decide, must_leave, stop_reason
+from app.core.database_members import Action, Data, MemberLineage, Phase, Report, decide, must_leave, stop_reason
 
 NAMES = ("a:1", "b:1", "c:1")
-FIRST = Lineage("db", "first")
-SECOND = Lineage("db", "second", 1, "first", 7)
+FIRST = MemberLineage("db", "first")
+SECOND = MemberLineage("db", "second", 1, "first", 7)
 
 
 def report(name, position=5, **changes):
@@ -17,7 +17,7 @@ def report(name, position=5, **changes):
 
 
 def empty(name, data=Data.EMPTY):
-    return report(name, -1, data=data, lineage=Lineage())
+    return report(name, -1, data=data, lineage=MemberLineage())
 
 
 def decisions(*reports, without=()):
@@ -42,7 +42,7 @@ def bootstrappers(*reports, without=()):
         ([report("a:1", 9), report("b:1"), report("c:1", members=("a:1", "c:1"))], []),
         ([report("a:1", 9), report("b:1"), empty("c:1", Data.INCOMPLETE)], ["a:1"]),
         ([report("a:1", 99), report("b:1", 8, lineage=SECOND), report("c:1")], ["b:1"]),
-        ([report("a:1"), report("b:1"), report("c:1", lineage=Lineage("other", "other"))], []),
+        ([report("a:1"), report("b:1"), report("c:1", lineage=MemberLineage("other", "other"))], []),
         ([empty("a:1"), empty("b:1"), empty("c:1")], ["a:1"]),
         ([empty("a:1"), empty("b:1"), empty("c:1", Data.SINGLE)], ["c:1"]),
         ([empty("a:1"), empty("b:1", Data.SINGLE), empty("c:1", Data.SINGLE)], []),
@@ -70,7 +70,7 @@ def test_a_blocked_bootstrap_names_the_member_and_the_command():
 def test_continuing_without_a_member_begins_a_new_branch_at_the_best_remaining_position():
     first, second = decisions(report("a:1"), report("b:1", 7), without=["c:1"])
     assert (first.action, second.action) == (Action.WAIT, Action.BOOTSTRAP)
-    assert second.lineage == Lineage("db", "token of b:1", 1, "first", 7, is_alone=True)
+    assert second.lineage == MemberLineage("db", "token of b:1", 1, "first", 7, is_alone=True)
 
 
 def test_a_member_that_restarted_between_two_rounds_delays_the_bootstrap():
@@ -90,8 +90,8 @@ def test_a_member_that_restarted_between_two_rounds_delays_the_bootstrap():
         (report("a:1", -1, data=Data.DAMAGED), Action.SET_ASIDE),
         (empty("a:1", Data.DAMAGED), Action.WAIT),
         (empty("a:1", Data.SINGLE), Action.WAIT),
-        (report("a:1", lineage=Lineage("other", "other")), Action.WAIT),
-        (report("a:1", lineage=Lineage("db", "third", 2, "second")), Action.WAIT),
+        (report("a:1", lineage=MemberLineage("other", "other")), Action.WAIT),
+        (report("a:1", lineage=MemberLineage("db", "third", 2, "second")), Action.WAIT),
     ],
 )
 def test_a_join_overwrites_only_data_that_the_cluster_has(own, expected):

@@ -12,7 +12,7 @@ import pytest
 from gevent.event import Event
 
 from app.adapters.backup.file_process import FileProcesses
-from app.adapters.backup.watchdog import Watchdog
+from app.adapters.backup.watchdog import CallWatchdog
 from app.adapters.metadata.store import SqliteStore
 from app.config.settings import Settings
 from app.core import limits
@@ -24,7 +24,7 @@ from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.server_backups import ServerBackups
 from app.operations.clock import CLOCK_AND_IDS
-from app.services.backup.jobs import Jobs
+from app.services.backup.jobs import BackupJobs
 from app.services.cluster.disk_status import server_status
 from migrations.run import migrate_sqlite
 from roles.admin.readiness import Readiness
@@ -59,7 +59,7 @@ def test_backup_without_progress_is_a_warning(store, monkeypatch):
     settings, running = SimpleNamespace(server_backup_to=""), SimpleNamespace(log=SimpleNamespace(write=print))
     source: Any = SimpleNamespace(settings=settings, store=store, running=running)
     backups = ServerBackups(source, source, source, source)
-    backups.jobs = Jobs(CLOCK_AND_IDS, bool, print)
+    backups.jobs = BackupJobs(CLOCK_AND_IDS, bool, print)
     released = Event()
     backups.jobs.start("backup", "/b", lambda _: released.wait())
     assert joined(backups.conditions()) == ""
@@ -82,7 +82,7 @@ def test_child_process_holds_no_lock_of_the_server_and_is_killed_when_it_hangs(t
             files.read("absent")
         os.mkfifo(tmp_path / "pipe")
         with pytest.raises(Unavailable, match="/b does not respond"):
-            Watchdog("/b", 0.1).call(files.read, "pipe")
+            CallWatchdog("/b", 0.1).call(files.read, "pipe")
     with processes.started(str(tmp_path)) as files:  # refused while the first one is alive
         assert files.open([], [], False, 0)
         for data in (b"", b"line\n" * 500_000):
@@ -127,6 +127,6 @@ def test_destination_in_the_configured_data_directory_is_refused_after_a_failove
     destination = parse_destination(str(machine.settings.data_dir / "inside"))
     with (
         pytest.raises(Conflict, match="which is part of the data to back up"),
-        DestinationAccess(machine.in_use, unused).open(destination, Watchdog("", 30), unused, create=True),
+        DestinationAccess(machine.in_use, unused).open(destination, CallWatchdog("", 30), unused, create=True),
     ):
         pass

@@ -26,7 +26,7 @@ from app.core.errors import CommandRefused, Corrupt, S3Error, Unavailable
 from app.core.key_services import held_material, parse_service_url
 from app.ports.key_services import CredentialsRefused, KeyRefused
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
-from app.services.kms import Holder, Keyring, KmsKeys, held_materials
+from app.services.kms import Keyring, KmsKeys, MaterialHolder, held_materials
 from roles.control.control_plane import master_key_rotation
 from tests.support.identities import TEAM
 
@@ -89,7 +89,7 @@ def env():
 
 
 def test_reads_outlive_the_service_for_minutes_and_writes_do_not(env):
-    env.keys.create("a", holder=Holder("corp", "k"))
+    env.keys.create("a", holder=MaterialHolder("corp", "k"))
     material = env.keyring.kms_key("a").material
     env.service.sick = Unavailable("sealed")
     env.seconds = limits.KEY_FRESH_SECONDS - 1
@@ -110,7 +110,7 @@ def test_reads_outlive_the_service_for_minutes_and_writes_do_not(env):
 
 
 def test_key_rejected_by_service_is_evicted_immediately(env):
-    env.keys.create("a", holder=Holder("corp", "k"))
+    env.keys.create("a", holder=MaterialHolder("corp", "k"))
     env.keyring.kms_key("a")
     env.service.sick = KeyRefused("403")
     env.seconds = limits.KEY_FRESH_SECONDS
@@ -122,7 +122,7 @@ def test_key_rejected_by_service_is_evicted_immediately(env):
 
 
 def test_service_calls_are_coalesced_and_back_off_during_outage(env):
-    env.keys.create("a", holder=Holder("corp", "k"))
+    env.keys.create("a", holder=MaterialHolder("corp", "k"))
     env.service.asked = 0
     gevent.joinall([gevent.spawn(env.keyring.kms_key, "a") for _ in range(20)], raise_error=True)
     assert env.service.asked == 1
@@ -135,9 +135,9 @@ def test_service_calls_are_coalesced_and_back_off_during_outage(env):
 
 
 def test_every_worker_has_every_key_before_it_is_needed(env):
-    env.keys.create("a", holder=Holder("corp", "k"))
+    env.keys.create("a", holder=MaterialHolder("corp", "k"))
     env.keys.rotate("a")
-    env.keys.create("off", holder=Holder("corp", "k"))
+    env.keys.create("off", holder=MaterialHolder("corp", "k"))
     env.keys.set_enabled("off", False)
     assert len(list(held_materials(env.now))) == 2
     env.services.renew(held_materials(env.now))
@@ -152,18 +152,18 @@ def test_every_worker_has_every_key_before_it_is_needed(env):
 
 def test_the_system_s_own_key_moves_to_a_service_and_back(env):
     before = env.keyring.server_key().material
-    env.keys.rotate("aws/s3", Holder("corp", "k"))
+    env.keys.rotate("aws/s3", MaterialHolder("corp", "k"))
     assert env.keyring.server_key().version == 1
     env.service.sick = Unavailable("away")
     env.seconds = limits.KEY_KEPT_SECONDS
     assert env.keyring.server_key_version(0) == before
-    env.keys.rotate("aws/s3", Holder())
+    env.keys.rotate("aws/s3", MaterialHolder())
     assert env.keyring.server_key().version == 2
 
 
 def test_material_opens_only_as_the_version_of_the_key_it_was_made_for(env):
-    first = env.keys.create("a", holder=Holder("corp", "k"))
-    other = env.keys.create("b", holder=Holder("corp", "k"))
+    first = env.keys.create("a", holder=MaterialHolder("corp", "k"))
+    other = env.keys.create("b", holder=MaterialHolder("corp", "k"))
     state = replace(env.now, kms_keys={**env.now.kms_keys, "b": replace(other, versions=first.versions)})
     moved = Keyring(lambda: state, env.sealer.open_material, services=env.services)
     assert moved.kms_key("b").material != env.keyring.kms_key("a").material
@@ -171,7 +171,7 @@ def test_material_opens_only_as_the_version_of_the_key_it_was_made_for(env):
 
 def test_a_new_master_key_and_a_restore_leave_a_service_s_material_alone(env):
     env.keys.create("a")
-    env.keys.rotate("a", Holder("corp", "k"))
+    env.keys.rotate("a", MaterialHolder("corp", "k"))
     env.service.sick = Unavailable("away")
     held = env.now.kms_keys["a"].versions[1]
     sealer = Sealer(NEW, os.urandom, (OLD,))
@@ -185,16 +185,16 @@ def test_a_new_master_key_and_a_restore_leave_a_service_s_material_alone(env):
 
 def test_invalid_external_key_reference_is_rejected(env):
     for holder, code in (
-        (Holder("corp", ""), "InvalidInput"),
-        (Holder("", "k"), "InvalidInput"),
-        (Holder("none", "k"), "KeyServiceRefused"),
+        (MaterialHolder("corp", ""), "InvalidInput"),
+        (MaterialHolder("", "k"), "InvalidInput"),
+        (MaterialHolder("none", "k"), "KeyServiceRefused"),
     ):
         with pytest.raises(CommandRefused) as refused:
             env.keys.create("x", holder=holder)
         assert refused.value.code == code
     env.now = replace(env.now, cluster_id="c" * 32)
     with pytest.raises(CommandRefused, match="older release"):
-        env.keys.create("x", holder=Holder("corp", "k"))
+        env.keys.create("x", holder=MaterialHolder("corp", "k"))
     with pytest.raises(Corrupt):
         held_material(b"\x03{")
 

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from app.adapters.backup.chunk_map import ChunkMap, NamedObject, newer_objects
-from app.adapters.backup.snapshot import Snapshot, take_snapshot
+from app.adapters.backup.snapshot import SqliteSnapshot, take_snapshot
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.sqlite import ReadOnlyDatabase
 from app.adapters.metadata.store import SqlStore
@@ -100,7 +100,7 @@ def test_fsck_and_backups_read_a_database_from_before_snapshots(zapfs, tmp_path)
     old = copy_of(tmp_path, "old.db", WITHOUT_SCHEMA_8)
     report = check(zapfs, old)
     assert (report.objects, report.findings) == (2, [])
-    with closing(Snapshot(old)) as copy, closing(ChunkMap(tmp_path / "map.db")) as moved:
+    with closing(SqliteSnapshot(old)) as copy, closing(ChunkMap(tmp_path / "map.db")) as moved:
         assert copy.verify().objects == 2
         assert list(moved.lost_objects(old)) == []
     hold_everything(zapfs)
@@ -111,14 +111,14 @@ def test_backup_has_held_chunks_and_restore_lists_snapshot_losses(zapfs, tmp_pat
     hold_everything(zapfs)
     collect(zapfs)
     path = copy_of(tmp_path, "copy.db")
-    with closing(Snapshot(path)) as copy, closing(ChunkMap(tmp_path / "map.db")) as moved:
+    with closing(SqliteSnapshot(path)) as copy, closing(ChunkMap(tmp_path / "map.db")) as moved:
         (chunk,) = copy.chunks()
         moved.record(chunk.chunk_id, chunk, lost=True)
         assert list(moved.lost_objects(path)) == [NamedObject("bucket", b"chunked", "snapshot", 40_000)]
     older = copy_of(tmp_path, "older.db", "DELETE FROM obj_held WHERE size = 5")
     assert list(newer_objects(path, older)) == [NamedObject("bucket", b"inline", "snapshot", 5)]
     damaged = copy_of(tmp_path, "damaged.db", "UPDATE content SET inline = x'536d616c6c' WHERE inline IS NOT NULL")
-    with closing(Snapshot(damaged)) as copy, pytest.raises(Corrupt, match="inline"):
+    with closing(SqliteSnapshot(damaged)) as copy, pytest.raises(Corrupt, match="inline"):
         copy.verify()
 
 

@@ -171,7 +171,7 @@ _LISTED_MAX: Final = 50
 _FILTERS: Final = ("bucket", "operation", "caller", "status", "slower")
 
 
-class Part(NamedTuple):
+class StageBar(NamedTuple):
     """A stage of a request in its bar. `begin`, `width`: percent of the whole time. `place`: for its colour."""
 
     name: str
@@ -210,17 +210,17 @@ def show_requests(console: ConsoleContext) -> Any:
     )
 
 
-def _parts(trace: Mapping[str, Any]) -> list[Part]:
+def _parts(trace: Mapping[str, Any]) -> list[StageBar]:
     """The stages of a request one after the other, then the time in none of them."""
     whole = max(trace["seconds"], sum(trace["stages"].values()), 1e-9)
     rest = whole - sum(trace["stages"].values())
-    parts: list[Part] = []
+    parts: list[StageBar] = []
     begin = 0.0
     for name, seconds in [*trace["stages"].items(), (_REST, rest)]:
         width = seconds / whole * 100
         known = name if name in _STAGES else _REST
         place = len(_STAGES) if known == _REST else _STAGES.index(known)
-        parts.append(Part(say(f"live.stage.{known}"), _took(seconds), round(begin, 2), round(width, 2), place))
+        parts.append(StageBar(say(f"live.stage.{known}"), _took(seconds), round(begin, 2), round(width, 2), place))
         begin += width
     return parts
 

@@ -18,7 +18,7 @@ _GIVING_UP: Final = ("remove", "replace", "disk-replace")
 _TAKING_AWAY: Final = ("drain", "remove", "disk-remove")
 
 
-class Step(NamedTuple):
+class LayoutStep(NamedTuple):
     """A change. `what`: its name in addresses and texts. `path`, `body`: of the request to the admin API. `subjects`:
     the names of what changes."""
 
@@ -65,21 +65,21 @@ def make_step(console: ConsoleContext) -> Response:
     return console.go("/console/machines", f"machines_{step.what.replace('-', '_')}")
 
 
-def _missing(step: Step) -> str:
+def _missing(step: LayoutStep) -> str:
     """What the person has to choose first: "path", "by", or "" for nothing."""
     if step.what == "disk-add" and not step.body["paths"]:
         return "path"
     return "by" if step.what == "replace" and not step.body["by"] else ""
 
 
-def _step(given: "MultiDict[str, str]") -> Step:
+def _step(given: "MultiDict[str, str]") -> LayoutStep:
     """The step that an address or a form describes. Raises ApiError."""
     what = given.get("what", "")
     lost = {"lost": True} if given.get("lost") and what in _GIVING_UP else {}
     if what in _OF_MACHINE:
         path = given.get("path", "").strip()
         body: dict[str, Any] = {"paths": [path] if path else []} if what == "disk-add" else {"path": path}
-        return Step(what, f"/v1/disks/{what.removeprefix('disk-')}", body | lost, [path])
+        return LayoutStep(what, f"/v1/disks/{what.removeprefix('disk-')}", body | lost, [path])
     if what not in _OF_CLUSTER:
         raise ApiError(404, "NoSuchPage", say("machines.form_too_old"))
     numbers = {name: [int(one) for one in given.getlist(name) if one.isdecimal()] for name in ("device", "by")}
@@ -90,4 +90,4 @@ def _step(given: "MultiDict[str, str]") -> Step:
         body["by"] = numbers["by"]
     if what == "add" and not subjects:
         body["waiting"], subjects = True, [say("machines.all_waiting")]
-    return Step(what, f"/v1/cluster/{what}", body | lost, subjects)
+    return LayoutStep(what, f"/v1/cluster/{what}", body | lost, subjects)

@@ -72,7 +72,7 @@ class Status(NamedTuple):
     devices: list[Row]
 
 
-class Disk(NamedTuple):
+class DiskView(NamedTuple):
     """A device in the picture. `word`: "" for one that simply works."""
 
     number: int
@@ -87,7 +87,7 @@ class Host(NamedTuple):
     node_id: str
     kind: str
     word: str
-    disks: list[Disk]
+    disks: list[DiskView]
 
 
 def is_visible(console: ConsoleContext) -> bool:
@@ -197,10 +197,10 @@ def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> He
 
 def _zones(hosts: Iterable[Row], devices: Iterable[Row]) -> dict[str, list[Host]]:
     """The hosts of each zone, with their disks."""
-    disks: dict[str, list[Disk]] = {}
+    disks: dict[str, list[DiskView]] = {}
     for device in devices:
         kind, word = _disk_badge(device)
-        disks.setdefault(device["node_id"], []).append(Disk(device["number"], kind, word, device["filled_percent"]))
+        disks.setdefault(device["node_id"], []).append(DiskView(device["number"], kind, word, device["filled_percent"]))
     zones: dict[str, list[Host]] = {}
     for host in sorted(hosts, key=lambda each: _by_number(each["node_id"])):
         kind, word = _host_badge(host)

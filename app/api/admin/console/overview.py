@@ -19,7 +19,7 @@ from app.core.errors import StoreError
 _SECONDS_MAX: Final = 8
 
 
-class Panel(NamedTuple):
+class OverviewPanel(NamedTuple):
     """The data of one overview panel. `value`: None if `error` says why it is unknown."""
 
     value: Any = None
@@ -37,19 +37,19 @@ def show_overview(console: ConsoleContext) -> Any:
         return console.go("/console/buckets")
     loading = {name: gevent.spawn(_load, read, console) for name, read in _PANELS.items()}
     gevent.joinall(list(loading.values()), _SECONDS_MAX)
-    late = Panel(error=say("overview.late", seconds=_SECONDS_MAX))
+    late = OverviewPanel(error=say("overview.late", seconds=_SECONDS_MAX))
     panels = {name: one.get() if one.ready() else late for name, one in loading.items()}
     shown = {name: panel for name, panel in panels.items() if panel is not None}
     return console.page("overview.html", panels=shown, endpoint=console.parts.s3_url(console.host))
 
 
-def _load(read: Callable[[ConsoleContext], Any], console: ConsoleContext) -> Panel | None:
+def _load(read: Callable[[ConsoleContext], Any], console: ConsoleContext) -> OverviewPanel | None:
     try:
-        return Panel(read(console))
+        return OverviewPanel(read(console))
     except ApiError as error:
-        return None if error.status == 403 else Panel(error=error.message or error.code)
+        return None if error.status == 403 else OverviewPanel(error=error.message or error.code)
     except StoreError as error:
-        return Panel(error=str(error) or type(error).__name__)
+        return OverviewPanel(error=str(error) or type(error).__name__)
 
 
 def _usage(console: ConsoleContext) -> Mapping[str, Any] | None:

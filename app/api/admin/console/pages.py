@@ -30,7 +30,7 @@ class Page(NamedTuple):
     show: Callable[..., Any]
 
 
-class Section(NamedTuple):
+class MenuSection(NamedTuple):
     """An entry of the menu. `name`: its text is menu.<name>. `path`: below /console. `visible(console)`: for whom.
     `more`: further paths that belong to it. `group`: its heading is menu.group.<group>; "" for none. The icon has the
     entry's name."""
@@ -184,17 +184,17 @@ PAGES: Final[Sequence[Page]] = (
     Page("GET", "/backups", backups.show_backups),
     Page("POST", "/backups", backups.change_backups),
 )
-MENU: Final[Sequence[Section]] = (
-    Section("overview", "/overview", overview.is_visible),
-    Section("buckets", "/buckets"),
-    Section("jobs", "/jobs"),
-    Section("people", "/people", more=("/access",)),
-    Section("migrations", "/migrations", _may("ListMigrations"), group="data"),
-    Section("replication", "/replication", _may("GetReplicationStatus"), group="data"),
-    Section("tiers", "/tiers", _may("ListTiers"), group="data"),
-    Section("remotes", "/remotes", _may("ListRemotes"), group="data"),
-    Section("backups", "/backups", backups.is_visible, group="data"),
-    Section("keys", "/keys", _may("ListKmsKeys"), group="system"),
-    Section("machines", "/machines", machines.is_visible, group="system"),
-    Section("live", "/live", live.is_visible, group="system"),
+MENU: Final[Sequence[MenuSection]] = (
+    MenuSection("overview", "/overview", overview.is_visible),
+    MenuSection("buckets", "/buckets"),
+    MenuSection("jobs", "/jobs"),
+    MenuSection("people", "/people", more=("/access",)),
+    MenuSection("migrations", "/migrations", _may("ListMigrations"), group="data"),
+    MenuSection("replication", "/replication", _may("GetReplicationStatus"), group="data"),
+    MenuSection("tiers", "/tiers", _may("ListTiers"), group="data"),
+    MenuSection("remotes", "/remotes", _may("ListRemotes"), group="data"),
+    MenuSection("backups", "/backups", backups.is_visible, group="data"),
+    MenuSection("keys", "/keys", _may("ListKmsKeys"), group="system"),
+    MenuSection("machines", "/machines", machines.is_visible, group="system"),
+    MenuSection("live", "/live", live.is_visible, group="system"),
 )

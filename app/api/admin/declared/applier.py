@@ -9,7 +9,7 @@ from app.api.admin.declared import sections
 from app.api.admin.declared.buckets import BUCKETS, NAME_RULE
 from app.api.admin.declared.endpoints import AppliedShape, DeclaredChangeShape, ExportedShape
 from app.api.admin.declared.identities import Unseal, identity_sections
-from app.api.admin.declared.session import Change, Problem, RecordCall, Session, Target, describe
+from app.api.admin.declared.session import ApplySession, ApplyTarget, Change, Problem, RecordCall, describe
 from app.api.admin.endpoints import AdminRequest
 from app.core.errors import CommandRefused, Overloaded, S3Error, StoreError
 
@@ -25,7 +25,7 @@ class Applier:
     """
 
     def __init__(
-        self, real: Callable[[], Target], rehearsal: Callable[[], Target], unseal: Unseal, record: RecordCall
+        self, real: Callable[[], ApplyTarget], rehearsal: Callable[[], ApplyTarget], unseal: Unseal, record: RecordCall
     ) -> None:
         self._real = real
         self._rehearsal = rehearsal
@@ -40,7 +40,7 @@ class Applier:
             raise Overloaded("another declaration is being applied; try again")
         try:
             real = self._session(request, self._record)
-            rehearsal = Session(self._rehearsal(), request.call)
+            rehearsal = ApplySession(self._rehearsal(), request.call)
             sections.plan(rehearsal, self._sections, request.body.state)
             if rehearsal.problems:
                 raise _refusal(rehearsal.problems)
@@ -67,14 +67,14 @@ class Applier:
         if is_own:  # S3 accepts this in us-east-1
             raise S3Error("BucketAlreadyOwnedByYou")
 
-    def _session(self, request: AdminRequest, record: RecordCall = lambda *_: None) -> Session:
-        session = Session(self._real(), request.call, record)
+    def _session(self, request: AdminRequest, record: RecordCall = lambda *_: None) -> ApplySession:
+        session = ApplySession(self._real(), request.call, record)
         if request.account != session.account.name:
             raise S3Error("InvalidRequest", "This operation acts on the caller's account; use that account's key.")
         return session
 
 
-def _repeat(changes: Sequence[Change], real: Session) -> AppliedShape:
+def _repeat(changes: Sequence[Change], real: ApplySession) -> AppliedShape:
     """Stops at the first failure, because later changes may rely on it."""
     shapes, failure = [], ""
     for change in changes:

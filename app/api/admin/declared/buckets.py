@@ -7,7 +7,7 @@ from typing import Any, Final
 from app.api.admin.declared.principals import with_account, without_account
 from app.api.admin.declared.replication import REPLICATION, REPLICATION_REMOVAL
 from app.api.admin.declared.sections import Section, Setting, single
-from app.api.admin.declared.session import Session
+from app.api.admin.declared.session import ApplySession
 from app.api.admin.declared.values import (
     InvalidDeclaration,
     Table,
@@ -30,7 +30,7 @@ from app.core.s3.lifecycle import LIFECYCLE_GRAMMAR
 from app.core.s3.notifications import EVENT_BRIDGE, NOTIFICATION_GRAMMAR, TARGET_ELEMENTS
 from app.core.s3.object_lock import OBJECT_LOCK_GRAMMAR
 from app.core.s3.website import CORS_GRAMMAR, WEBSITE_GRAMMAR
-from app.core.s3.xml import Grammar, Node, escape
+from app.core.s3.xml import Grammar, XmlNode, escape
 from app.core.sizes import exact_size, parse_size
 from app.core.snapshot_rules import SCHEDULES_CONFIG
 
@@ -41,12 +41,12 @@ _SWITCHES: Final = ("block_public_acls", "ignore_public_acls", "block_public_pol
 _RULE_OF_SERVICE: Final = {"sns": "TopicConfiguration", "lambda": "CloudFunctionConfiguration"}
 
 
-def _names(session: Session) -> Iterator[str]:
+def _names(session: ApplySession) -> Iterator[str]:
     session.read_s3("ListBuckets", "")
     return session.target.bucket_names(session.call.caller.canonical_id)
 
 
-def _ensure(session: Session, name: str, _: Table) -> bool:
+def _ensure(session: ApplySession, name: str, _: Table) -> bool:
     if session.target.owner_of(name) == session.call.caller.canonical_id:
         session.read_s3("GetBucketLocation", name)  # a caller without any access must not learn that it exists
         return False
@@ -66,12 +66,12 @@ def _complete(entry: Table) -> Table:
 # --- versioning, object lock, encryption
 
 
-def _read_versioning(session: Session, name: str) -> bool | str:
+def _read_versioning(session: ApplySession, name: str) -> bool | str:
     document, _ = session.read_s3("GetBucketVersioning", name)
     return "suspended" if b">Suspended<" in document else b">Enabled<" in document
 
 
-def _write_versioning(session: Session, name: str, present: bool | str, declared: Any) -> None:
+def _write_versioning(session: ApplySession, name: str, present: bool | str, declared: Any) -> None:
     word = str(typed(declared, bool, str)).lower()
     if word not in ("true", "enabled", "false", "suspended"):
         raise InvalidDeclaration('must be true, false or "suspended"')
@@ -81,12 +81,12 @@ def _write_versioning(session: Session, name: str, present: bool | str, declared
         session.write_s3("PutBucketVersioning", name, document.encode())
 
 
-def _read_lock(session: Session, name: str) -> Any:
+def _read_lock(session: ApplySession, name: str) -> Any:
     stored = session.read_table("GetObjectLockConfiguration", name, OBJECT_LOCK_GRAMMAR)
     return stored["rule"]["default_retention"] if "rule" in stored else bool(stored)
 
 
-def _write_lock(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_lock(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     if typed(declared, bool, dict) is False:
         raise InvalidDeclaration("object lock cannot be disabled; true removes only the default retention")
     configuration: dict[str, Any] = {"object_lock_enabled": "Enabled"}
@@ -96,7 +96,7 @@ def _write_lock(session: Session, name: str, _: Any, declared: Any) -> None:
     session.write_s3("PutObjectLockConfiguration", name, document_of(OBJECT_LOCK_GRAMMAR, configuration))
 
 
-def _read_encryption(session: Session, name: str) -> Any:
+def _read_encryption(session: ApplySession, name: str) -> Any:
     rule = session.read_table("GetBucketEncryption", name, ENCRYPTION_GRAMMAR).get("rule")
     if rule is None:
         return False
@@ -111,7 +111,7 @@ def _read_encryption(session: Session, name: str) -> Any:
     return True if shown == {"algorithm": SSE_S3} else shown
 
 
-def _write_encryption(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_encryption(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     if typed(declared, bool, dict) is False:
         session.write_s3("DeleteBucketEncryption", name)
         return
@@ -135,12 +135,12 @@ def _write_encryption(session: Session, name: str, _: Any, declared: Any) -> Non
 # --- access
 
 
-def _read_ownership(session: Session, name: str) -> str | bool:
+def _read_ownership(session: ApplySession, name: str) -> str | bool:
     document, _ = session.read_s3("GetBucketOwnershipControls", name)
     return acl.parse_ownership(document) if document else False
 
 
-def _write_ownership(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_ownership(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     if declared is False:
         session.write_s3("DeleteBucketOwnershipControls", name)
     elif isinstance(declared, str) and declared in acl.OWNERSHIPS:
@@ -149,17 +149,17 @@ def _write_ownership(session: Session, name: str, _: Any, declared: Any) -> None
         raise InvalidDeclaration(f"must be one of {', '.join(sorted(acl.OWNERSHIPS))}")
 
 
-def _block(session: Session, name: str) -> acl.PublicAccessBlock:
+def _block(session: ApplySession, name: str) -> acl.PublicAccessBlock:
     document, _ = session.read_s3("GetPublicAccessBlock", name)
     return acl.parse_public_access_block(document) if document else acl.BLOCK_NOTHING
 
 
-def _read_block(session: Session, name: str) -> Any:
+def _read_block(session: ApplySession, name: str) -> Any:
     block = _block(session, name)
     return block[0] if len(set(block)) == 1 else dict(zip(_SWITCHES, block, strict=True))
 
 
-def _write_block(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_block(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     """A switch that a table omits is on."""
     if isinstance(typed(declared, bool, dict), bool):
         declared = dict.fromkeys(_SWITCHES, declared)
@@ -182,7 +182,7 @@ def _is_plain_prefix(prefix: str) -> bool:
     return not prefix.startswith("/") and not set(prefix) & set("*?$")
 
 
-def _read_policy(session: Session, name: str) -> Table:
+def _read_policy(session: ApplySession, name: str) -> Table:
     """The statement of `public_prefixes` is shown as that key, and the other statements as `policy`."""
     document, _ = session.read_s3("GetBucketPolicy", name)
     policy = without_account(json.loads(document), session.account.account_id) if document else {}
@@ -195,7 +195,7 @@ def _read_policy(session: Session, name: str) -> Table:
     return {"policy": policy or False, "public_prefixes": []}
 
 
-def _write_policy(session: Session, name: str, present: Table, declared: Table) -> None:
+def _write_policy(session: ApplySession, name: str, present: Table, declared: Table) -> None:
     wanted = {**present, **declared}
     account_id = session.account.account_id
     policy = {} if wanted["policy"] is False else without_account(policy_document(wanted["policy"]), account_id)
@@ -222,7 +222,7 @@ def _write_policy(session: Session, name: str, present: Table, declared: Table) 
 # --- limits and tags
 
 
-def _read_quota(session: Session, name: str) -> Table:
+def _read_quota(session: ApplySession, name: str) -> Table:
     session.require("GetBucket", bucket=name)
     limits = session.target.state().limits_of(Scope(SCOPE_BUCKET, name))
     sizes = {key: exact_size(getattr(limits, key)) for key in ("bytes", "bytes_per_s") if getattr(limits, key)}
@@ -242,24 +242,24 @@ def _limits(value: Any) -> dict[str, int]:
     return {key: amount for key, amount in limits.items() if amount}
 
 
-def _write_quota(session: Session, name: str, present: Table, declared: Any) -> None:
+def _write_quota(session: ApplySession, name: str, present: Table, declared: Any) -> None:
     limits = _limits(declared)
     if limits != _limits(present):
         session.admin("PutLimitsOfBucket" if limits else "DeleteLimitsOfBucket", limits, name=name)
 
 
-def _read_tags(session: Session, name: str) -> Table:
+def _read_tags(session: ApplySession, name: str) -> Table:
     return dict(headers.stored_tags(session.read_s3("GetBucketTagging", name)[0] or None))
 
 
-def _write_tags(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_tags(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     session.write_s3("PutBucketTagging", name, headers.tagging_document(string_table(declared)))
 
 
 # --- rules
 
 
-def _read_lifecycle(session: Session, name: str) -> Any:
+def _read_lifecycle(session: ApplySession, name: str) -> Any:
     return session.read_table("GetBucketLifecycleConfiguration", name, LIFECYCLE_GRAMMAR).get("rules", [])
 
 
@@ -271,7 +271,7 @@ def _lifecycle_rule(rule: Table) -> Table:
     return {**status, **rule}
 
 
-def _write_lifecycle(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_lifecycle(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     rules = rule_list(declared)
     if not rules:
         session.write_s3("DeleteBucketLifecycle", name)
@@ -283,34 +283,34 @@ def _write_lifecycle(session: Session, name: str, _: Any, declared: Any) -> None
     session.write_s3("PutBucketLifecycleConfiguration", name, document, kept)
 
 
-def _write_cors(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_cors(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     if rules := rule_list(declared):
         session.write_s3("PutBucketCors", name, document_of(CORS_GRAMMAR, {"cors_rules": rules}))
     else:
         session.write_s3("DeleteBucketCors", name)
 
 
-def _write_website(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_website(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     if declared is False or declared == {}:
         session.write_s3("DeleteBucketWebsite", name)
     else:
         session.write_s3("PutBucketWebsite", name, document_of(WEBSITE_GRAMMAR, declared))
 
 
-def _write_logging(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_logging(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     enabled = {} if declared is False or declared == {} else {"logging_enabled": declared}
     session.write_s3("PutBucketLogging", name, document_of(LOGGING_GRAMMAR, enabled))
 
 
-def _read_notifications(session: Session, name: str) -> list[Table]:
+def _read_notifications(session: ApplySession, name: str) -> list[Table]:
     document, _ = session.read_s3("GetBucketNotificationConfiguration", name)
     rules: list[Table] = []
     for kind, rule in NOTIFICATION_GRAMMAR.parse_stored(document).items:
-        assert isinstance(rule, Node)
+        assert isinstance(rule, XmlNode)
         if kind == EVENT_BRIDGE:
             rules.append({"event_bridge": True})
             continue
-        keys = (rule.node("Filter") or Node(())).node("S3Key") or Node(())
+        keys = (rule.node("Filter") or XmlNode(())).node("S3Key") or XmlNode(())
         sides = {side.text("Name").lower(): side.text("Value") for side in keys.nodes("FilterRule")}
         target = rule.text(TARGET_ELEMENTS[kind])
         rules.append({"id": rule.text("Id"), "target": target, "events": rule.texts("Event"), **sides})
@@ -342,13 +342,13 @@ def _notification_markup(value: Table) -> str:
     return f"<{kind}>{''.join(parts)}</{kind}>"
 
 
-def _write_notifications(session: Session, name: str, _: Any, declared: Any) -> None:
+def _write_notifications(session: ApplySession, name: str, _: Any, declared: Any) -> None:
     rules = "".join(map(_notification_markup, rule_list(declared)))
     document = f"<NotificationConfiguration>{rules}</NotificationConfiguration>"
     session.write_s3("PutBucketNotificationConfiguration", name, document.encode("utf-8", "replace"))
 
 
-def _read_schedules(session: Session, name: str) -> list[Table]:
+def _read_schedules(session: ApplySession, name: str) -> list[Table]:
     """The permission is needed only for a bucket that has schedules, so that exports without it keep working."""
     if SCHEDULES_CONFIG not in session.admin("GetBucket", bucket=name)["configurations"]:
         return []
@@ -368,7 +368,7 @@ def _schedule(rule: Table) -> Table:
     return found | ({"locked": True} if given.get("locked") else {})
 
 
-def _write_schedules(session: Session, name: str, present: list[Table], declared: Any) -> None:
+def _write_schedules(session: ApplySession, name: str, present: list[Table], declared: Any) -> None:
     wanted = [_schedule(rule) for rule in rule_list(declared)]
     intervals, keeps = {each["every"] for each in wanted}, {each["every"]: each["keep"] for each in present}
     if len(intervals) < len(wanted):
@@ -385,7 +385,7 @@ def _write_schedules(session: Session, name: str, present: list[Table], declared
         session.admin("PutSnapshotSchedule", body, bucket=name, every=rule["every"])
 
 
-def _reader(operation: str, grammar: Grammar, key: str, absent: Any) -> Callable[[Session, str], Any]:
+def _reader(operation: str, grammar: Grammar, key: str, absent: Any) -> Callable[[ApplySession, str], Any]:
     return lambda session, name: session.read_table(operation, name, grammar).get(key, absent)
 
 

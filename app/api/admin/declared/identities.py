@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from app.api.admin.declared.principals import with_account, without_account
 from app.api.admin.declared.sections import Section, Setting, single
-from app.api.admin.declared.session import Change, Session
+from app.api.admin.declared.session import ApplySession, Change
 from app.api.admin.declared.values import (
     InvalidDeclaration,
     Table,
@@ -33,17 +33,17 @@ _NO_TRUST: Final = {
 """Of a new role, until every user and role exists that its trust policy may name."""
 
 
-def _names(word: str, session: Session) -> list[str]:
+def _names(word: str, session: ApplySession) -> list[str]:
     plural = _PLURALS[word]
     session.require(f"List{plural.capitalize()}")
     return sorted(name for name in getattr(session.account, plural) if not _is_service_account(word, session, name))
 
 
-def _is_service_account(word: str, session: Session, name: str) -> bool:
+def _is_service_account(word: str, session: ApplySession, name: str) -> bool:
     return word == "User" and bool(session.account.users[name].service.parent)
 
 
-def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
+def _ensure(word: str, session: ApplySession, name: str, entry: Table) -> bool:
     try:
         session.admin(f"Get{word}", name=name)
     except CommandRefused as error:
@@ -68,16 +68,16 @@ def _ensure(word: str, session: Session, name: str, entry: Table) -> bool:
     return True
 
 
-def _field(word: str, field: str) -> Callable[[Session, str], Any]:
+def _field(word: str, field: str) -> Callable[[ApplySession, str], Any]:
     return lambda session, name: session.admin(f"Get{word}", name=name)[field]
 
 
 def _path(word: str) -> Setting:
-    def read(session: Session, name: str) -> str:
+    def read(session: ApplySession, name: str) -> str:
         path: str = _field(word, "path")(session, name)
         return "" if path == "/" else path
 
-    def write(session: Session, name: str, present: str, path: Any) -> None:
+    def write(session: ApplySession, name: str, present: str, path: Any) -> None:
         if (typed(path, str) or "/") == (present or "/"):
             return
         if word in ("Policy", "Role"):
@@ -87,12 +87,12 @@ def _path(word: str) -> Setting:
     return single("path", read, write)
 
 
-def _refuse_change(session: Session, name: str, present: Any, declared: Any) -> None:
+def _refuse_change(session: ApplySession, name: str, present: Any, declared: Any) -> None:
     raise InvalidDeclaration(f"cannot be changed after creation; it is {present!r}")
 
 
 def _tags(word: str) -> Setting:
-    def write(session: Session, name: str, _: Any, tags: Any) -> None:
+    def write(session: ApplySession, name: str, _: Any, tags: Any) -> None:
         session.admin(f"Tag{word}", {"tags": string_table(tags)}, name=name)
 
     return single("tags", _field(word, "tags"), write)
@@ -101,20 +101,20 @@ def _tags(word: str) -> Setting:
 # --- managed policies
 
 
-def _portable(session: Session, document: Any) -> Any:
+def _portable(session: ApplySession, document: Any) -> Any:
     return without_account(document, session.account.account_id)
 
 
-def _stored(session: Session, declared: Any) -> Any:
+def _stored(session: ApplySession, declared: Any) -> Any:
     return with_account(policy_document(declared), session.account.account_id)
 
 
-def _read_document(session: Session, name: str) -> Any:
+def _read_document(session: ApplySession, name: str) -> Any:
     versions = session.admin("ListPolicyVersions", name=name)["versions"]
     return _portable(session, next(version["document"] for version in versions if version["default"]))
 
 
-def _write_document(session: Session, name: str, present: Any, declared: Any) -> None:
+def _write_document(session: ApplySession, name: str, present: Any, declared: Any) -> None:
     document = _stored(session, declared)
     if _portable(session, document) == present:
         return
@@ -125,7 +125,7 @@ def _write_document(session: Session, name: str, present: Any, declared: Any) ->
     session.admin("CreatePolicyVersion", {"document": document, "default": True}, name=name)
 
 
-def _policy_arn(session: Session, reference: str) -> str:
+def _policy_arn(session: ApplySession, reference: str) -> str:
     """A name is that of a policy of the account. Built-in policies are given by ARN."""
     if reference.startswith("arn:"):
         return reference
@@ -136,7 +136,7 @@ def _policy_arn(session: Session, reference: str) -> str:
     raise InvalidDeclaration(f"there is no policy {reference[:128]!r}{hint}")
 
 
-def _policy_reference(session: Session, arn: str) -> str:
+def _policy_reference(session: ApplySession, arn: str) -> str:
     """The account's own policies are exported by name, because their ARNs differ between servers."""
     return arn.rpartition("/")[2] if arn.startswith(f"arn:aws:iam::{session.account.account_id}:") else arn
 
@@ -145,10 +145,10 @@ def _policy_reference(session: Session, arn: str) -> str:
 
 
 def _attached(word: str) -> Setting:
-    def read(session: Session, name: str) -> list[str]:
+    def read(session: ApplySession, name: str) -> list[str]:
         return sorted(_policy_reference(session, arn) for arn in _field(word, "attached_policies")(session, name))
 
-    def write(session: Session, name: str, present: list[str], declared: Any) -> None:
+    def write(session: ApplySession, name: str, present: list[str], declared: Any) -> None:
         old, new = ({_policy_arn(session, each) for each in names} for names in (present, strings(declared)))
         for verb, arns in (("Detach", old - new), ("Attach", new - old)):
             for arn in sorted(arns):
@@ -158,11 +158,11 @@ def _attached(word: str) -> Setting:
 
 
 def _inline(word: str) -> Setting:
-    def read(session: Session, name: str) -> Table:
+    def read(session: ApplySession, name: str) -> Table:
         policies = session.admin(f"List{word}Policies", name=name)["inline_policies"]
         return {policy["name"]: _portable(session, policy["document"]) for policy in policies}
 
-    def write(session: Session, name: str, present: Table, declared: Any) -> None:
+    def write(session: ApplySession, name: str, present: Table, declared: Any) -> None:
         documents = {policy: _stored(session, value) for policy, value in typed(declared, dict).items()}
         for policy in sorted(present.keys() - documents.keys()):
             session.admin(f"Delete{word}Policy", name=name, policy=policy)
@@ -174,10 +174,10 @@ def _inline(word: str) -> Setting:
 
 
 def _boundary(word: str) -> Setting:
-    def read(session: Session, name: str) -> str:
+    def read(session: ApplySession, name: str) -> str:
         return _policy_reference(session, _field(word, "boundary")(session, name))
 
-    def write(session: Session, name: str, present: str, declared: Any) -> None:
+    def write(session: ApplySession, name: str, present: str, declared: Any) -> None:
         if typed(declared, str, bool) is True:
             raise InvalidDeclaration("must be the name of a policy, or false")
         if declared and _policy_reference(session, declared) != present:
@@ -191,17 +191,17 @@ def _boundary(word: str) -> Setting:
 # --- roles
 
 
-def _write_description(session: Session, name: str, _: str, declared: Any) -> None:
+def _write_description(session: ApplySession, name: str, _: str, declared: Any) -> None:
     session.admin("UpdateRole", {"description": typed(declared, str)}, name=name)
 
 
-def _read_trust(session: Session, name: str) -> Table:
+def _read_trust(session: ApplySession, name: str) -> Table:
     role = session.admin("GetRole", name=name)
     trust = False if role["trust"] == _NO_TRUST else _portable(session, role["trust"])
     return {"trust": trust, "session_seconds_max": role["session_seconds_max"]}
 
 
-def _write_trust(session: Session, name: str, present: Table, declared: Table) -> None:
+def _write_trust(session: ApplySession, name: str, present: Table, declared: Table) -> None:
     wanted = {**present, **declared}
     account_id = session.account.account_id
     trust = False if wanted["trust"] is False else without_account(policy_document(wanted["trust"]), account_id)
@@ -214,7 +214,7 @@ def _write_trust(session: Session, name: str, present: Table, declared: Table) -
 # --- users
 
 
-def _write_groups(session: Session, name: str, present: list[str], declared: Any) -> None:
+def _write_groups(session: ApplySession, name: str, present: list[str], declared: Any) -> None:
     old, new = set(present), set(strings(declared))
     for group in sorted(new - session.account.groups.keys()):
         hint = suggestion(group, session.account.groups) or "; declare it with [[group]]"
@@ -224,18 +224,18 @@ def _write_groups(session: Session, name: str, present: list[str], declared: Any
             session.admin(operation, name=group, username=name)
 
 
-def _write_disabled(session: Session, name: str, _: bool, declared: Any) -> None:
+def _write_disabled(session: ApplySession, name: str, _: bool, declared: Any) -> None:
     session.admin("UpdateUser", {"disabled": typed(declared, bool)}, name=name)
 
 
-def _read_keys(session: Session, name: str) -> list[Table]:
+def _read_keys(session: ApplySession, name: str) -> list[Table]:
     keys = sorted(session.admin("ListAccessKeys", name=name)["access_keys"], key=lambda key: str(key["access_key"]))
     return [
         {"access_key": key["access_key"], **({} if key["status"] == "Active" else {"active": False})} for key in keys
     ]
 
 
-def _write_keys(unseal: Unseal, session: Session, name: str, present: list[Table], declared: Any) -> Change | None:
+def _write_keys(unseal: Unseal, session: ApplySession, name: str, present: list[Table], declared: Any) -> Change | None:
     keys = [table(key, access_key=str, secret_key=str, active=bool) for key in typed(declared, list)]
     wanted = {key.get("access_key", ""): key for key in keys}
     if "" in wanted or len(wanted) < len(keys):
@@ -255,7 +255,7 @@ def _write_keys(unseal: Unseal, session: Session, name: str, present: list[Table
     return Change(f"user {name}", f"secret of {', '.join(replaced)}", "old", "new") if replaced else None
 
 
-def _has_other_secret(unseal: Unseal, session: Session, name: str, key: Table) -> bool:
+def _has_other_secret(unseal: Unseal, session: ApplySession, name: str, key: Table) -> bool:
     if "secret_key" not in key:
         return False
     session.require("CreateAccessKey", name=name)  # or a dry run would let any reader test guesses of a secret

@@ -3,16 +3,16 @@
 from typing import Any, Final
 
 from app.api.admin.declared.sections import single
-from app.api.admin.declared.session import Session
+from app.api.admin.declared.session import ApplySession
 from app.api.admin.declared.values import Table, document_of, fold, rule_list, table_of, typed
 from app.core.s3.buckets import REPLICATION_GRAMMAR
 
 
-def _configuration(session: Session, name: str) -> Table:
+def _configuration(session: ApplySession, name: str) -> Table:
     return session.read_table("GetBucketReplication", name, REPLICATION_GRAMMAR)
 
 
-def _read(session: Session, name: str) -> list[Table]:
+def _read(session: ApplySession, name: str) -> list[Table]:
     """A rule with neither filter nor prefix gets the empty prefix, so that it stays a rule of the older schema."""
     rules: list[Table] = _configuration(session, name).get("rules", [])
     return [rule if "filter" in rule else {"prefix": "", **rule} for rule in rules]
@@ -31,12 +31,12 @@ def _with_defaults(declared: Any) -> list[Table]:
     return rules
 
 
-def _remove(session: Session, name: str, present: list[Table], declared: Any) -> None:
+def _remove(session: ApplySession, name: str, present: list[Table], declared: Any) -> None:
     if present and (declared is False or declared == []):
         session.write_s3("DeleteBucketReplication", name)
 
 
-def _write(session: Session, name: str, present: list[Table], declared: Any) -> None:
+def _write(session: ApplySession, name: str, present: list[Table], declared: Any) -> None:
     rules = _with_defaults(declared)
     if not rules:
         return

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 import gevent
 
-from app.api.admin.declared.session import Change, Session
+from app.api.admin.declared.session import ApplySession, Change
 from app.api.admin.declared.values import InvalidDeclaration, Table, typed, unknown_key
 
 _FILE: Final = "the file"
@@ -23,14 +23,17 @@ class Setting(NamedTuple):
     """
 
     keys: tuple[str, ...]
-    read: Callable[[Session, str], Table]
-    write: Callable[[Session, str, Table, Table], object]
+    read: Callable[[ApplySession, str], Table]
+    write: Callable[[ApplySession, str, Table, Table], object]
     late: bool = False
     explicit: bool = False
 
 
 def single(
-    key: str, read: Callable[[Session, str], Any], write: Callable[[Session, str, Any, Any], object], **traits: bool
+    key: str,
+    read: Callable[[ApplySession, str], Any],
+    write: Callable[[ApplySession, str, Any, Any], object],
+    **traits: bool,
 ) -> Setting:
     """A setting with one key. Its functions get and return the value instead of a table."""
     return Setting(
@@ -46,13 +49,13 @@ class Section(NamedTuple):
     unless it exists, and returns whether it did. `complete`: adds the keys that others imply."""
 
     kind: str
-    names: Callable[[Session], Iterable[str]]
-    ensure: Callable[[Session, str, Table], bool]
+    names: Callable[[ApplySession], Iterable[str]]
+    ensure: Callable[[ApplySession, str, Table], bool]
     settings: Sequence[Setting]
     complete: Callable[[Table], Table] = dict
 
 
-def plan(session: Session, sections: Sequence[Section], declaration: Table) -> None:
+def plan(session: ApplySession, sections: Sequence[Section], declaration: Table) -> None:
     """Apply a declaration to the session's target, which is a rehearsal. The session collects changes and problems."""
     kinds = [section.kind for section in sections]
     for key in declaration:
@@ -71,7 +74,7 @@ def plan(session: Session, sections: Sequence[Section], declaration: Table) -> N
         _match(session, *each, late=True)
 
 
-def _entries(session: Session, section: Section, given: Any) -> Mapping[str, Table]:
+def _entries(session: ApplySession, section: Section, given: Any) -> Mapping[str, Table]:
     kind, entries = section.kind, dict[str, Table]()
     known = dict.fromkeys(["name", *(key for setting in section.settings for key in setting.keys)])
     if not isinstance(given, list):
@@ -93,7 +96,7 @@ def _entries(session: Session, section: Section, given: Any) -> Mapping[str, Tab
     return entries
 
 
-def _match(session: Session, section: Section, name: str, entry: Table, *, late: bool) -> None:
+def _match(session: ApplySession, section: Section, name: str, entry: Table, *, late: bool) -> None:
     """Whether a value differs is decided by reading it back, so equivalent spellings are no change."""
     gevent.sleep(0)  # a rehearsal never waits, and this process has other work
     subject = f"{section.kind} {name}"
@@ -114,13 +117,13 @@ def _match(session: Session, section: Section, name: str, entry: Table, *, late:
                 session.commit(remark)
 
 
-def export(session: Session, sections: Sequence[Section]) -> dict[str, list[Table]]:
+def export(session: ApplySession, sections: Sequence[Section]) -> dict[str, list[Table]]:
     """The declaration of everything in the caller's account. Raises for anything that the caller may not read."""
     found = {section.kind: [_entry(session, section, name) for name in section.names(session)] for section in sections}
     return {kind: entries for kind, entries in found.items() if entries}
 
 
-def _entry(session: Session, section: Section, name: str) -> Table:
+def _entry(session: ApplySession, section: Section, name: str) -> Table:
     gevent.sleep(0)
     entry: dict[str, Any] = {"name": name}
     for setting in section.settings:

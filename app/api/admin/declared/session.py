@@ -29,7 +29,7 @@ RecordCall = Callable[[RequestContext, str, str, int, str], object]
 """(call, action, resource, status, error code): writes a line of the audit log."""
 
 
-class Target(NamedTuple):
+class ApplyTarget(NamedTuple):
     """The real server, or a rehearsal. `endpoints`: by operation. `owner_of(bucket)`: its canonical id, None if the
     bucket does not exist. `bucket_names(owner)`: all that an account has."""
 
@@ -49,7 +49,7 @@ class Change:
     setting: str = ""
     before: Any = None
     after: Any = None
-    calls: list[Callable[["Session"], object]] = field(default_factory=list, repr=False)
+    calls: list[Callable[["ApplySession"], object]] = field(default_factory=list, repr=False)
 
 
 class Problem(NamedTuple):
@@ -69,16 +69,16 @@ def describe(error: Exception) -> str:
     return f"{error.code}: {error.message}" + (f" ({named})" if named else "")
 
 
-class Session:
+class ApplySession:
     """The calls of one caller on one target. `record` gets every call that changes something."""
 
-    def __init__(self, target: Target, call: RequestContext, record: RecordCall = lambda *_: None) -> None:
+    def __init__(self, target: ApplyTarget, call: RequestContext, record: RecordCall = lambda *_: None) -> None:
         self.target = target
         self.call = call
         self.changes: list[Change] = []
         self.problems: list[Problem] = []
         self._record = record
-        self._calls: list[Callable[[Session], object]] = []
+        self._calls: list[Callable[[ApplySession], object]] = []
 
     @property
     def account(self) -> Account:

@@ -5,7 +5,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from app.core.s3.xml import XSI_TYPE, Field, Grammar, Node, Record, escape
+from app.core.s3.xml import XSI_TYPE, Field, Grammar, Record, XmlNode, escape
 from app.core.typed_text import parse_json
 
 Table = Mapping[str, Any]
@@ -133,14 +133,14 @@ def _content(field: Field, value: Any) -> str:
     return _markup(field.shape, value)
 
 
-def _table(record: Record, node: Node) -> dict[str, Any]:
+def _table(record: Record, node: XmlNode) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, stored in node.items:
         if name == XSI_TYPE:
             continue
         field = record.fields[name]
         value: Any = stored
-        if isinstance(stored, Node):
+        if isinstance(stored, XmlNode):
             assert isinstance(field.shape, Record)
             value = _table(field.shape, stored)
         elif _NUMBER.search(name):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.core.policy.conditions import Condition, canonical_key, parse_operator
+from app.core.policy.conditions import PolicyCondition, canonical_key, parse_operator
 
 
 def holds(operator, values, found, key="s3:k", variables=True, **others):
@@ -11,7 +11,7 @@ def holds(operator, values, found, key="s3:k", variables=True, **others):
     if found is not None:
         context[key] = (found,) if isinstance(found, str) else tuple(found)
     values = (values,) if isinstance(values, str) else tuple(values)
-    return Condition(parse_operator(operator), key, values, variables).holds(context)
+    return PolicyCondition(parse_operator(operator), key, values, variables).holds(context)
 
 
 VALUES = [
@@ -175,4 +175,4 @@ def test_an_unknown_operator_is_refused(name):
 )
 def test_a_value_the_operator_cannot_compare_is_refused(operator, value):
     with pytest.raises(ValueError, match=r"."):
-        Condition(parse_operator(operator), "s3:k", (value,), True)
+        PolicyCondition(parse_operator(operator), "s3:k", (value,), True)

@@ -8,8 +8,8 @@ from app.core.s3.xml import (
     Choice,
     Field,
     Grammar,
-    Node,
     Record,
+    XmlNode,
     flag_leaf,
     malformed_xml,
     number_leaf,
@@ -19,7 +19,7 @@ from app.core.s3.xml import (
 )
 
 
-def _no_seven(node: Node) -> None:
+def _no_seven(node: XmlNode) -> None:
     if node.number("Days") == 7:
         raise malformed_xml("seven days")
 

@@ -10,7 +10,7 @@ from app.core.errors import S3Error
 from app.core.model import Bucket, Versioning
 from app.core.s3 import buckets, website
 from app.core.s3.buckets import ConfigKind
-from app.core.s3.xml import Grammar, Node
+from app.core.s3.xml import Grammar, XmlNode
 
 FULL: dict[str, tuple[Grammar, str]] = {
     "cors": (
@@ -170,7 +170,7 @@ def test_rules_of_replication_differ_in_id_and_priority() -> None:
         )
 
 
-def checked(kind: ConfigKind, document: str, bucket: Bucket) -> Node:
+def checked(kind: ConfigKind, document: str, bucket: Bucket) -> XmlNode:
     node = kind.grammar.parse(document.encode())
     kind.check(bucket, node)
     return node

@@ -19,7 +19,7 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import ReadSelection
-from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ProfileSelector, StorageOptions
+from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ContentOptions, ProfileSelector
 from tests.support.chunk_stores import payload_of
 from tests.support.in_process_server import BytesBody
 from tests.support.memory_cluster import placed
@@ -126,7 +126,7 @@ def test_on_a_single_machine_there_are_no_profiles() -> None:
     assert (
         ProfileSelector(lambda: EMPTY_PLACEMENT).options_for(bucket, "COLD")
         == SINGLE_MACHINE_OPTIONS
-        == StorageOptions(0, limits.INLINE_BYTES_MAX)
+        == ContentOptions(0, limits.INLINE_BYTES_MAX)
     )
     assert SINGLE_MACHINE_OPTIONS.is_satisfied_by([ChunkEntry(bytes(32), bytes(16), 1)])
 

@@ -21,7 +21,7 @@ from app.services.fsck import ConsistencyCheck
 from app.services.iam.iam import DryRunCluster
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.objects import ReadSelection
-from app.services.tiering.admin import TierOptions, TierSettings
+from app.services.tiering.admin import TierAdmin, TierOptions
 from app.services.tiering.check import TierCheck
 from app.services.tiering.worker import LEASE_MS
 from tests.support.in_process_server import MIB, BytesBody, noise
@@ -328,7 +328,7 @@ def test_an_operator_adds_a_tier_that_works_and_removes_one_that_is_empty(tiers:
     state = ClusterState(remotes={"there": REMOTE})
     cluster = DryRunCluster(state)
     commands = CommandSubmitter(cluster, tiers.zapfs.sources, CredentialGenerator(str, str, os.urandom))
-    settings = TierSettings(commands, tiers.zapfs.store, tiers.remote)
+    settings = TierAdmin(commands, tiers.zapfs.store, tiers.remote)
 
     def refusal(storage_class: str, **options: Any) -> str:
         with pytest.raises(CommandRefused) as refused:

@@ -47,7 +47,7 @@ class WrongField(Exception):
         self.name, self.message = name, message
 
 
-class Field(NamedTuple):
+class FormField(NamedTuple):
     """A field of a form; its label is buckets.<setting>.<name>, its hint buckets.<setting>.<name>_hint.
 
     `kind`: of CHOICE and CHECKS, `options` are the values, their texts buckets.<setting>.<name>_<value>, or the values
@@ -63,13 +63,13 @@ class Field(NamedTuple):
     needed: bool = False
 
 
-def entered(fields: Sequence[Field], prefix: str = "") -> dict[str, Any]:
+def entered(fields: Sequence[FormField], prefix: str = "") -> dict[str, Any]:
     """The values that a form sent, by the names of its fields. `prefix`: before the names in the form. Raises
     WrongField."""
     return {field.name: _value(field, f"{prefix}{field.name}") for field in fields}
 
 
-def _value(field: Field, name: str) -> Any:
+def _value(field: FormField, name: str) -> Any:
     text = request.form.get(name, "").strip()
     match field.kind:
         case "check":
@@ -87,12 +87,12 @@ def _value(field: Field, name: str) -> Any:
     return text
 
 
-def fit_fields(fields: Sequence[Field], values: Values) -> bool:
+def fit_fields(fields: Sequence[FormField], values: Values) -> bool:
     """Whether the fields can show the values so that `entered` reads the same ones back."""
     return all(_fits(field, values[field.name]) for field in fields if field.name in values)
 
 
-def _fits(field: Field, value: Any) -> bool:
+def _fits(field: FormField, value: Any) -> bool:
     match field.kind:
         case "choice":
             return value in field.options
@@ -105,7 +105,7 @@ def _fits(field: Field, value: Any) -> bool:
     return True
 
 
-def are_same(fields: Sequence[Field], first: Values, second: Values) -> bool:
+def are_same(fields: Sequence[FormField], first: Values, second: Values) -> bool:
     """Whether two sets of values look the same in a form."""
 
     def shown(values: Values) -> list[Any]:
@@ -164,7 +164,7 @@ def written_pairs(pairs: Mapping[str, str]) -> list[str]:
 # --- for templates
 
 
-def _options(field: Field, key: str) -> list[tuple[str, str]]:
+def _options(field: FormField, key: str) -> list[tuple[str, str]]:
     """(value, text) of each option. `key`: of the field's label."""
     if field.plain:
         return [(value, value) for value in field.options]

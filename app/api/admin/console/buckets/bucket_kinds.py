@@ -19,7 +19,7 @@ from app.api.admin.console.buckets.bucket_fields import (
     LINES,
     NUMBER,
     SIZE,
-    Field,
+    FormField,
     Values,
     WrongField,
     fit_lines,
@@ -47,7 +47,7 @@ _ABSENT: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class BucketSetting:
     """A bucket setting that the console can show and edit.
 
     `name`: its texts are buckets.<name>. `stored`: its configuration's name in GET /v1/buckets/NAME, "" if it is
@@ -62,7 +62,7 @@ class Setting:
     group: str
     read: Callable[[ConsoleContext, str], Any]
     sentence: Callable[[Any], str]
-    fields: tuple[Field, ...] = ()
+    fields: tuple[FormField, ...] = ()
     values: Callable[[Any], Values] = lambda _: {}
     save: Callable[[ConsoleContext, str, Values], object] | None = None
     stored: str = ""
@@ -503,19 +503,19 @@ def _profiles(console: ConsoleContext) -> Sequence[str]:
 # --- the table
 
 GROUPS: Final = ("keeping", "access", "storing", "telling")
-SETTINGS: Final[Sequence[Setting]] = (
-    Setting(
+SETTINGS: Final[Sequence[BucketSetting]] = (
+    BucketSetting(
         "versioning",
         "keeping",
         read_s3("get_bucket_versioning"),
         _versioning_sentence,
-        (Field("on", CHECK),),
+        (FormField("on", CHECK),),
         lambda found: {"on": found.get("Status") == "Enabled"},
         _save_versioning,
         new=True,
         subresource="versioning",
     ),
-    Setting(
+    BucketSetting(
         "lifecycle",
         "keeping",
         read_s3("get_bucket_lifecycle_configuration"),
@@ -523,119 +523,127 @@ SETTINGS: Final[Sequence[Setting]] = (
         stored="lifecycle",
         subresource="lifecycle",
     ),
-    Setting(
+    BucketSetting(
         "lock",
         "keeping",
         read_s3("get_object_lock_configuration"),
         _lock_sentence,
         (
-            Field("on", CHECK),
-            Field("mode", CHOICE, ("", "GOVERNANCE", "COMPLIANCE")),
-            Field("period", NUMBER),
-            Field("unit", CHOICE, ("days", "years")),
+            FormField("on", CHECK),
+            FormField("mode", CHOICE, ("", "GOVERNANCE", "COMPLIANCE")),
+            FormField("period", NUMBER),
+            FormField("unit", CHOICE, ("days", "years")),
         ),
         _lock_values,
         _save_lock,
         stored="object-lock",
         subresource="object-lock",
     ),
-    Setting(
+    BucketSetting(
         "public",
         "access",
         read_s3("get_public_access_block"),
         _public_sentence,
-        (Field("blocks", CHECKS, _BLOCKS),),
+        (FormField("blocks", CHECKS, _BLOCKS),),
         _public_values,
         _save_public,
         stored="publicAccessBlock",
         subresource="publicAccessBlock",
     ),
-    Setting(
+    BucketSetting(
         "policy",
         "access",
         read_s3("get_bucket_policy"),
         _policy_sentence,
         stored="policy",
     ),
-    Setting(
+    BucketSetting(
         "ownership",
         "access",
         read_s3("get_bucket_ownership_controls"),
         lambda found: say(f"buckets.ownership.ownership_{_ownership_values(found)['ownership']}"),
-        (Field("ownership", CHOICE, _OWNERSHIPS),),
+        (FormField("ownership", CHOICE, _OWNERSHIPS),),
         _ownership_values,
         _save_ownership,
         stored="ownershipControls",
         subresource="ownershipControls",
     ),
-    Setting(
+    BucketSetting(
         "cors",
         "access",
         read_s3("get_bucket_cors"),
         _cors_sentence,
         (
-            Field("origins", LINES),
-            Field("methods", CHECKS, _METHODS, plain=True),
-            Field("headers", LINES),
-            Field("exposed", LINES),
-            Field("seconds"),
+            FormField("origins", LINES),
+            FormField("methods", CHECKS, _METHODS, plain=True),
+            FormField("headers", LINES),
+            FormField("exposed", LINES),
+            FormField("seconds"),
         ),
         _cors_values,
         _save_cors,
         stored="cors",
         subresource="cors",
     ),
-    Setting(
+    BucketSetting(
         "website",
         "access",
         read_s3("get_bucket_website"),
         _website_sentence,
-        (Field("index"), Field("error"), Field("redirect")),
+        (FormField("index"), FormField("error"), FormField("redirect")),
         _website_values,
         _save_website,
         stored="website",
         subresource="website",
     ),
-    Setting(
+    BucketSetting(
         "encryption",
         "storing",
         read_s3("get_bucket_encryption"),
         _encryption_sentence,
-        (Field("algorithm", CHOICE, ("", "AES256", "aws:kms", "aws:kms:dsse")), Field("key", suggest=_kms_keys)),
+        (
+            FormField("algorithm", CHOICE, ("", "AES256", "aws:kms", "aws:kms:dsse")),
+            FormField("key", suggest=_kms_keys),
+        ),
         _encryption_values,
         _save_encryption,
         stored="encryption",
         new=True,
         subresource="encryption",
     ),
-    Setting(
+    BucketSetting(
         "limits",
         "storing",
         _read_limits,
         _limits_sentence,
-        (Field("bytes", SIZE), Field("objects", NUMBER), Field("requests_per_s", NUMBER), Field("bytes_per_s", SIZE)),
+        (
+            FormField("bytes", SIZE),
+            FormField("objects", NUMBER),
+            FormField("requests_per_s", NUMBER),
+            FormField("bytes_per_s", SIZE),
+        ),
         lambda found: found,
         _save_limits,
         new=True,
         visible=_may_limit,
     ),
-    Setting(
+    BucketSetting(
         "profile",
         "storing",
         _read_profile,
         _profile_sentence,
-        (Field("storage_class", suggest=_profiles),),
+        (FormField("storage_class", suggest=_profiles),),
         lambda found: {"storage_class": found.get("storage_class", "")},
         _save_profile,
         new=True,
         visible=lambda console: console.parts.cluster and console.operator,
     ),
-    Setting(
+    BucketSetting(
         "tags",
         "storing",
         read_s3("get_bucket_tagging"),
         _tags_sentence,
-        (Field("tags", LINES),),
+        (FormField("tags", LINES),),
         lambda found: {"tags": written_pairs(_tags(found))},
         _save_tags,
         fits=lambda found: fit_lines(_tags(found)),
@@ -643,16 +651,16 @@ SETTINGS: Final[Sequence[Setting]] = (
         new=True,
         subresource="tagging",
     ),
-    Setting(
+    BucketSetting(
         "events",
         "telling",
         read_s3("get_bucket_notification_configuration"),
         _events_sentence,
         (
-            Field("target", suggest=_event_targets, needed=True),
-            Field("events", CHECKS, _EVENTS),
-            Field("prefix"),
-            Field("suffix"),
+            FormField("target", suggest=_event_targets, needed=True),
+            FormField("events", CHECKS, _EVENTS),
+            FormField("prefix"),
+            FormField("suffix"),
         ),
         lambda _: {"events": [_EVENTS[0]]},
         _save_event,
@@ -661,30 +669,30 @@ SETTINGS: Final[Sequence[Setting]] = (
         remove=_remove_event,
         subresource="notification",
     ),
-    Setting(
+    BucketSetting(
         "logging",
         "telling",
         read_s3("get_bucket_logging"),
         _logging_sentence,
-        (Field("target", suggest=_buckets), Field("prefix")),
+        (FormField("target", suggest=_buckets), FormField("prefix")),
         _logging_values,
         _save_logging,
         stored="logging",
         subresource="logging",
     ),
-    Setting(
+    BucketSetting(
         "inventory",
         "telling",
         read_s3("list_bucket_inventory_configurations"),
         _inventory_sentence,
         (
-            Field("name", needed=True),
-            Field("target", suggest=_buckets, needed=True),
-            Field("folder"),
-            Field("often", CHOICE, ("Daily", "Weekly")),
-            Field("prefix"),
-            Field("versions", CHECK),
-            Field("columns", CHECKS, _COLUMNS, plain=True),
+            FormField("name", needed=True),
+            FormField("target", suggest=_buckets, needed=True),
+            FormField("folder"),
+            FormField("often", CHOICE, ("Daily", "Weekly")),
+            FormField("prefix"),
+            FormField("versions", CHECK),
+            FormField("columns", CHECKS, _COLUMNS, plain=True),
         ),
         lambda _: {"columns": ["Size", "LastModifiedDate"]},
         _save_inventory,

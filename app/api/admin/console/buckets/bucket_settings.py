@@ -17,7 +17,7 @@ from app.api.admin.console.buckets.bucket_fields import (
     fit_fields,
     of_bucket,
 )
-from app.api.admin.console.buckets.bucket_kinds import BY_NAME, GROUPS, SETTINGS, Setting, configured
+from app.api.admin.console.buckets.bucket_kinds import BY_NAME, GROUPS, SETTINGS, BucketSetting, configured
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.texts import say
 
@@ -114,7 +114,7 @@ def about_bucket(console: ConsoleContext, bucket: str) -> Mapping[str, Any] | No
     return found
 
 
-def _document(console: ConsoleContext, bucket: str, setting: Setting, about: Mapping[str, Any] | None) -> Any:
+def _document(console: ConsoleContext, bucket: str, setting: BucketSetting, about: Mapping[str, Any] | None) -> Any:
     """None for what the person may not see. Configurations that the bucket does not have are not asked for."""
     if about and setting.stored and setting.stored not in about["configurations"]:
         return {}
@@ -129,7 +129,7 @@ def _document(console: ConsoleContext, bucket: str, setting: Setting, about: Map
         return None
 
 
-def _summary(setting: Setting, document: Any) -> Summary:
+def _summary(setting: BucketSetting, document: Any) -> Summary:
     if document is None:
         return Summary("", "")
     sentence = setting.sentence(document)
@@ -173,15 +173,15 @@ def save_setting(console: ConsoleContext, bucket: str, name: str) -> Any:
     return console.go(path if setting.entries is None else f"{path}/{name}", "bucket_setting_saved")
 
 
-def _fits(setting: Setting, document: Any) -> bool:
+def _fits(setting: BucketSetting, document: Any) -> bool:
     return setting.fits(document) and fit_fields(setting.fields, setting.values(document))
 
 
-def _declined(console: ConsoleContext, bucket: str, setting: Setting) -> Any:
+def _declined(console: ConsoleContext, bucket: str, setting: BucketSetting) -> Any:
     return console.page("buckets/declined.html", bucket=bucket, name=setting.name, subresource=setting.subresource)
 
 
-def save_or_show(console: ConsoleContext, bucket: str, setting: Setting, values: Values) -> Any:
+def save_or_show(console: ConsoleContext, bucket: str, setting: BucketSetting, values: Values) -> Any:
     """Save a setting. Returns None, or the form with what was refused and why."""
     assert setting.save is not None  # _setting has checked it, and those of new buckets have it
     try:
@@ -195,7 +195,7 @@ def save_or_show(console: ConsoleContext, bucket: str, setting: Setting, values:
     return None
 
 
-def typed(setting: Setting, prefix: str = "") -> dict[str, Any]:
+def typed(setting: BucketSetting, prefix: str = "") -> dict[str, Any]:
     """What was typed into the fields, for a form that comes back."""
     lists = ("lines", "checks")
     return {
@@ -206,7 +206,7 @@ def typed(setting: Setting, prefix: str = "") -> dict[str, Any]:
     }
 
 
-def _setting(name: str) -> Setting:
+def _setting(name: str) -> BucketSetting:
     setting = BY_NAME.get(name)
     if setting is None or setting.save is None:
         raise ApiError(404, "NoSuchPage", say("site.no_such_page", path=name[:200]))
@@ -214,7 +214,11 @@ def _setting(name: str) -> Setting:
 
 
 def _page(
-    console: ConsoleContext, bucket: str, setting: Setting, values: Mapping[str, Any], wrong: WrongField | None = None
+    console: ConsoleContext,
+    bucket: str,
+    setting: BucketSetting,
+    values: Mapping[str, Any],
+    wrong: WrongField | None = None,
 ) -> Any:
     return console.page(
         "buckets/form.html",

@@ -9,7 +9,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from flask import request
 
 from app.api.admin.console.buckets.bucket_fields import HELPERS, Values, WrongField, entered, of_bucket
-from app.api.admin.console.buckets.bucket_kinds import SETTINGS, Setting
+from app.api.admin.console.buckets.bucket_kinds import SETTINGS, BucketSetting
 from app.api.admin.console.buckets.bucket_settings import about_bucket, save_or_show, typed
 from app.api.admin.console.buckets.own_buckets import listable_places
 from app.api.admin.console.charts import usage_charts
@@ -79,7 +79,7 @@ def create_bucket(console: ConsoleContext) -> Any:
     """Create a bucket, then set what the form says besides. What cannot be set is shown in its own form."""
     name = request.form.get("name", "").strip()
     options: dict[str, Any] = {"ObjectLockEnabledForBucket": True} if "lock" in request.form else {}
-    changed: list[tuple[Setting, Values]] = []
+    changed: list[tuple[BucketSetting, Values]] = []
     try:
         for setting in _offered(console):
             values = entered(setting.fields, f"{setting.name}.")
@@ -114,7 +114,7 @@ def _is_taken(console: ConsoleContext, name: str) -> bool:
     return True
 
 
-def _offered(console: ConsoleContext) -> list[Setting]:
+def _offered(console: ConsoleContext) -> list[BucketSetting]:
     return [setting for setting in SETTINGS if setting.new and setting.visible(console)]
 
 

@@ -8,8 +8,8 @@ from flask import request
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import jobs, names, searches
 from app.api.admin.console.objects.index import list_address, versioning
-from app.api.admin.console.objects.jobs import Job
-from app.api.admin.console.objects.listings import ROWS, Place, list_versions
+from app.api.admin.console.objects.jobs import JobView
+from app.api.admin.console.objects.listings import ROWS, ListingScope, list_versions
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say, texts_below
 
@@ -42,7 +42,7 @@ def count_folder(console: ConsoleContext, bucket: str) -> Any:
 
 
 def _count_versions(console: ConsoleContext, bucket: str, key: str, mark: str) -> dict[str, Any]:
-    page = list_versions(console, Place(bucket, key), mark, ROWS)
+    page = list_versions(console, ListingScope(bucket, key), mark, ROWS)
     own = [each for each in page.found if each.key == key]
     sizes = [each.size for each in own if not each.deleted]
     following = page.mark if len(own) == len(page.found) else ""  # otherwise longer names follow
@@ -51,7 +51,7 @@ def _count_versions(console: ConsoleContext, bucket: str, key: str, mark: str) -
 
 def ask_before_emptying(console: ConsoleContext, bucket: str, error: str = "") -> Any:
     """The page on which the user types the name of the bucket."""
-    held = bool(list_versions(console, Place(bucket), rows=1).found)
+    held = bool(list_versions(console, ListingScope(bucket), rows=1).found)
     return console.page("objects/empty.html", bucket=bucket, held=held, error=error)
 
 
@@ -190,5 +190,5 @@ def _run(console: ConsoleContext, selection: Selection, action: str, **options: 
     return console.go(_job_address(job, selection.prefix))
 
 
-def _job_address(job: Job, prefix: str) -> str:
+def _job_address(job: JobView, prefix: str) -> str:
     return f"/console/buckets/{job.bucket}/job?id={job.id}" + (f"&prefix={quote(prefix, safe='/')}" if prefix else "")

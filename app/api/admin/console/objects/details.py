@@ -26,7 +26,7 @@ from app.api.admin.console.objects.copies import (
     headers_of,
 )
 from app.api.admin.console.objects.index import list_address, place_values, versioning
-from app.api.admin.console.objects.listings import Found, Place, hiding_markers, list_versions, target_of
+from app.api.admin.console.objects.listings import Found, ListingScope, hiding_markers, list_versions, target_of
 from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say
 from app.core import checksums
@@ -166,7 +166,7 @@ def _facts(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
 
 def _versions(console: ConsoleContext, thing: Thing) -> Sequence[Found]:
     try:
-        page = list_versions(console, Place(thing.bucket, thing.key), rows=_VERSIONS)
+        page = list_versions(console, ListingScope(thing.bucket, thing.key), rows=_VERSIONS)
     except ApiError as error:
         if error.status == 403:
             return []

@@ -14,7 +14,7 @@ from app.api.admin.console.objects.listings import (
     ROWS,
     Found,
     Listed,
-    Place,
+    ListingScope,
     list_objects,
     list_versions,
     target_of,
@@ -39,7 +39,7 @@ def show_objects(console: ConsoleContext, bucket: str) -> Any:
     marks, deleted = request.args.getlist("after"), "deleted" in request.args
     sort = request.args.get("sort", "name")
     sort = sort if sort.removeprefix("-") in _SORTS else "name"
-    place = Place(bucket, folder + begins, "/")
+    place = ListingScope(bucket, folder + begins, "/")
     mark = marks[-1] if marks else ""
 
     def read(mark: str, rows: int) -> Listed:
@@ -106,7 +106,7 @@ def place_values(console: ConsoleContext, bucket: str, folder: str) -> dict[str,
     closed = 0
     for parent in islice(parents, 0 if console.caller.root else _PARENTS_CHECKED_MAX):
         try:
-            list_objects(console, Place(bucket, parent, "/"), rows=1)
+            list_objects(console, ListingScope(bucket, parent, "/"), rows=1)
             break
         except ApiError as error:
             if error.status != 403:
@@ -163,7 +163,7 @@ def versioning(console: ConsoleContext, bucket: str, denied: str = "") -> str:
         response.close()
 
 
-def _latest_versions(console: ConsoleContext, place: Place, mark: str, rows: int) -> Listed:
+def _latest_versions(console: ConsoleContext, place: ListingScope, mark: str, rows: int) -> Listed:
     """A page of the latest versions and delete markers."""
     found, folders = list[Found](), list[str]()
     for _ in range(_SPARSE_PAGES_MAX):

@@ -22,7 +22,7 @@ _ACTIONS: Final = {operation: action for action, operation in _OPERATIONS.items(
 _NOT_DONE: Final = ("skipped", "failed")
 
 
-class Job(NamedTuple):
+class JobView(NamedTuple):
     """A job as the console displays it.
 
     `action`: its texts are objects.jobs.<action>. `done` counts the objects that failed too.
@@ -38,7 +38,7 @@ class Job(NamedTuple):
     ended: bool
 
     @classmethod
-    def of(cls, job: Mapping[str, Any]) -> "Job":
+    def of(cls, job: Mapping[str, Any]) -> "JobView":
         """From the JSON of the admin API."""
         return cls(
             job["id"],
@@ -65,19 +65,19 @@ def submit(console: ConsoleContext, path: str, content: Mapping[str, Any]) -> An
         return job  # it runs all the same, so an error page would invite a second one
 
 
-def start(console: ConsoleContext, action: str, request: Mapping[str, Any]) -> Job:
+def start(console: ConsoleContext, action: str, request: Mapping[str, Any]) -> JobView:
     """As `submit`, for an action on objects."""
-    return Job.of(submit(console, "/v1/jobs", {"operation": _OPERATIONS[action], **request}))
+    return JobView.of(submit(console, "/v1/jobs", {"operation": _OPERATIONS[action], **request}))
 
 
-def running(console: ConsoleContext, bucket: str) -> list[Job]:
+def running(console: ConsoleContext, bucket: str) -> list[JobView]:
     """The user's jobs in a bucket that have not ended. They are only a notice on the list of objects, which must also
     work for users whose policies deny the admin API, and with gateways of an older release."""
     try:
         found = console.admin_all(f"/v1/jobs?{urlencode({'bucket': bucket, 'unfinished': 'true'})}")["jobs"]
     except (ApiError, Unavailable):
         return []
-    return [Job.of(job) for job in found if _is_shown(console, bucket, job)]
+    return [JobView.of(job) for job in found if _is_shown(console, bucket, job)]
 
 
 def _is_shown(console: ConsoleContext, bucket: str, job: Mapping[str, Any]) -> bool:

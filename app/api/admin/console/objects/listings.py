@@ -39,7 +39,7 @@ class Listed(NamedTuple):
     mark: str
 
 
-class Place(NamedTuple):
+class ListingScope(NamedTuple):
     """What to list: keys of `bucket` that begin with `prefix`. `delimiter`: "/" for one level of folders."""
 
     bucket: str
@@ -56,7 +56,7 @@ def target_of(bucket: str, key: str = "", *names: str, **query: str) -> str:
 
 
 def list_objects(
-    console: ConsoleContext, place: Place, mark: str = "", rows: int = LIST_KEYS_MAX, after: str = ""
+    console: ConsoleContext, place: ListingScope, mark: str = "", rows: int = LIST_KEYS_MAX, after: str = ""
 ) -> Listed:
     """A page of objects. `after`: only keys behind it."""
     more = {"list-type": "2", "max-keys": str(rows)} | ({"start-after": after} if after else {})
@@ -69,7 +69,7 @@ def list_objects(
     )
 
 
-def list_versions(console: ConsoleContext, place: Place, mark: str = "", rows: int = LIST_KEYS_MAX) -> Listed:
+def list_versions(console: ConsoleContext, place: ListingScope, mark: str = "", rows: int = LIST_KEYS_MAX) -> Listed:
     """A page of versions and delete markers, the newest of a key first."""
     root = _read(console, place, {"versions": "", "max-keys": str(rows)} | _parameters(mark))
     following = ""
@@ -80,7 +80,7 @@ def list_versions(console: ConsoleContext, place: Place, mark: str = "", rows: i
     return Listed(entries, _folders(root), following)
 
 
-def all_pages(console: ConsoleContext, place: Place, *, versions: bool = False) -> Iterator[Sequence[Found]]:
+def all_pages(console: ConsoleContext, place: ListingScope, *, versions: bool = False) -> Iterator[Sequence[Found]]:
     """Everything at a place."""
     mark = ""
     while True:
@@ -106,7 +106,7 @@ def hiding_markers(pages: Iterable[Sequence[Found]]) -> Iterator[tuple[str, list
             yield key, []
 
 
-def find_each(console: ConsoleContext, place: Place, keys: Iterable[str]) -> dict[str, Found]:
+def find_each(console: ConsoleContext, place: ListingScope, keys: Iterable[str]) -> dict[str, Found]:
     """Which of `keys` exist, all of them at `place`. Neighbours in the order of keys cost one request together."""
     wanted = sorted({key.encode() for key in keys})
     found: dict[str, Found] = {}
@@ -135,7 +135,7 @@ def _parameters(mark: str) -> dict[str, str]:
     return {name: value for name, value in parse_qsl(mark) if name in _MARKS and value}
 
 
-def _read(console: ConsoleContext, place: Place, parameters: dict[str, str]) -> Any:
+def _read(console: ConsoleContext, place: ListingScope, parameters: dict[str, str]) -> Any:
     query = {"encoding-type": "url", "prefix": place.prefix, "delimiter": place.delimiter} | parameters
     response = console.send_to_s3("GET", f"{target_of(place.bucket)}?{urlencode(query, quote_via=quote)}")
     try:

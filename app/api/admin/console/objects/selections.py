@@ -8,7 +8,7 @@ from flask import request
 
 from app.api.admin.console.context import ConsoleContext
 from app.api.admin.console.objects import names
-from app.api.admin.console.objects.listings import Found, Place, all_pages, find_each
+from app.api.admin.console.objects.listings import Found, ListingScope, all_pages, find_each
 
 
 class Selection(NamedTuple):
@@ -62,18 +62,18 @@ class Selection(NamedTuple):
     def pages(self, console: ConsoleContext) -> Iterator[Sequence[Found]]:
         """Every object chosen, and every object below a chosen folder."""
         if self.keys:
-            found = find_each(console, Place(self.bucket, self.prefix, "" if self.nested else "/"), self.keys)
+            found = find_each(console, ListingScope(self.bucket, self.prefix, "" if self.nested else "/"), self.keys)
             yield list(found.values())
         for folder in self.folders:
-            yield from all_pages(console, Place(self.bucket, folder))
+            yield from all_pages(console, ListingScope(self.bucket, folder))
 
     def pages_of_versions(self, console: ConsoleContext) -> Iterator[Sequence[Found]]:
         """The same with all versions and delete markers."""
         for key in self.keys:
-            for page in all_pages(console, Place(self.bucket, key), versions=True):
+            for page in all_pages(console, ListingScope(self.bucket, key), versions=True):
                 own = list(takewhile(lambda each, key=key: each.key == key, page))  # type: ignore[misc]
                 yield own
                 if len(own) < len(page):
                     break  # longer names follow
         for folder in self.folders:
-            yield from all_pages(console, Place(self.bucket, folder), versions=True)
+            yield from all_pages(console, ListingScope(self.bucket, folder), versions=True)

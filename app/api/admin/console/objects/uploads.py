@@ -12,7 +12,7 @@ from flask import request
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.edits import posted_json
 from app.api.admin.console.objects.copies import ask_s3, complete_upload
-from app.api.admin.console.objects.listings import Place, find_each, target_of
+from app.api.admin.console.objects.listings import ListingScope, find_each, target_of
 from app.api.admin.console.texts import say
 
 _UNKNOWN: Final = "application/octet-stream"
@@ -21,7 +21,7 @@ _UNKNOWN: Final = "application/octet-stream"
 def find_taken(console: ConsoleContext, bucket: str) -> Any:
     """Which of `keys`, all below `prefix`, have an object already."""
     asked = posted_json()
-    return {"taken": list(find_each(console, Place(bucket, str(asked["prefix"])), map(str, asked["keys"])))}
+    return {"taken": list(find_each(console, ListingScope(bucket, str(asked["prefix"])), map(str, asked["keys"])))}
 
 
 def put_object(console: ConsoleContext, bucket: str) -> Any:

@@ -25,7 +25,7 @@ from app.api.admin.console.operations.forms import (
 from app.api.admin.console.texts import say
 
 
-class Rule(NamedTuple):
+class RuleView(NamedTuple):
     """What the list shows of a rule. `tagged`: its filter also has tags."""
 
     name: str
@@ -115,8 +115,8 @@ def _parsed(console: ConsoleContext, stored: str) -> Element:
     return parsed
 
 
-def _summary(rule: Element) -> Rule:
-    return Rule(
+def _summary(rule: Element) -> RuleView:
+    return RuleView(
         rule.findtext("ID", ""),
         rule.findtext("Status") == "Enabled",
         rule.findtext(".//Prefix", ""),

@@ -10,7 +10,7 @@ from app.api.admin.console.buckets.bucket_fields import of_bucket
 from app.api.admin.console.buckets.own_buckets import listable_places
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import names
-from app.api.admin.console.objects.listings import Listed, Place, list_objects
+from app.api.admin.console.objects.listings import Listed, ListingScope, list_objects
 from app.api.admin.console.snapshots.index import address, listing, named
 from app.api.admin.console.texts import say
 from app.core.snapshot_rules import split_alias
@@ -42,7 +42,10 @@ def _objects_page(console: ConsoleContext, alias: str, bucket: str, snapshot: Ma
     """A user who may not list the folder is offered the folders that their policies name."""
     prefix = request.args.get("prefix", "")
     try:
-        page, limited = list_objects(console, Place(alias, prefix, "/"), request.args.get("after", ""), _ROWS), False
+        page, limited = (
+            list_objects(console, ListingScope(alias, prefix, "/"), request.args.get("after", ""), _ROWS),
+            False,
+        )
     except ApiError as error:
         places = listable_places(console) if error.status == 403 else []
         own = [each.prefix for each in places if each.bucket == (bucket or split_alias(alias)[0])]
@@ -57,12 +60,12 @@ def _objects_page(console: ConsoleContext, alias: str, bucket: str, snapshot: Ma
         prefix=prefix,
         page=page,
         limited=limited,
-        since=_changes_since(console, Place(bucket, prefix, "/"), page) if bucket and not limited else {},
+        since=_changes_since(console, ListingScope(bucket, prefix, "/"), page) if bucket and not limited else {},
         names=names,
     )
 
 
-def _changes_since(console: ConsoleContext, live: Place, page: Listed) -> dict[str, str]:
+def _changes_since(console: ConsoleContext, live: ListingScope, page: Listed) -> dict[str, str]:
     """The keys and folders of a page that are now "deleted" or "modified". It reads one page of the live bucket, and
     says nothing about the names after that."""
     etags = dict.fromkeys(page.folders, "") | {each.key: each.etag for each in page.found}
