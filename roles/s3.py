@@ -18,6 +18,7 @@ from app.api.s3.request import Handler, HandlerTable, RequestRecord
 from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.operations import LISTEN
 from app.operations.clock import CLOCK_AND_IDS
@@ -218,7 +219,7 @@ def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> di
 
 def _profiles(cluster: CommandSocketClient, *, waits: bool = True) -> ProfileSelector:
     """Build the profile selector. `waits`: for a storage class that was added a moment ago, which requests may name."""
-    catch_up = cluster.catch_up if waits else bool
+    catch_up = cluster.catch_up if waits else do_nothing
     return ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers, catch_up)
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol, TypeVar
 from urllib.parse import quote_plus, urlencode
 
 from app.core.auth.oidc_discovery import discovery_url, read_configuration, read_object
+from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable
 from app.core.limits import OIDC_KEYS_SECONDS, OIDC_TOKEN_CHARS_MAX, OIDC_WAITING_MAX
 from app.ports.identity import IdentityRefused, ProvenIdentity, SignInAttempt
@@ -54,7 +55,7 @@ class OidcSignIn:
         client: OidcClient,
         http: IssuerHttp,
         monotonic: Callable[[], float],
-        report: Callable[[str], object] = bool,
+        report: Callable[[str], object] = do_nothing,
     ) -> None:
         self._report = report
         self._client = client

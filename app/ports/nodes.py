@@ -3,6 +3,8 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from app.core.callbacks import always_false, empty_tuple
+
 
 class NodeAddress(NamedTuple):
     """The URL of a node, and the certificates to trust for it.
@@ -54,5 +56,5 @@ class ConsoleNodes(NamedTuple):
     """
 
     s3: Callable[[], NodeAddress]
-    admin: Callable[[], Sequence[NodeAddress]] = tuple
-    directory: Callable[[], bool] = bool
+    admin: Callable[[], Sequence[NodeAddress]] = empty_tuple
+    directory: Callable[[], bool] = always_false

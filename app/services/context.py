@@ -11,6 +11,7 @@ from time import perf_counter
 from typing import Final, NamedTuple
 
 from app.core import limits
+from app.core.callbacks import empty_dict
 from app.core.checksums import DeclaredChecksums
 from app.core.cluster import Command
 from app.core.cluster.sessions import Session
@@ -37,7 +38,7 @@ class UploadBody(NamedTuple):
 
     body: Body
     integrity: DeclaredChecksums
-    trailers: Callable[[], Mapping[str, str]] = dict
+    trailers: Callable[[], Mapping[str, str]] = empty_dict
 
     def refuse_too_large(self, held: int = 0) -> None:
         """Raises EntityTooLarge, before the body is read, if its declared size is above the limit of one request, or

@@ -14,6 +14,7 @@ import gevent
 from gevent.pool import Pool
 
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, StoreError, describe_error
 from app.core.model import Bucket, Task, Version
 from app.core.s3 import notifications, replication
@@ -199,7 +200,7 @@ class EventDelivery:
         settings: DeliverySettings,
         send: SendMessage,
         dropped: Callable[[str], object],
-        failing: Callable[[str], object] = bool,
+        failing: Callable[[str], object] = do_nothing,
     ) -> None:
         self._store = store
         self._sources = sources

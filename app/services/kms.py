@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.cluster import (
     DEFAULT_KMS_ALIAS,
     SSE_S3_KEY,
@@ -397,7 +398,7 @@ class Keyring:
         self,
         state: Callable[[], ClusterState],
         open_material: OpenMaterial,
-        wait: Callable[[], object] = bool,
+        wait: Callable[[], object] = do_nothing,
         services: KeyServices = NO_KEY_SERVICES,
     ) -> None:
         self._services = services

@@ -8,6 +8,7 @@ from pathlib import Path
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer, key_id_of
 from app.adapters.standby.files import SECRETS
+from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable
 from app.core.limits import MASTER_KEYS_CHECK_SECONDS
 from app.operations.clock import now_ms
@@ -19,7 +20,7 @@ from app.services.kms import unopenable_reason
 from roles.node.process import WorkerProcess
 
 
-def build_sealer(running: WorkerProcess, catch_up: Callable[[], object] = bool) -> Sealer:
+def build_sealer(running: WorkerProcess, catch_up: Callable[[], object] = do_nothing) -> Sealer:
     """Encrypts and decrypts secrets in this process. Changes of the key file are applied while it runs.
 
     `catch_up` reads the newest control state. Secrets are encrypted again before an old key leaves the file, so a
@@ -48,8 +49,8 @@ class MasterKeyWatcher:
         path: Path,
         sealer: Sealer,
         running: WorkerProcess,
-        copy: Callable[[], object] = bool,
-        catch_up: Callable[[], object] = bool,
+        copy: Callable[[], object] = do_nothing,
+        catch_up: Callable[[], object] = do_nothing,
     ) -> None:
         """Set up the watcher. `copy` is called before a new key is used, `catch_up` before an old one is forgotten."""
         self._copy = copy

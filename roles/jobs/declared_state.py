@@ -24,6 +24,7 @@ from app.api.s3.objects import LockHandlers
 from app.api.s3.replicas import ReplicationHandlers
 from app.api.s3.request import Handler
 from app.config.settings import Settings
+from app.core.callbacks import do_nothing
 from app.core.errors import Missing
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials
@@ -90,7 +91,7 @@ def _target(settings: Settings, deps: DeclaredDeps, sealer: Sealer, gate: Callab
         *permission_endpoints(iam),
         *limit_endpoints(LimitSettings(submitter)),
         *bucket_endpoints(BucketSummaries(store, cluster)),
-        *schedule_endpoints(Schedules(store, gate), BucketSummaries(store, cluster), bool),
+        *schedule_endpoints(Schedules(store, gate), BucketSummaries(store, cluster), do_nothing),
     ]
     return ApplyTarget(
         {endpoint.operation or endpoint.action: endpoint for endpoint in endpoints},

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import gevent
 
+from app.core.callbacks import do_nothing
 from app.operations.clock import CLOCK_AND_IDS
 from app.runtime.telemetry import metrics
 from app.services.auth.acls import AclResolver
@@ -63,7 +64,7 @@ def _object_services(host: JobHost) -> ObjectServices:
     settings, deps = host.running.config.settings, host.deps
     directory, reader, writer = AccountDirectory(deps.cluster), host.transfers.reader, host.transfers.writer
     copying = CopierDeps(deps.store, deps.chunks, directory, deps.sealing, deps.profiles)
-    store = reading_through(host.running, copying, lambda: deps.remotes, bool)
+    store = reading_through(host.running, copying, lambda: deps.remotes, do_nothing)
     guard, quotas = Authorizer(store, directory), Quotas(store, deps.cluster.state, metrics.count_limited)
     builder = NewObjectBuilder(
         guard, AclResolver(directory), deps.sealing, settings.storage_classes, deps.profiles, quotas

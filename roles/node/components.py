@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from app.core.callbacks import empty_dict
 from app.core.health.conditions import Condition
 from app.runtime.telemetry.metrics import Readings
 
@@ -15,7 +16,7 @@ class Component(NamedTuple):
 
     name: str
     endpoints: Sequence["Endpoint"] = ()
-    gauges: Callable[[], Readings] = dict
+    gauges: Callable[[], Readings] = empty_dict
     conditions: Callable[[], Iterable[Condition]] | None = None
 
 

@@ -13,6 +13,7 @@ import gevent
 
 from app.api.wsgi import TrustedProxies
 from app.core import limits
+from app.core.callbacks import always_false, do_nothing
 from app.core.errors import Full, S3Error, StoreError, Unavailable
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
@@ -36,7 +37,7 @@ class WorkerProcess:
         self.offload = ThreadPool(threads)
         self.tasks: dict[str, TaskRecord] = {}
         self.readings: list[Callable[[], metrics.Readings]] = []  # further metrics of this process
-        self.is_stopping: Callable[[], bool] = bool  # true from the signal to stop, while requests still run
+        self.is_stopping: Callable[[], bool] = always_false  # true from the signal to stop, while requests still run
         self._periodic: list[PeriodicTask] = []
         self._begun: dict[str, float] = {}  # task -> when it began the work that it has not finished
         self._at_end: list[Callable[[], object]] = []
@@ -56,7 +57,7 @@ class WorkerProcess:
         hub.NOT_ERROR = (*hub.NOT_ERROR, ssl.SSLError, ConnectionError)
         settings, role = self.config.settings, self.config.role
         directory = DataDir(settings.data_dir)
-        changed = partial(server_address.replace_certificate, directory) if tls.is_admin(role) else str
+        changed = partial(server_address.replace_certificate, directory) if tls.is_admin(role) else do_nothing
         watch = tls.CertificateWatch(settings, role, self.log, changed)
         self.run_every("certificates", limits.CERTIFICATE_CHECK_SECONDS, watch.step)
 

@@ -20,6 +20,7 @@ from app.adapters.cluster.local import RunBlocking
 from app.core import limits
 from app.core.backup.manifests import KEY_BYTES, KeyTree
 from app.core.backup.progress import Progress
+from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, StoreError
 
 _PACK: Final = re.compile(r"packs/[0-9a-f]{2}/([0-9a-f]{32})-([1-9]\d{0,8})\.pack")
@@ -50,7 +51,7 @@ class BlockStore:
         self.damaged: dict[str, set[bytes]] = {}
         self.unreadable_packs = 0
         self.written_bytes = 0
-        self.before_write: Callable[[], object] = bool
+        self.before_write: Callable[[], object] = do_nothing
         self._files = files
         self._run = run
         self._random = random
@@ -187,7 +188,7 @@ class BlockStore:
             self.damaged.setdefault(path, set()).update({block.key for block in blocks} - {key for key, _ in found})
         return found
 
-    def walk(self, tree: KeyTree, on_node: Callable[[bytes], object] = bool) -> Iterator[list[bytes]]:
+    def walk(self, tree: KeyTree, on_node: Callable[[bytes], object] = do_nothing) -> Iterator[list[bytes]]:
         """The keys of a list in their order, some at a time. `on_node` gets the key of each block of the tree itself.
         Raises Corrupt."""
         root = bytes.fromhex(tree.root)

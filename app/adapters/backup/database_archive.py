@@ -18,6 +18,7 @@ from app.adapters.backup.repository import BackupListing, manifest_names, read_m
 from app.adapters.kms.local import Sealer, sealing_key_id
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.retention import Retention, retained
+from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import DATABASE_BACKUP_PART_BYTES
 
@@ -35,7 +36,7 @@ class DatabaseArchive:
     each part is written or read."""
 
     def __init__(
-        self, files: BackupFiles, sealer: Sealer, run: Callable[..., Any], on_part: Callable[[], object] = bool
+        self, files: BackupFiles, sealer: Sealer, run: Callable[..., Any], on_part: Callable[[], object] = do_nothing
     ) -> None:
         self._files = files
         self._sealer = sealer

@@ -11,6 +11,7 @@ from blake3 import blake3
 
 from app.adapters.metadata.database import STATE_LIVE, attributes_of
 from app.core.backup.manifests import DatabaseSummary
+from app.core.callbacks import always_false
 from app.core.content_checks import verify_inline
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import MIB, SNAPSHOT_STEP_PAGES, SQL_BUSY_SECONDS_MAX
@@ -100,7 +101,7 @@ class SqliteSnapshot:
     def close(self) -> None:
         self._db.close()
 
-    def verify(self, should_stop: Callable[[], bool] = bool) -> DatabaseSummary:
+    def verify(self, should_stop: Callable[[], bool] = always_false) -> DatabaseSummary:
         """Check every table, index and inline object. Blocks. Raises Corrupt, Unavailable, OSError."""
         self._db.set_progress_handler(should_stop, _STEP_INSTRUCTIONS)
         try:

@@ -6,6 +6,7 @@ from typing import Any, Final, TypeVar, cast
 import gevent
 
 from app.adapters.backup.files import BackupFiles
+from app.core.callbacks import always_false
 from app.core.errors import Unavailable
 
 T = TypeVar("T")
@@ -16,7 +17,7 @@ _CANCELLED_SECONDS: Final = 2.0  # enough for a working destination to release i
 class CallWatchdog:
     """Abandons a call after `seconds`, or sooner once `is_cancelled()`. All later calls then fail at once."""
 
-    def __init__(self, name: str, seconds: float, is_cancelled: Callable[[], bool] = bool) -> None:
+    def __init__(self, name: str, seconds: float, is_cancelled: Callable[[], bool] = always_false) -> None:
         self._name = name
         self._seconds = seconds
         self._is_cancelled = is_cancelled

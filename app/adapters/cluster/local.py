@@ -24,6 +24,7 @@ from typing import Any, Final
 from app.adapters.cluster import state_file
 from app.adapters.cluster.state_file import file_signature
 from app.adapters.cluster.state_journal import STATE_FILE, JournaledStateReader, JournaledStateWriter, JournalEntry
+from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState, Command, Outcome, apply
 from app.core.cluster.transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, Missing, StoreError, Unavailable
@@ -95,7 +96,7 @@ class StateFileWriter:
         run: RunBlocking = run_in_this_thread,
         *,
         create: bool = False,
-        copy: Callable[[ClusterState], object] = bool,
+        copy: Callable[[ClusterState], object] = do_nothing,
     ) -> None:
         """Open the control state for writing.
 

@@ -30,6 +30,7 @@ from app.adapters.raft.types import (
     StartRefused,
 )
 from app.core import limits
+from app.core.callbacks import always_zero
 
 EXIT_DISK = 70
 """The process's exit code after an error of the disk or of Raft itself (EX_SOFTWARE)."""
@@ -49,7 +50,7 @@ class RaftNode:
         config: RaftConfig,
         machine: RaftStateMachine,
         entropy: Callable[[int], bytes],
-        erasures: Callable[[], int] = int,
+        erasures: Callable[[], int] = always_zero,
     ) -> None:
         election_s = config.election_ms / 1000
         self._lock_fd = _lock_directory(config)

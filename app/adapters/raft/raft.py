@@ -38,6 +38,7 @@ from app.adapters.raft.types import (
     set_waiter_result,
 )
 from app.core import limits
+from app.core.callbacks import always_zero
 
 _APPLIED_PER_TICK = 2_000
 _SNAPSHOT_RETRY_S = 10.0
@@ -68,7 +69,7 @@ class RaftOptions:
     die: Callable[[str], NoReturn]
     wake: Callable[[], None]
     log_error: Callable[[str], None]
-    erasures: Callable[[], int] = int
+    erasures: Callable[[], int] = always_zero
 
 
 class Raft(PySyncObjAdapter):

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from app.adapters.standby.page_sums import PageSums, SumsHead
 from app.adapters.standby.wal_frames import LOG_HEAD_BYTES, PAGE_BYTES, log_bytes, log_salts, page_offset, read_frames
+from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt
 from app.runtime.durable_files import write_whole
 
@@ -108,7 +109,7 @@ class LogFiles:
         logs = [FinishedLog(int(one[1]), int(one[2]), one[0], int(one[3], 16) if one[3] else None) for one in found]
         return sorted(logs, key=lambda log: log.number)
 
-    def apply(self, log: FinishedLog, spend: Callable[[int], object] = bool) -> None:
+    def apply(self, log: FinishedLog, spend: Callable[[int], object] = do_nothing) -> None:
         """Verify a log, copy the newest version of each page into the database, durably, then remove the log. Can be
         repeated.
 

@@ -26,6 +26,7 @@ from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.small_records import SmallRead
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core import limits
+from app.core.callbacks import always_zero
 from app.core.errors import Overloaded, StoreError, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX
 from app.core.model import BlobId, FileSpan
@@ -48,7 +49,7 @@ T = TypeVar("T")
 class SegmentDevice:
     """app.ports.storage.DeviceStore over a SegmentStore, which it owns and closes."""
 
-    def __init__(self, device_id: str, store: SegmentStore, clock: Callable[[], float] = float) -> None:
+    def __init__(self, device_id: str, store: SegmentStore, clock: Callable[[], float] = always_zero) -> None:
         """Wrap a segment store.
 
         `clock`: monotonic seconds, which limit the time of a batch of reads; by default it stands still.

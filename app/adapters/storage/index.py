@@ -21,6 +21,7 @@ import lmdb
 
 from app.adapters.storage.index_walk import COMPLETE, COUNTS, DIGEST, ENTRY, entry_digest
 from app.adapters.storage.segments import record_size
+from app.core.callbacks import do_nothing
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import INDEX_MAP_BYTES, INDEX_PAGE_NAMES, INDEX_READERS_MAX
 from app.core.model import BlobId
@@ -61,7 +62,7 @@ class Index:
     `is_suspect`: something happened that damage would explain. IndexWatch then verifies the index.
     """
 
-    def __init__(self, path: Path, after_crash: Callable[[], object] = bool) -> None:
+    def __init__(self, path: Path, after_crash: Callable[[], object] = do_nothing) -> None:
         """Refuses a truncated file, because reading a page behind its end kills the process (SIGBUS). `after_crash` is
         called before any page is read, if a process died while it had the index open; it may raise."""
         self.is_suspect = False

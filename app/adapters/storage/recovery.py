@@ -27,6 +27,7 @@ from app.adapters.storage import compaction, index_check, segments
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_check import CLEAN, read_state, write_state
 from app.adapters.storage.segments import FORMAT, Damage, DeviceFiles, SegmentContents, SegmentHead, read_end, read_head
+from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
 from app.core.limits import RESCAN_FINDINGS_MAX
 from app.runtime.durable_files import sync_directory, write_shared
@@ -67,7 +68,7 @@ class DeviceMarker:
 
 
 def prepare_device(
-    device: DeviceFiles, cluster_id: str, node_id: str, warn: Callable[[str], object] = bool
+    device: DeviceFiles, cluster_id: str, node_id: str, warn: Callable[[str], object] = do_nothing
 ) -> DeviceMarker:
     """Recover a device and claim it for the cluster, before the processes that use it start.
 
@@ -79,7 +80,7 @@ def prepare_device(
     return claim_device(device, cluster_id, node_id)
 
 
-def recover(device: DeviceFiles | Path, warn: Callable[[str], object] = bool) -> RecoveryReport:
+def recover(device: DeviceFiles | Path, warn: Callable[[str], object] = do_nothing) -> RecoveryReport:
     """Recover a device, before any store is opened on it. Creates the directory when it is missing.
 
     Afterwards every blob whose put returned is in the index, no deleted one is, and every segment is sealed. The

@@ -28,6 +28,7 @@ from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
 from app.cli.output import print_error, print_line
 from app.cli.serve.local_database import database_command
 from app.config.settings import ROLES, SETTINGS, SettingsError, resolve_settings, variable_of
+from app.core.callbacks import do_nothing
 from app.core.limits import MEMBER_PORTS
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
@@ -435,7 +436,9 @@ class LocalCluster:
     """Starts and stops the processes of a plan. `say` gets a line for each step of the start. `zapfs`: the command line
     of the program, which may be of another release. Not thread-safe."""
 
-    def __init__(self, plan: ClusterPlan, say: Callable[[str], object] = str, zapfs: Sequence[str] = ZAPFS) -> None:
+    def __init__(
+        self, plan: ClusterPlan, say: Callable[[str], object] = do_nothing, zapfs: Sequence[str] = ZAPFS
+    ) -> None:
         self.plan = plan
         self._say = say
         self._zapfs = zapfs

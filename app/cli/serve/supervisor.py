@@ -22,6 +22,7 @@ from app.cli.serve import prefork
 from app.cli.serve.prefork import ForkedProcess
 from app.cli.serve.probes import Probe, first_failure
 from app.cli.serve.watchdog import Watchdog
+from app.core.callbacks import do_nothing, empty_text
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import READY_SECONDS_MAX
 from app.operations.node.data_dir import CannotStart, InvalidSetting
@@ -95,7 +96,7 @@ class Supervisor:
         children: list[ChildProcess],
         drain_seconds: int,
         ready_seconds: float = READY_SECONDS_MAX,
-        lost: Callable[[], str] = str,
+        lost: Callable[[], str] = empty_text,
     ) -> None:
         """Configure the supervision.
 
@@ -106,9 +107,9 @@ class Supervisor:
         self._drain_seconds = drain_seconds
         self._ready_seconds = ready_seconds
         self._why_lost = lost
-        self.at_stop: Callable[[], object] = bool
+        self.at_stop: Callable[[], object] = do_nothing
         """Called when a signal asks for a stop, before the children drain."""
-        self.before_drain: Callable[[], object] = bool
+        self.before_drain: Callable[[], object] = do_nothing
         """Called before the children drain, for any reason."""
         self._stops = 0
         self._watchdog = Watchdog(service_manager.watchdog_seconds(os.environ))

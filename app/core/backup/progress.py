@@ -2,12 +2,14 @@
 
 from collections.abc import Callable
 
+from app.core.callbacks import do_nothing
+
 
 class Progress:
     """The current phase, and its bytes done and in total (0 if unknown). `on_change` is called after each change; it
     may raise to stop the operation."""
 
-    def __init__(self, on_change: Callable[["Progress"], object] = bool) -> None:
+    def __init__(self, on_change: Callable[["Progress"], object] = do_nothing) -> None:
         self.phase = "starting"
         self.done_bytes = 0
         self.total_bytes = 0

@@ -26,6 +26,7 @@ from app.core.backup.database_backups import BackupRecord, DatabaseManifest, rec
 from app.core.backup.destination import BackupDestination, parse_destination
 from app.core.backup.manifests import copy_name
 from app.core.backup.retention import Retention
+from app.core.callbacks import do_nothing
 from app.core.cluster.database import DatabaseMark, wrong_database_reason
 from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import Pause
@@ -78,7 +79,7 @@ class DatabaseBackups:
         return read_note(self._deps.store, name, BackupRecord.decode, BackupRecord())
 
     @contextmanager
-    def leased(self, wait_s: float = 0, on_wait: Callable[[], object] = bool) -> Iterator[None]:
+    def leased(self, wait_s: float = 0, on_wait: Callable[[], object] = do_nothing) -> Iterator[None]:
         """For the two methods below. Raises BackupRunning if another process still has the lease after `wait_s`."""
         deadline_s = time.monotonic() + wait_s
         if wait_s and not self._lease.take():
@@ -173,7 +174,7 @@ class DatabaseBackups:
         ) as it:
             yield it
 
-    def _archive(self, repository: Repository, on_part: Callable[[], object] = bool) -> DatabaseArchive:
+    def _archive(self, repository: Repository, on_part: Callable[[], object] = do_nothing) -> DatabaseArchive:
         return DatabaseArchive(repository.files, self._deps.sealer, self._deps.run, on_part)
 
     def _renew_lease(self) -> None:

@@ -13,6 +13,7 @@ from app.adapters.standby.files import FOLDERS, ROOT, SECRETS
 from app.adapters.standby.link import COMPLETE, StandbyLink, commits_stopped, read_link
 from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_scrub import PageScrub
+from app.core.callbacks import do_nothing
 from app.core.errors import StoreError
 from app.core.limits import COPY_AT_START_BYTES_MAX, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX, SCRUB_PAGES_PER_SECOND
 from app.operations.database import standbys
@@ -42,7 +43,7 @@ def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object], *, cr
         warn("warning: no other disk is available: the database, accounts and keys are on one disk only")
     for target in (each for each in targets if each.place not in present):
         try:
-            if kept := standbys.create_standby(settings, target, bool):
+            if kept := standbys.create_standby(settings, target, do_nothing):
                 warn(_kept_notice(target, kept))
         except (OSError, StoreError) as error:
             warn(f"warning: no standby could be created in {target.path}: {error}. The server will retry")

@@ -13,6 +13,7 @@ from app.adapters.storage.codecs import Zstd
 from app.adapters.storage.device import IsolatedDevice
 from app.adapters.storage.segments import DeviceFiles
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, StoreError, Unavailable
 from app.core.placement.cluster_map import IN, OUT, Placement
 from app.core.placement.local_disks import NODE_ID
@@ -45,8 +46,8 @@ class ServerDisks:
         self._placement = placement
         self._file = KnownDevices(settings.data_dir)
         self._cluster_id = ""
-        self.after_change: Callable[[], object] = bool
-        self.warn: Callable[[str], object] = bool
+        self.after_change: Callable[[], object] = do_nothing
+        self.warn: Callable[[str], object] = do_nothing
         self.opened: dict[str, IsolatedDevice] = {}
 
     # --- directories

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
 from app.core import limits
+from app.core.callbacks import always_zero, do_nothing
 from app.core.errors import Conflict, Missing, S3Error, StoreError, Unavailable, describe_error
 from app.core.model import (
     FOR_GOOD,
@@ -398,8 +399,8 @@ class LifecycleSettings:
     clock: LifecycleClock
     move_bytes_min: int
     pause: Callable[[int], object]
-    clock_jump_ms: Callable[[], int] = int
-    failed: Callable[[str], object] = bool
+    clock_jump_ms: Callable[[], int] = always_zero
+    failed: Callable[[str], object] = do_nothing
 
 
 class LifecycleSweeper:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from app.core.callbacks import always_false, empty_dict
 from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, ReplaceDevices, SetDeviceState
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.cluster.state import DEVICE_REPLACEMENT
@@ -84,7 +85,7 @@ class ClusterStatus:
         cluster: Cluster,
         heartbeats: HeartbeatClient,
         now_ms: Callable[[], int],
-        managers: Callable[[], Releases] = dict,
+        managers: Callable[[], Releases] = empty_dict,
         history: RedundancyHistory | None = None,
         copies: Callable[[], MetadataCopies] | None = None,
     ) -> None:
@@ -98,7 +99,7 @@ class ClusterStatus:
         self._now_ms = now_ms
         self._managers = managers
         self._copies = copies
-        self.is_converting: Callable[[], bool] = bool
+        self.is_converting: Callable[[], bool] = always_false
         """Whether a server's objects from before it had devices may still be only in its data directory."""
         self.verdict: Callable[[], Verdict] = lambda: judge(self.conditions())
         """The verdict that the summary shows. A process replaces it with that of its health registry."""

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import PurePath
 from typing import Final
 
+from app.core.callbacks import empty_dict
 from app.core.cluster.commands import (
     FoundCluster,
     PutProfile,
@@ -69,7 +70,7 @@ class DiskChanges:
         settle: Callable[[], object] = lambda: None,
         copies: ReadCopies | None = None,
         compression: str = NO_COMPRESSION,
-        health: Callable[[], Health] = dict,
+        health: Callable[[], Health] = empty_dict,
     ) -> None:
         self._health = health
         self._compression = compression

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import product
 from typing import Final, NamedTuple
 
+from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote
 from app.core.cluster.state import REMOTES
@@ -86,7 +87,7 @@ class ReplicationSettings:
         guard: Authorizer,
         state: Callable[[], ClusterState],
         remotes: Callable[[], Remotes],
-        catch_up: Callable[[], object] = bool,
+        catch_up: Callable[[], object] = do_nothing,
     ) -> None:
         self._store = store
         self._guard = guard

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from gevent.event import AsyncResult
 
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.content_checks import verify_chunk_list, verify_inline
 from app.core.encryption import STORED_FRAME_BYTES, DataKey, FrameCipher, frame_span, stored_size
 from app.core.errors import Corrupt, DataUnavailable, Missing, Overloaded, S3Error, StoreError, Unavailable
@@ -141,7 +142,9 @@ class ByteStream:
 
     held: tuple[bytes, ...] | None = None
 
-    def __init__(self, pieces: Iterator[BodyPiece], on_close: Callable[[], object] = bool, chunks: int = 0) -> None:
+    def __init__(
+        self, pieces: Iterator[BodyPiece], on_close: Callable[[], object] = do_nothing, chunks: int = 0
+    ) -> None:
         self.chunks = chunks
         self._pieces = pieces
         self._on_close = on_close

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from app.core.callbacks import do_nothing, empty_dict
 from app.core.cluster.remotes import Tier
 from app.core.errors import Missing, S3Error, Unavailable
 from app.core.limits import INLINE_BYTES_MAX
@@ -49,8 +50,8 @@ class ProfileSelector:
     def __init__(
         self,
         placement: Callable[[], Placement],
-        tiers: Callable[[], Mapping[str, Tier]] = dict,
-        catch_up: Callable[[], object] = bool,
+        tiers: Callable[[], Mapping[str, Tier]] = empty_dict,
+        catch_up: Callable[[], object] = do_nothing,
     ) -> None:
         self._placement = placement
         self.tiers = tiers
