@@ -1,6 +1,7 @@
 """Builds the admin API of a manager: identities, encryption keys, and the cluster itself.
 
-It is a client of the manager cores. Without a leader it still answers reads from what it knows, and writes with 503.
+It is a client of the manager cores. Without a leader it still serves reads from its local state, and rejects writes
+with 503.
 """
 
 from collections.abc import Iterator
@@ -46,7 +47,7 @@ from roles.node.process import Application, WorkerProcess
 from roles.storage import redundancy_file
 
 _HAS_LEADER: Final = "1 while this manager has a leader."
-_THREADS: Final = 2  # one writes the control state to disk while the other answers
+_THREADS: Final = 2  # one writes the control state to disk while the other serves requests
 
 
 def build(config: InheritedConfig) -> Application:

@@ -111,7 +111,7 @@ class ManagerCore:
             self.log.write("warning", "node unresponsive", reason=line)
 
     def _every(self, seconds: float, name: str, step: Callable[[], object]) -> None:
-        """Run `step` periodically in a thread. A failure is logged, and the next turn comes all the same."""
+        """Run `step` periodically in a thread. A failure is logged, and the next turn comes anyway."""
 
         def run() -> None:
             while not self._ending.wait(seconds):

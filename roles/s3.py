@@ -78,7 +78,7 @@ RemotesOf = Callable[[], Remotes]
 
 
 class S3Deps(NamedTuple):
-    """What the S3 application needs. Whoever opened the stores closes them."""
+    """The dependencies of the S3 application. The caller that opened the stores closes them."""
 
     cluster: CommandSocketClient
     store: MetadataStore

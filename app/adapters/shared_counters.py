@@ -34,7 +34,7 @@ _WORDS: Final = _COUNTS + RATE_CELLS * RATE_COLUMNS * 2
 class MappedCounters:
     """app.ports.cluster.SharedCounters in a mapped file.
 
-    `alone`: the disk was full, and this process counts only for itself. It starts all the same, because deleting
+    `alone`: the disk was full, and this process counts only for itself. It starts anyway, because deleting
     objects needs a running server.
     """
 

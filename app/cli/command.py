@@ -1,7 +1,7 @@
 """The `zapfs` command: its arguments, and which module runs each command.
 
 Exit codes: 0 done, 1 refused or failed, 2 wrong arguments or settings, 3 no response from the server (`zapfs admin`).
-A command's module is imported when the command is given, so that `zapfs version` answers at once.
+A command's module is imported when the command is given, so that `zapfs version` responds at once.
 """
 
 import argparse

@@ -126,7 +126,7 @@ def parse_size(text: str) -> int:
 
 
 def format_size(count: int | None) -> str:
-    """Bytes for people: 12.5 GiB."""
+    """Format a size: 12.5 GiB."""
     if count is None:
         return "-"
     value, unit = float(count), "B"
@@ -411,7 +411,7 @@ def format_device_changes(response: Row) -> list[str]:
 
 
 def format_rehearsal(response: Row) -> list[str]:
-    """What a change would mean."""
+    """The effects that a change would have."""
     space = response["space"]
     changed = [f"{what}: {', '.join(map(str, found))}" for what, found in response.items() if _is_numbers(found)]
     lines = [
@@ -453,7 +453,7 @@ def format_healing(response: Row) -> list[str]:
 
 
 _POLL_SECONDS: Final = 1.0
-_CALM_POLLS: Final = 3  # hosts report with heartbeats, so one answer without work may be older than the command
+_CALM_POLLS: Final = 3  # hosts report with heartbeats, so one response without work may be older than the command
 _WIDTH: Final = 30
 ProgressReport = tuple[float, str] | None
 
@@ -534,7 +534,7 @@ class ProgressDisplay:
 
 
 def format_import(response: Mapping[str, Any]) -> list[str]:
-    """What an import of identities did, or would do."""
+    """The result of an identity import or of its dry run."""
     missing = response.get("incomplete", ())  # absent before 0.3.0
     lines = [
         *response["created"],

@@ -65,7 +65,7 @@ def rare_count(role: str) -> int:
 
 
 def explanation(name: str) -> str:
-    """What a setting does, and its default."""
+    """The description and default of a setting."""
     about, default = _about(name), shown_default(name)
     if not default or name in SWITCHES:
         return str(about["reason"])
@@ -84,7 +84,7 @@ def term(name: str) -> str:
 
 
 def shown_default(name: str) -> str:
-    """The default for people; "" when there is none."""
+    """The default for display; "" when there is none."""
     about = _about(name)
     value = plain_value(SETTINGS[name].default)
     if about["shown_default"]:

@@ -210,7 +210,7 @@ S3_ERRORS: Mapping[str, tuple[int, str]] = {
 
 
 class S3Error(Exception):
-    """An outcome that S3 defines, answered as an `<Error>` document with the status of `S3_ERRORS[code]`.
+    """An outcome that S3 defines, returned as an `<Error>` document with the status of `S3_ERRORS[code]`.
 
     `fields`: further elements of the document, in order (`BucketName`, `ArgumentName`). `headers`: added to the
     response. `reason`: for the log only; must not hold a secret.

@@ -420,7 +420,7 @@ TRACE_FILE_BYTES: Final = 4 * MIB  # newest requests of a worker; the file befor
 TRACE_UNWRITTEN_MAX: Final = 8_192  # lines of one worker between two writes; then the oldest are dropped
 TRACES_RENDERED_TOGETHER: Final = 64  # completed requests that are kept until their traces become text
 TRACE_FILES_MAX: Final = 64  # of present and former workers; then the oldest are removed
-TRACES_SEARCHED_MAX: Final = 50_000  # looked at for one answer, about 0.2 s of a native thread
+TRACES_SEARCHED_MAX: Final = 50_000  # examined per request, about 0.2 s of a native thread
 TRACE_TEXT_CHARS_MAX: Final = 1_024  # one text in a trace or an audit line; as long as a key
 AUDIT_WAITING_MAX: Final = 8_192  # lines of one process per sink; further ones are dropped
 AUDIT_LINE_BYTES_MAX: Final = 8 * KIB  # one line; longer texts are truncated
@@ -429,7 +429,7 @@ AUDIT_FLUSH_SECONDS: Final = 0.25  # between two writes
 AUDIT_RETRY_SECONDS: Final = 5.0  # after a failed delivery to a sink
 CHANGES_FILE_BYTES: Final = 8 * MIB  # newest changes, kept without a setting; the file before it has as many again
 CHANGES_ROTATE_SECONDS: Final = 60  # between two checks of the size of that file
-AUDIT_SEARCHED_BYTES_MAX: Final = 16 * MIB  # of the audit log, looked at for one answer: 0.3 s of a native thread
+AUDIT_SEARCHED_BYTES_MAX: Final = 16 * MIB  # of the audit log, examined per request: 0.3 s of a native thread
 AUDIT_DISORDER_MS: Final = 60_000  # lines of several processes are this much out of order, at most
 SIMULATED_CONTEXT_MAX: Final = 256  # condition keys in a simulation, and values of each
 SIMULATED_POLICIES_MAX: Final = 10  # session policies in a simulation: as many as a session has
@@ -506,7 +506,7 @@ HEAL_DEVICE_ERRORS_MAX: Final = 64  # bad fragments in one scrub pass before a d
 SCRUB_DAYS_MAX: Final = 3_650  # one pass over all data
 SCRUB_PAGE_NAMES: Final = 64  # fragments verified in one step; read again after a crash
 SCRUB_BYTES_PER_S_MIN: Final = 1 << 20  # lower bound of the rate, for devices with little data
-REDUNDANCY_CHUNKS_MAX: Final = 100_000  # chunks of a bucket checked for one answer; the next request continues
+REDUNDANCY_CHUNKS_MAX: Final = 100_000  # chunks of a bucket checked per request; the next request continues
 REPAIR_QUEUE_TAKEN_MAX: Final = 64  # reported blobs checked in one run
 
 # --- chunks over the devices of a cluster (app/services/placement; docs/internals/cluster.md)

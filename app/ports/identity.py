@@ -68,7 +68,7 @@ class ProvenIdentity(NamedTuple):
 
 class SignInProvider(Protocol):
     """The OIDC provider at which people sign in to the web console. Raises IdentityRefused with a message for
-    people."""
+    display."""
 
     def address(self, attempt: SignInAttempt) -> str:
         """The provider's page for a sign-in."""

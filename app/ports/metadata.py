@@ -205,7 +205,7 @@ class AbortUpload(NamedTuple):
 
 
 class Deletion(NamedTuple):
-    """The result of `delete_current`: the version removed for good, and the delete marker put on top."""
+    """The result of `delete_current`: the version removed permanently, and the delete marker put on top."""
 
     removed: Version | None = None
     marker: Version | None = None
@@ -352,7 +352,7 @@ class MetadataStore(SnapshotStore, Protocol):
         - Enabled: `marker` (new version_id, delete_marker) goes on top, even when the key has no version.
         - Suspended: the null version is removed, and `marker` goes on top as the null version.
 
-        `check` gets the current version, `replaced_check` the version about to be removed for good. Raises Missing
+        `check` gets the current version, `replaced_check` the version about to be removed permanently. Raises Missing
         when the bucket is gone.
         """
 
@@ -369,7 +369,7 @@ class MetadataStore(SnapshotStore, Protocol):
         announce: Announce | None = None,
         noncurrent: bool = False,
     ) -> Version | None:
-        """Remove one version or delete marker for good and release its content; None when there is none. The next
+        """Remove one version or delete marker permanently and release its content; None when there is none. The next
         newest version becomes current unless it is a delete marker.
 
         `check` gets the version (or None). `noncurrent`: raise Conflict when it is the newest of its key. Raises

@@ -8,7 +8,7 @@ _CLOSE_ON_EXEC = 1
 
 
 def create_memory_file(name: str) -> int:
-    """The descriptor of a new, empty file that is in no directory; `name` is for people who list descriptors.
+    """The descriptor of a new, empty file that is in no directory; `name` is for users who list descriptors.
 
     Programs that this process starts do not inherit it. See memfd_create(2). Raises OSError.
     """

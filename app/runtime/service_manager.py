@@ -22,7 +22,7 @@ _PROCESSED_SECONDS_MAX: Final = 5.0
 
 def notify(*fields: str, descriptors: Sequence[int] = ()) -> None:
     """Send fields such as READY=1 in one message, with copies of `descriptors`. One that cannot be delivered is lost:
-    the server must run all the same."""
+    the server must run anyway."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return
@@ -36,7 +36,7 @@ def notify(*fields: str, descriptors: Sequence[int] = ()) -> None:
 
 
 def show_status(text: str) -> None:
-    """What `systemctl status` shows of the server, in one line."""
+    """The status for `systemctl status`, in one line."""
     notify(f"STATUS={' '.join(text.split())}")
 
 

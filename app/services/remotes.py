@@ -32,8 +32,8 @@ _ALL_DAY: Final = (0, DAY_MINUTES)
 
 @dataclass(frozen=True, slots=True)
 class RemoteOptions:
-    """What an operator says about a remote. `secret_key`: "" keeps the one that it has. `rates`, `requests`,
-    `authorities`: as in Remote."""
+    """The settings that an operator gives for a remote. `secret_key`: "" keeps the one that it has. `rates`,
+    `requests`, `authorities`: as in Remote."""
 
     url: str
     access_key: str
@@ -48,8 +48,8 @@ class RemoteOptions:
 
 
 class RemoteCheck(NamedTuple):
-    """What a remote responded. `buckets`: their number, None when the access key may not list them. `clock_ahead_s`: of
-    its clock before ours."""
+    """The result of testing a remote. `buckets`: their number, None when the access key may not list them.
+    `clock_ahead_s`: of its clock ahead of the local one."""
 
     buckets: int | None
     clock_ahead_s: int

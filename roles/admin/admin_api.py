@@ -188,7 +188,7 @@ def diagnostic_endpoints(running: WorkerProcess, cluster: Cluster, store: Metada
 
 
 def key_use_endpoint(running: WorkerProcess, cluster: Cluster) -> Endpoint:
-    """For every process with an admin API. Each node knows only the requests that it responded."""
+    """For every process with an admin API. Each node knows only the requests that it served."""
     path = DataDir(running.config.settings.data_dir).key_use
 
     def used(account: str) -> dict[str, str]:

@@ -42,7 +42,7 @@ class WorkerProcess:
         self._begun: dict[str, float] = {}  # task -> when it began the work that it has not finished
         self._at_end: list[Callable[[], object]] = []
         hub = gevent.get_hub()
-        # Whoever waits for a greenlet gets its error. Without this gevent would print a traceback too.
+        # The caller that waits for a greenlet gets its error. Without this gevent would print a traceback too.
         hub.NOT_ERROR = (*hub.NOT_ERROR, StoreError, S3Error)
         metrics.reserve_files(Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]))
         self.run_every("log", limits.LOG_FLUSH_SECONDS, self.log.flush)

@@ -28,7 +28,7 @@ def start(running: WorkerProcess, store: MetadataStore, cluster: Cluster) -> Cal
     """Create the missing buckets now or, while that is impossible, in the background. Returns a function that gives the
     reason why they do not all exist yet, "" once they do.
 
-    S3 workers call this too, so that none answers a request before it has tried."""
+    S3 workers call this too, so that none serves a request before it has tried."""
     if not running.config.settings.buckets:
         return str
     creator = _Creator(running, store, cluster)

@@ -20,7 +20,7 @@ from mmap import mmap
 
 MIB = 1024 * 1024
 STAMP_EVERY_BYTES = MIB  # content that never repeats within a chunk leaves nothing to deduplicate
-SAMPLE_EVERY = 64  # answers between two whose MD5 is checked, where bodies are small
+SAMPLE_EVERY = 64  # responses between two whose MD5 is checked, where bodies are small
 SAMPLE_BYTES_MAX = 128 * 1024
 PIECE_BYTES = 64 * 1024  # encrypted at once
 LAST_CHUNK = b"\r\n0\r\n\r\n"
@@ -28,7 +28,7 @@ STEP_SECONDS_MAX = 30.0  # no response at all for this long ends the run as brok
 
 
 class WrongResponse(Exception):
-    """The server answered something else than it must."""
+    """The server sent an unexpected response."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -56,7 +56,7 @@ class Shot:
 
 @dataclass(frozen=True, slots=True)
 class Score:
-    """What a shot gave. Times in seconds; `cpu_s` of the server's processes; `done_each` answers by process."""
+    """What a shot gave. Times in seconds; `cpu_s` of the server's processes; `done_each` responses by process."""
 
     operations: int
     seconds: float

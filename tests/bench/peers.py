@@ -25,7 +25,7 @@ REFUSALS_MAX = 2
 
 
 class Guest(Side):
-    """Another store. A round that it answers wrongly is reported and left out, and after two of them the step."""
+    """Another store. A round with a wrong response is reported and left out, and after two of them the step."""
 
     def __init__(self, kind: Kind, peer: Peer, seconds: float) -> None:
         self.kind = kind

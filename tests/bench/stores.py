@@ -85,7 +85,7 @@ class Peer:
         raise NotStarted(reason(self._log.read_text(errors="replace")))
 
     def answers(self) -> bool:
-        """Whether signed requests are answered."""
+        """Whether signed requests are served."""
         return self.raw().call("GET", "/").status == 200
 
     def raw(self) -> RawClient:
@@ -228,7 +228,8 @@ def ceph(peer: Peer) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A store: how it is started, from which programs, and whether a PUT is answered when its data is on the disk."""
+    """A store: how it is started, from which programs, and whether a PUT is acknowledged when its data is on the
+    disk."""
 
     name: str
     start: Callable[[Peer], None]

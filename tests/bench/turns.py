@@ -1,4 +1,4 @@
-"""Servers that answer the same requests in turn, so that the machine's other load strikes all alike.
+"""Servers that serve the same requests in turn, so that the machine's other load strikes all alike.
 
 Knows the requests, and what a server must hold for them. Must not know which servers there are.
 """

@@ -209,7 +209,7 @@ class RabbitMq(Broker):
         (directory / "plugins").write_text("[].")
 
     def command(self) -> Sequence[str]:
-        return ["sh", "-c", "epmd & exec rabbitmq-server"]  # or Erlang starts its port mapper for good
+        return ["sh", "-c", "epmd & exec rabbitmq-server"]  # or Erlang starts its port mapper permanently
 
     def start(self, environment: Mapping[str, str] | None = None, executable: str | None = None) -> None:
         """Returns when it has opened its queues too."""

@@ -85,7 +85,7 @@ class Stacker(Writer):
         self._ask_of(STACKED, "DELETE", key)
 
     def unstack(self, key: str) -> None:
-        """Remove one version for good."""
+        """Remove one version permanently."""
         if self.versions:
             key, version_id, digest = self.versions.pop(self.dice.randrange(len(self.versions)))
             target = f"{key}?versionId={version_id}"

@@ -187,7 +187,7 @@ def test_history_of_broken_store_is_rejected(mutant: object, seed: int) -> None:
 
 @st.composite
 def small_histories(draw: st.DrawFn) -> list[Operation]:
-    """Up to six operations with any answers, right or wrong."""
+    """Up to six operations with any results, right or wrong."""
     made = []
     for number in range(draw(st.integers(1, 6))):
         kind = draw(st.sampled_from(Kind))

@@ -21,7 +21,7 @@ KEYS_EACH = 24
 PART_BYTES = 5 * 1024 * 1024
 SIZES = (0, 5, 4_096, 16_384, 16_385, 70_000, 300_000, 1_500_000, 9_000_000)
 WEIGHTS = (1, 2, 8, 4, 4, 4, 4, 2, 1)
-REFUSED = {409, 412, 507}  # answers that promise that nothing happened, as do these codes
+REFUSED = {409, 412, 507}  # responses that promise that nothing happened, as do these codes
 REFUSED_CODES = {"SlowDown", "NoSuchKey", "NoSuchUpload", "InvalidRequest", "InvalidWriteOffset", "AccessDenied"}
 
 
@@ -122,7 +122,7 @@ class Writer:
             assert response.headers["etag"] == f'"{md5(response.body)}"', f"{key} is torn"
 
     def listing(self, key: str) -> None:
-        """A listing answers."""
+        """A listing succeeds."""
         self._expect(200, self._ask("GET", f"?list-type=2&prefix=w{self.at.writer}/"))
 
     def abandon(self, key: str) -> None:

@@ -92,7 +92,7 @@ MAIN = (
 
 
 def key_arns(server: Server) -> str:
-    """The lines that name the keys for SSE-KMS, by ARN: so answers name them, whatever they were asked by."""
+    """The lines that name the keys for SSE-KMS, by ARN: so responses name them, whatever they were asked by."""
     first, second = (re.findall(r"arn:aws:kms:\S+", server.admin("kms", "show", key_id))[0] for key_id in KMS_KEYS)
     return f"kms_keyid = {first}\nkms_keyid2 = {second}\n"
 

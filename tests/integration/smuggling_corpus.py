@@ -1,7 +1,7 @@
 """Raw requests that two servers could read differently, and what must come of each.
 
-REFUSED: (name, status, bytes): one answer, then the end of the connection. SAFE: (name, statuses, bytes): exactly these
-responses; nothing inside a body is ever taken for a request.
+REFUSED: (name, status, bytes): one response, then the end of the connection. SAFE: (name, statuses, bytes): exactly
+these responses; nothing inside a body is ever taken for a request.
 """
 
 from tests.integration.wire import request

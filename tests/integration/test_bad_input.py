@@ -24,7 +24,7 @@ KEY = "bad-key"
 
 @dataclass(frozen=True)
 class Case:
-    """One wrong request: what is sent, and the status and code S3 answers."""
+    """One wrong request: what is sent, and the status and code S3 returns."""
 
     name: str
     send: Callable[[RawClient, str, Connection], None]
@@ -236,7 +236,7 @@ CASES = [
 
 
 def workers_respond(server: Server, bucket: str) -> None:
-    """Enough fresh connections that every worker takes some, each answered promptly."""
+    """Enough fresh connections that every worker takes some, each served promptly."""
     raw = server.raw()
     for _ in range(8):
         with raw.connect(5) as connection:

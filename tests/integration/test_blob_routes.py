@@ -190,7 +190,7 @@ def test_torn_lists_are_refused(env: InProcessFileHost) -> None:
 
 
 def test_of_the_smuggling_corpus_nothing_is_ever_carried_out(env: InProcessFileHost) -> None:
-    """One by one: no request of it is answered as if a member had asked, and what is refused ends the connection."""
+    """One by one: no request of it is served as if a member had asked, and what is refused ends the connection."""
     for name, _, data in corpus.REFUSED:
         if name in OF_THE_ECHO:
             continue

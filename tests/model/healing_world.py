@@ -279,7 +279,7 @@ class World:
                 device.rot(fragment)
 
     def lose_device(self):
-        """A device's contents are gone for good; the managers take it out."""
+        """A device's contents are gone permanently; the managers take it out."""
         number = self.random.choice(list(self.devices))
         if self.enough_without(number) and self.may_lose((number,)):
             self.devices[number].held_by_id.clear()

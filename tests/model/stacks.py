@@ -50,7 +50,7 @@ class Stacks:
         return next((one for one in self.stack(key) if one.is_null), None)
 
     def goes(self, key: bytes) -> Version | None:
-        """What a put or a delete would end for good."""
+        """What a put or a delete would end permanently."""
         replaced = None if self.versioning is Versioning.ENABLED else self.null(key)
         return None if replaced is None else replaced.version
 
@@ -64,7 +64,7 @@ class Stacks:
         self.given[key] = version.seq
 
     def remove(self, entry: Entry) -> None:
-        """For good."""
+        """Permanently."""
         key = entry.version.key
         left = [one for one in self.stack(key) if one is not entry]
         if left:

@@ -1,6 +1,6 @@
 """The library as it is released, in the same simulation: `python -m tests.raft.stock SEED...` prints what went wrong.
 
-A process of its own: ours shuts the library's pickle for good. It is treated better than ours: its links are ordered
+A process of its own: ours shuts the library's pickle permanently. It is treated better than ours: its links are ordered
 and lose nothing (as TCP), its disks and machines never fail; some connections are slow, or hang for a while.
 """
 

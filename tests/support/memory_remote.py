@@ -13,7 +13,7 @@ REMOTE = Remote("there", "http://there:1", "us-east-1", "AK", b"", 0)
 
 
 class MemoryRemote:
-    """app.ports.remotes.RemoteStore and Remotes. `fails`: operation -> how many of its next calls are not answered.
+    """app.ports.remotes.RemoteStore and Remotes. `fails`: operation -> how many of its next calls get no response.
     `errors`: operation -> function of a call's parameters that returns the error to raise, if any."""
 
     def __init__(self, *buckets: str, versioned: bool = True, etags: bool = True) -> None:

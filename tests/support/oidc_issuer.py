@@ -122,7 +122,7 @@ class Issuer:
         return 302, {"Location": f"{query['redirect_uri']}?{urlencode(back)}"}, b""
 
     def exchange(self, form, authorization):
-        """(status, answer) of the token endpoint."""
+        """(status, response) of the token endpoint."""
         if authorization != "Basic " + b64encode(f"app:{quote_plus(self.secret)}".encode()).decode():
             return 401, {"error": "invalid_client"}
         query = self.codes.pop(form["code"], None)

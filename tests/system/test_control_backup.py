@@ -42,7 +42,7 @@ def ask(server: Server, method: str, path: str, body: bytes = b"") -> tuple[int,
 
 
 def response_before_body(server: Server, path: str, length: int) -> bytes:
-    """What a stranger who announces so many bytes, and sends none, is answered."""
+    """The response to an unauthenticated client that announces a body and does not send it."""
     with socket.create_connection(("127.0.0.1", server.admin_port), timeout=10) as connection:
         connection.sendall(f"POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n".encode())
         return connection.recv(4_096)
@@ -75,7 +75,7 @@ class Load:
             self.count += 1
 
     def passes(self, count: int = 20) -> None:
-        """Wait until so many more were answered."""
+        """Wait until so many more were served."""
         wanted = self.count + count
         assert eventually(lambda: self.count >= wanted)
 

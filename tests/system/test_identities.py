@@ -17,7 +17,7 @@ KEYS = Credentials("AKUSERUSERUSERUSER00", "secret-of-a-user-0123456789abcdef012
 
 
 def code_of(server: Server, keys: Credentials) -> str:
-    """The error ListBuckets is answered with, "" for none."""
+    """The error that ListBuckets returns, "" for none."""
     return server.raw(keys).call("GET", "/").code
 
 

@@ -76,7 +76,7 @@ def test_rejection_has_its_error_code(remote: RemoteClient, bucket: str, server:
 
 
 class Stranger(http.server.BaseHTTPRequestHandler):
-    """Answers each request with the next of `answers`."""
+    """Responds to each request with the next of `answers`."""
 
     protocol_version = "HTTP/1.1"
     answers: list[tuple[int, bytes]]

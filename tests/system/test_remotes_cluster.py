@@ -1,5 +1,5 @@
 """Two gateways and another ZapFS: moving in, replication, tiers and events continue when the gateway that works on them
-is killed, and each gateway answers for what another one did. One cluster for all."""
+is killed, and each gateway serves what another one did. One cluster for all."""
 
 import http.server
 import os

@@ -143,7 +143,7 @@ def test_two_zapfs_hold_the_same_versions(s3: Any, new_bucket: Callable[..., str
     head = s3.head_object(Bucket=there, Key="from there")
     assert (head["ObjectLockLegalHoldStatus"], head["ObjectLockMode"]) == ("OFF", "GOVERNANCE")
 
-    # What is deleted for good here stays there, as on AWS.
+    # What is deleted permanently here stays there, as on AWS.
     s3.delete_object(Bucket=here, Key=KEY, VersionId=first)
     last = s3.put_object(Bucket=here, Key=KEY, Body=b"last")["VersionId"]
     assert settled(s3, here, KEY, last) == "COMPLETED"

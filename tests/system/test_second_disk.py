@@ -22,7 +22,7 @@ def second() -> Iterator[Path]:
 
 
 def put(client, key: str) -> None:
-    """Store a small object, as a client that repeats what was not responded."""
+    """Store a small object, as a client that repeats what was not acknowledged."""
     deadline = time.monotonic() + FAILOVER_SECONDS_MAX
     while True:
         try:

@@ -175,7 +175,7 @@ def test_every_condition_of_a_form_is_enforced_and_every_field_covered(server: S
 
 def test_an_upload_ends_once(s3: Any, bucket: str) -> None:
     """Abort refuses a completed upload; Complete removes the upload row in its own transaction; a retried Complete with
-    the same parts answers the same 200"""
+    the same parts returns the same 200"""
     whole = {"Bucket": bucket, "Key": "m"} | {
         "UploadId": s3.create_multipart_upload(Bucket=bucket, Key="m")["UploadId"]
     }

@@ -369,7 +369,7 @@ class CommandSocketClient:
 
     def catch_up(self) -> None:
         """Read newer states for CLUSTER_POLL_SECONDS. Within that time those arrive that were acknowledged before; the
-        first to arrive may be older than the one that somebody waits for."""
+        first to arrive may be older than the one that a caller waits for."""
         self.wait_for_version(sys.maxsize, CLUSTER_POLL_SECONDS)
 
     def wait_for_version(self, version: int, seconds: float = COMMAND_SEEN_SECONDS_MAX) -> None:

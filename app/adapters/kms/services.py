@@ -1,8 +1,8 @@
 """The configured key services, and a cache of their recent responses.
 
 A response is asked for again after KEY_FRESH_SECONDS. While a service does not respond, reads continue with its last
-responses for KEY_KEPT_SECONDS; writes end at once, so that nothing is encrypted under a key that may be lost. What a
-service refuses is forgotten.
+responses for KEY_KEPT_SECONDS; writes end at once, so that nothing is encrypted under a key that may be lost. Material
+that a service refuses is evicted from the cache.
 """
 
 from collections import OrderedDict
@@ -149,7 +149,7 @@ class ConfiguredKeyServices:
         try:
             self._ask(held, response)
         except (KeyRefused, Unavailable):
-            return  # whoever needs the response asks again, and gets the reason
+            return  # the next caller asks again, and gets the reason
 
     def _service(self, name: str) -> KeyService:
         found = self._services.get(name)

@@ -120,7 +120,7 @@ class Pipeline:
         self._in_transaction = False
         self._opening = 0  # statements that `begin` added
         self._begun = False  # START TRANSACTION was sent, and no COMMIT or ROLLBACK has succeeded
-        self.committing = False  # COMMIT was sent and not responded: its outcome is unknown
+        self.committing = False  # COMMIT was sent and not acknowledged: its outcome is unknown
 
     def execute(self, statement: str, values: Values = (), /) -> PendingResult:
         """See SqlSession. The statement is sent when a result is read, or with the next that must be."""

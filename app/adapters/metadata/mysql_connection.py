@@ -73,7 +73,7 @@ _SESSION_VARIABLES: Final = {
     "tx_isolation": "READ-COMMITTED",
     "transaction_isolation": "READ-COMMITTED",
 }
-# A primary that is cut off from its group would answer reads with old data. BEFORE makes it ask the group first.
+# A primary that is cut off from its group would serve reads with old data. BEFORE makes it ask the group first.
 _GROUP_CONSISTENCY: Final = {
     "EVENTUAL": "BEFORE",
     "BEFORE_ON_PRIMARY_FAILOVER": "BEFORE",

@@ -105,7 +105,7 @@ def commit_references(db: SqlSession, content: Content, uploaded: frozenset[Chun
 
     A pinned attempt must still be open, and still reference what it publishes here. An unpinned one references and
     publishes its chunks only now. Until then no row named its blobs, and only their age protected them from the orphan
-    scan (ATTEMPT_SECONDS_MAX < ORPHAN_SECONDS_MIN). Raises Conflict when the scan queued one all the same, because a
+    scan (ATTEMPT_SECONDS_MAX < ORPHAN_SECONDS_MIN). Raises Conflict when the scan queued one anyway, because a
     clock jumped.
     """
     if pinned:

@@ -52,7 +52,7 @@ def _verify_installed() -> None:
 def disable_pickle() -> None:
     """Make the library's pickle functions raise an error.
 
-    Messages, entries and snapshots have formats of their own. If the library reaches pickle all the same, this ends in
+    Messages, entries and snapshots have formats of their own. If the library reaches pickle anyway, this ends in
     an error instead of executing code from a peer.
     """
     import pysyncobj.journal  # only after the library was verified

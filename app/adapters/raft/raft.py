@@ -379,7 +379,7 @@ class Election:
             core.network.send(peer, {"type": "pre_vote", **message})
 
     def on_pre_vote(self, peer: Any, message: Message) -> None:
-        """Answer whether this node would vote for a peer. The response does not bind it."""
+        """Reply whether this node would vote for a peer. The response does not bind it."""
         core = self._core
         if message["term"] <= core.term:
             core.network.send(peer, {"type": "newer_term", "term": core.term})
@@ -401,7 +401,7 @@ class Election:
             core.election_at = 0.0
 
     def on_vote_request(self, peer: Any, message: Message) -> None:
-        """Let the library answer a vote request. A node that is joining does not vote: its log is incomplete."""
+        """Let the library handle a vote request. A node that is joining does not vote: its log is incomplete."""
         core = self._core
         if message["term"] < core.term:
             core.network.send(peer, {"type": "newer_term", "term": core.term})
@@ -590,7 +590,7 @@ class _ReadRound:
 class ReadIndex:
     """Linearizable reads without a log entry (Ongaro's thesis, 6.4).
 
-    A read waits until a majority has answered a message sent after it. That proves that this node still leads.
+    A read waits until a majority has acknowledged a message sent after it. That proves that this node still leads.
     """
 
     def __init__(self, core: "Raft") -> None:
@@ -613,7 +613,7 @@ class ReadIndex:
                 )
 
     def tick(self) -> None:
-        """Answer the rounds that are proved, and begin one for new reads."""
+        """Complete the rounds that are proved, and begin one for new reads."""
         core = self._core
         if core.role != LEADER:
             self.fail()
@@ -845,7 +845,8 @@ class SnapshotTransfer:
     # --- the leader
 
     def send(self, peer: Any) -> bool:
-        """Send the next piece, or repeat one that was not responded. False when a heartbeat should be sent instead."""
+        """Send the next piece, or repeat one that was not acknowledged. False when a heartbeat should be sent
+        instead."""
         core = self._core
         out = self._outgoing.get(peer)
         if out is None or out.index < core.log.first:

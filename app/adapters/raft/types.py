@@ -90,7 +90,7 @@ class RaftStatus:
     applied: int
     members: Mapping[str, str]  # id -> address, this node included
     peers: tuple[PeerStatus, ...]
-    has_quorum: bool  # a majority answers this leader, or this follower hears its leader
+    has_quorum: bool  # a majority responds to this leader, or this follower hears its leader
     no_quorum_reason: str | None  # for operators; None with a quorum
 
 

@@ -53,7 +53,7 @@ def _verify_pages(scrub: PageScrub, spend: Spend, ignored: set[int]) -> str:
 
 
 def describe_damage(pages: int) -> str:
-    """The problem of a database with so many damaged pages."""
+    """The problem of a database with this many damaged pages."""
     return f"is damaged ({pages} of its pages failed the checksum test)" if pages else ""
 
 

@@ -162,8 +162,8 @@ class LogFiles:
 
 
 def verify_log(fd: int, frames: int, digest: int | None, name: str) -> tuple[int, dict[int, tuple[int, int]]]:
-    """The size of the database after so many frames of a log, and the frame and checksum of each page's newest version.
-    Raises OSError, and Corrupt unless the frames have this digest and end with a commit."""
+    """The size of the database after this many frames of a log, and the frame and checksum of each page's newest
+    version. Raises OSError, and Corrupt unless the frames have this digest and end with a commit."""
     newest: dict[int, tuple[int, int]] = {}
     last = 0, 0
     try:

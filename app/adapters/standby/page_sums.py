@@ -139,7 +139,7 @@ class PageSums:
         write_whole(self.fd, bytes(max(0, end - _offset(pages.start))), _offset(pages.start))
 
     def reserve(self, pages: int) -> None:
-        """Allocate the entries of so many pages. They are written, because a hole in a mapped file on a full disk
+        """Allocate the entries of this many pages. They are written, because a hole in a mapped file on a full disk
         raises SIGBUS. For a database in use, the caller holds the commit lock."""
         size, needed = os.fstat(self.fd).st_size, _offset(pages + 1)
         if size < needed:
@@ -273,7 +273,7 @@ class SumsRecorder:
         return 0
 
     def _reserve(self, pages: int) -> None:
-        """Map the entries of so many pages. Those that do not fit on a full disk stay unknown."""
+        """Map the entries of this many pages. Those that do not fit on a full disk stay unknown."""
         if _offset(pages + 1) <= len(self._table):
             return
         try:

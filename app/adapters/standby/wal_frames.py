@@ -38,7 +38,7 @@ def page_checksum(page: bytes | memoryview) -> int:
 
 
 def log_bytes(frames: int) -> int:
-    """The length of a log with so many frames."""
+    """The length of a log with this many frames."""
     return LOG_HEAD_BYTES + frames * FRAME_BYTES
 
 

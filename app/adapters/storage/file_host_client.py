@@ -202,7 +202,7 @@ class BlobConnection:
         self._socket.close()
 
     def _has_early_response(self) -> bool:
-        """Whether a response has arrived. A host that refuses a body answers, then closes the connection."""
+        """Whether a response has arrived. A host that refuses a body responds, then closes the connection."""
         return bool(self._peek())
 
     def _peek(self) -> bytes | None:
@@ -254,7 +254,7 @@ class ClientTls:
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """What signs requests between nodes. `key`: derived from the cluster's secret.
+    """The identity that signs requests between nodes. `key`: derived from the cluster's secret.
 
     `now_ms`: milliseconds since the epoch. `clock`: monotonic seconds. `tls`: None for plaintext.
     """

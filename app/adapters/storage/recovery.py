@@ -37,7 +37,7 @@ MARKER = "device.json"
 
 @dataclass(slots=True)
 class RecoveryReport:
-    """What a recovery did. `rebuilt`: the index was. `index_damage`: why, if it was damaged.
+    """The result of a recovery. `rebuilt`: the index was. `index_damage`: why, if it was damaged.
 
     `sealed`: segments whose writer had died. `torn`: incomplete records of their last batches, which were never
     acknowledged. `damage`: unreadable ranges, at most RESCAN_FINDINGS_MAX.
@@ -344,7 +344,7 @@ def _create_directories(device: DeviceFiles) -> None:
         )
 
 
-# The marker: created at first use, then bound to one cluster for good.
+# The marker: created at first use, then bound to one cluster permanently.
 
 
 def read_marker(device: DeviceFiles) -> DeviceMarker | None:

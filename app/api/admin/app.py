@@ -1,7 +1,7 @@
 """The admin API as a WSGI application: authentication, permissions, health, metrics and errors as JSON.
 
 `AdminAuthenticator.handle` is the only way to an endpoint. It authenticates the caller, asks for every permission the
-endpoint names, answers, and records the call for the audit log. Only /health and /ready are open to everybody.
+endpoint names, responds, and records the call for the audit log. Only /health and /ready are open to everybody.
 Manual: docs/administration.md
 """
 
@@ -227,7 +227,8 @@ class AdminAuthenticator:
         return decision.allowed
 
     def _throttle_guesses(self, access_key: str, verify: Callable[[], Caller]) -> Caller:
-        """What `verify` returns. Failed logins are counted by address and key; above a limit `verify` is not called."""
+        """The result of `verify`. Failed logins are counted by address and key; above a limit `verify` is not
+        called."""
         address = request.remote_addr or ""
         self._throttle.check(address, access_key)
         try:
@@ -348,7 +349,7 @@ def _signed_request_of_hash(digest: str) -> sigv4.SignedRequest:
 
 @dataclass(frozen=True, slots=True)
 class AdminApi:
-    """What the admin API of one role serves."""
+    """The contents of one role's admin API."""
 
     probed: Probes
     endpoints: Sequence[Endpoint] = ()
@@ -359,11 +360,11 @@ def admin_application(
     api: AdminApi,
     report: Callable[[BaseException], None],
 ) -> Flask:
-    """The WSGI application. Errors are answered as {"error", "message"}; `report` gets unexpected exceptions."""
+    """The WSGI application. Errors are returned as {"error", "message"}; `report` gets unexpected exceptions."""
     flask = Flask("zapfs-admin", static_folder=None)
     # No CORS preflight succeeds, so pages of other origins cannot use the admin API.
     flask.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
-    flask.url_map.merge_slashes = False  # "//" in a path is answered with 404, not with a redirect
+    flask.url_map.merge_slashes = False  # "//" in a path gets 404, not a redirect
     flask.before_request(_refuse_double_slash)
     blueprint = Blueprint("admin", __name__)
     _add_probe_routes(blueprint, authenticator, api.probed)
@@ -418,7 +419,7 @@ def _add_error_handlers(blueprint: Blueprint, report: Callable[[BaseException], 
         if isinstance(error, S3Error | CommandRefused):
             response = error_response(error.status, error.code, error.message)
             response.headers.update(getattr(error, "headers", {}))
-            if error.status == 401:  # only wrong bearer tokens are answered with 401 (RFC 6750, 3.1)
+            if error.status == 401:  # only wrong bearer tokens get 401 (RFC 6750, 3.1)
                 response.headers["WWW-Authenticate"] = 'Bearer error="invalid_token"'
             return response
         if isinstance(error, StoreError):

@@ -199,7 +199,7 @@ _SECURITY: Final = {
 
 
 class ErrorShape(Shape):
-    """Why a request failed. `error`: a code for programs. `message`: text for people."""
+    """Why a request failed. `error`: a code for programs. `message`: text for display."""
 
     error: str
     message: str

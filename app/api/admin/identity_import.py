@@ -12,7 +12,7 @@ _NEEDED: Final = (
     *(f"{verb}{word}Policy" for verb in ("Attach", "Put") for word in ("User", "Group", "Role")),
     "PutUserPermissionsBoundary",
 )
-"""Whoever imports can do all of this, so they must be allowed to."""
+"""An import can do all of this, so the caller needs each permission."""
 
 
 class ImportedShape(Shape):

@@ -1,6 +1,6 @@
 """Endpoints for current activity: history, recent requests, the audit log, and background work.
 
-Each node answers about itself. Responses of several nodes can be added up: they have counts, and latencies as counts by
+Each node reports on itself. Responses of several nodes can be added up: they have counts, and latencies as counts by
 class. Manual: docs/monitoring.md
 """
 

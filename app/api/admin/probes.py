@@ -18,7 +18,8 @@ _UNAUTHORIZED: Final = "A file host cannot verify signatures. Send the setting m
 
 
 class MetricsAccess(NamedTuple):
-    """Who may read /metrics without a signature: holders of `token` ("" for none), or everybody if `open`."""
+    """The callers that may read /metrics without a signature: holders of `token` ("" for none), or everybody if
+    `open`."""
 
     token: str = ""
     open: bool = False

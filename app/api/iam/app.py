@@ -190,7 +190,7 @@ _UNSUPPORTED_NAMES: Final = (
     "UploadSSHPublicKey UploadServerCertificate UploadSigningCertificate "
 )
 UNSUPPORTED_ACTIONS: Final = frozenset(_UNSUPPORTED_NAMES.split())
-"""Answered with NotImplemented: passwords, MFA devices, certificates, SAML, instance profiles, reports, workload
+"""Rejected with NotImplemented: passwords, MFA devices, certificates, SAML, instance profiles, reports, workload
 identities and organizations."""
 
 

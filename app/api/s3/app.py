@@ -75,7 +75,7 @@ class Websites(Protocol):
         """The bucket whose website has this host, "" for other hosts. Called for every request."""
 
     def serve(self, request: Request, bucket: str, call: RequestContext) -> Response:
-        """The response to an anonymous visitor. Raises S3Error only where the error should be answered as XML."""
+        """The response to an anonymous visitor. Raises S3Error only where the error should be returned as XML."""
 
 
 class MinioApis(Protocol):

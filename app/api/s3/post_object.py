@@ -1,4 +1,4 @@
-"""The handler of PostObject: an object uploaded by an HTML form, with the permissions of whoever signed the form.
+"""The handler of PostObject: an object uploaded by an HTML form, with the permissions of the form's signer.
 
 What is stored depends on the form's fields only, never on the request's own headers, as the form's policy covers only
 fields. Source: https://docs.aws.amazon.com/AmazonS3/latest/API/RESTObjectPOST.html

@@ -30,7 +30,7 @@ class ReplicaHandlers:
         self._guard = guard
 
     def beside(self, ordinary: Mapping[str, Handler]) -> dict[str, Handler]:
-        """Handlers that answer replicas here, and every other request as `ordinary` does."""
+        """Handlers that serve replicas here, and every other request as `ordinary` does."""
         own = {
             "PutObject": self._put,
             "CreateMultipartUpload": self._create_upload,

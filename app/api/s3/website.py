@@ -1,7 +1,7 @@
 """Buckets served as websites, and CORS.
 
 A website has a host of its own, BUCKET.DOMAIN. Its visitors are anonymous: they read what the bucket lets the public
-read, through the same handlers as every S3 client. A path is answered by the first that applies: a redirect rule, the
+read, through the same handlers as every S3 client. A path is served by the first that applies: a redirect rule, the
 object, a redirect to the folder, a redirect rule for the error, the bucket's error document, a built-in error page.
 Source: https://docs.aws.amazon.com/AmazonS3/latest/userguide/WebsiteEndpoints.html
 """
@@ -211,7 +211,7 @@ class CorsHandler:
         return website.cors_headers(rules, headers["origin"], requested_method) if rules else []
 
     def preflight(self, request: S3Request) -> Response:
-        """OPTIONS on a bucket or object. Callers are anonymous: a missing bucket is answered like one without rules.
+        """OPTIONS on a bucket or object. Callers are anonymous: a missing bucket is treated like one without rules.
 
         https://docs.aws.amazon.com/AmazonS3/latest/API/RESTOPTIONSobject.html
         """

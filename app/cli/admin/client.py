@@ -122,7 +122,7 @@ class AdminClient:
         return response
 
     def request_all_pages(self, method: str, path: str, content: Mapping[str, Any] | None = None) -> Any:
-        """As `request`, with all pages of a list in one answer. Raises RequestRefused."""
+        """As `request`, with all pages of a list in one response. Raises RequestRefused."""
         response = self.request(method, path, content)
         whole = response
         while isinstance(response, dict) and isinstance(response.get("next"), str) and response["next"]:

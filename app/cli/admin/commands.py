@@ -576,7 +576,7 @@ POLICY_COMMANDS: Final[Mapping[str, AdminCommand]] = {
 }
 
 
-# --- buckets: in a cluster, gateways answer these
+# --- buckets: in a cluster, gateways serve these
 
 
 _PROFILE: Final = "/v1/buckets/{bucket}/profile"

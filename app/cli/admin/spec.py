@@ -40,7 +40,7 @@ class AdminCommand:
     - `settled`: progress of the work that continues after the response, for --wait.
     - `check`: raises ValueError for arguments that do not go together.
     - `bucket`: the bucket that is configured, if it need not exist yet; a warning is printed if it does not.
-    - `failure`: why the response, which is printed all the same, means exit code 1; "" for success.
+    - `failure`: why the response, which is printed anyway, means exit code 1; "" for success.
     - `pending`: for a response that is not final, the path to poll for the final one; otherwise "".
     - `progress`: a line about a pending response of a job. With it, polling survives a restart of the server.
     - `runs`: sends the requests and prints the output itself, for a command whose results arrive piece by piece.

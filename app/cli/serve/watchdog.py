@@ -1,7 +1,7 @@
 """Sends keep-alive messages to systemd's watchdog (WatchdogSec=), and detects hung child processes.
 
 A child hangs when its main thread, which wakes up every second, has not run for the whole time of the watchdog. One
-that is slow, overloaded or waits for a database runs all the same. Workers are watched by gunicorn's masters.
+that is slow, overloaded or waits for a database runs anyway. Workers are watched by gunicorn's masters.
 """
 
 import re

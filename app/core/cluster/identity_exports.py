@@ -1,7 +1,7 @@
 """Parses the identity exports of other S3 servers: the accounts, groups, policies and keys to create.
 
 - MinIO: the archive of `mc admin cluster iam export`.
-- AWS and whoever answers like it: the JSON of `aws iam get-account-authorization-details`. It has no keys.
+- AWS and servers with the same responses: the JSON of `aws iam get-account-authorization-details`. It has no keys.
 - SeaweedFS: the file of `weed s3 -config`, usually s3.json, or what s3.configure prints in `weed shell`.
 
 No identity gets more access than it has at the source: what has no safe equivalent is left out and reported. Names are
@@ -31,9 +31,10 @@ _ADMINISTRATOR: Final = f"{BUILT_IN_POLICY_PREFIX}AdministratorAccess"
 
 @dataclass(slots=True)
 class IdentityExport:
-    """What an export has, in the order of creation. `source`: the store it is of. `disabled`: names of users that must
-    not sign requests. `revoked_keys`: access keys that the source refuses. `unreadable`: policy name -> the reason.
-    `remarks`: a line for each thing that is different here. `incomplete`: the remarks on what is missing here."""
+    """The contents of an export, in the order of creation. `source`: the store it is of. `disabled`: names of users
+    that must not sign requests. `revoked_keys`: access keys that the source refuses. `unreadable`: policy name -> the
+    reason. `remarks`: a line for each thing that is different here. `incomplete`: the remarks on what is missing
+    here."""
 
     source: str
     policies: list[SeedPolicy] = field(default_factory=list)

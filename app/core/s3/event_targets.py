@@ -24,7 +24,7 @@ NATS: Final = "nats"
 class _Kind(NamedTuple):
     """The URL syntax for one kind of broker.
 
-    `ports`: without and with TLS. `path`: what a decoded path matches, and its form for people. `options`: names of
+    `ports`: without and with TLS. `path`: what a decoded path matches, and its form for display. `options`: names of
     a query besides those of certificates. `many`: the URL may name several hosts.
     """
 

@@ -56,10 +56,10 @@ class MovingBucket:
     """The configuration `migration` of a bucket, which it has until it has moved in.
 
     `migration`: name of the job. `remote`, `source`: the remote, and the bucket's name there. `begun_ms`: since when it
-    answers here. `unversioned`: it never had versioning there. It is Suspended here meanwhile, so that deletions are
-    remembered, and answers as if it had none. `disordered`: the source lists keys in an order of its own. `closed`: the
-    source is not asked any more. `source_versioned`: whether the source has versioning, once versioning was changed on
-    either side; None while that is the opposite of `unversioned`."""
+    is served locally. `unversioned`: it never had versioning there. It is Suspended here meanwhile, so that deletions
+    are remembered, and responds as if it had none. `disordered`: the source lists keys in an order of its own.
+    `closed`: the source is not asked any more. `source_versioned`: whether the source has versioning, once versioning
+    was changed on either side; None while that is the opposite of `unversioned`."""
 
     migration: str
     remote: str
@@ -190,7 +190,7 @@ def _is_copied(listed: SourceVersion, copies: Mapping[VersionId, Version]) -> bo
 
 
 def removal_note(bucket_id: BucketId, key: bytes, version_id: VersionId, modified_ms: int) -> str:
-    """Name of the note that a version from the source was removed here for good, so that it is not copied again."""
+    """Name of the note that a version from the source was removed here permanently, so that it is not copied again."""
     place = blake2b(key + version_id + (modified_ms // 1000).to_bytes(8, "big", signed=True), digest_size=20)
     return f"{removal_notes(bucket_id)}{place.hexdigest()}"
 
@@ -225,12 +225,12 @@ def changed_attributes(one: Attributes, other: Attributes) -> list[str]:
 
 
 def removal_notes(bucket_id: BucketId) -> str:
-    """What the names of a bucket's removal notes begin with."""
+    """The name prefix of a bucket's removal notes."""
     return f"migration-removed/{bucket_id.hex()}/"
 
 
 def listed_version(bucket: Bucket, listed: SourceVersion, seq: int, attributes: Attributes | None = None) -> Version:
-    """A version that is still at the source only, as answers describe it. It has no content here."""
+    """A version that is still at the source only, as responses describe it. It has no content here."""
     return Version(
         bucket.bucket_id,
         listed.key,
@@ -246,7 +246,7 @@ def listed_version(bucket: Bucket, listed: SourceVersion, seq: int, attributes: 
     )
 
 
-# What a job remembers.
+# The stored state of a job.
 
 
 class SourceMarker(NamedTuple):
@@ -296,7 +296,7 @@ class Migration:
 
 
 MIGRATION_NOTES: Final = "migration/"
-"""What the names of the notes with Migrations begin with; the rest is the migration's name."""
+"""The name prefix of the notes with Migrations; the rest is the migration's name."""
 
 
 def progress_note(migration: str, bucket: str) -> str:
@@ -468,7 +468,7 @@ def _listed_ms(text: str) -> int | None:
     return None if seconds is None else seconds * 1000 + (int(fraction[1][:3].ljust(3, "0")) if fraction else 0)
 
 
-# What the headers of a response to GET or HEAD say about an object.
+# The object attributes in the headers of a GET or HEAD response.
 
 
 def attributes_of(headers: Mapping[str, str], tags: Mapping[str, str], is_class: Callable[[str], bool]) -> Attributes:

@@ -153,7 +153,7 @@ def active_rules(bucket: Bucket) -> tuple[ReplicationRule, ...]:
 
 def deciding_rules(bucket: Bucket, version: Version, *, replicas: bool = False) -> list[ReplicationRule]:
     """The rules that copy a version: for each destination, the one of the highest priority that selects it decides.
-    What came from another bucket is not copied again; with `replicas` it is, to bring a lost bucket back."""
+    A version that came from another bucket is not copied again; with `replicas` it is, to bring a lost bucket back."""
     state = version.attributes.replication
     if (state.replica and not replicas) or state == LOCAL_ONLY:
         return []
@@ -164,7 +164,7 @@ def deciding_rules(bucket: Bucket, version: Version, *, replicas: bool = False) 
     return [rule for rule in found.values() if rule.copies(version)]
 
 
-# Tasks: one for each version and destination. What is brought over is the version as it is when it is sent.
+# Tasks: one for each version and destination. A version is replicated in the state that it has when it is sent.
 
 _QUEUES: Final = "replicate "
 _BODY: Final = struct.Struct(">Q16sQ8s?")
@@ -318,7 +318,7 @@ def sent_without(state: Replication, destination: Destination) -> Replication:
 
 def merged(mine: Attributes, theirs: Attributes) -> Attributes:
     """A version's attributes after changes at two stores: of its tags, ACL, retention and legal hold, each as it was
-    changed last. The result is the same at both, whoever hears of the other's first."""
+    changed last. The result is the same at both, whichever receives the other's change first."""
     mine_ms, theirs_ms = mine.replication.changed_ms, theirs.replication.changed_ms
     tags = max((mine_ms[0], sorted(mine.tags.items())), (theirs_ms[0], sorted(theirs.tags.items())))
     acl = max((mine_ms[1], mine.acl), (theirs_ms[1], theirs.acl))

@@ -40,8 +40,8 @@ NEEDED: Final = 2**62
 
 
 class SentObject(NamedTuple):
-    """What is remembered of an object at a remote. `upload_id`: of the multipart upload that makes it, "" for none.
-    `size`: in bytes, as stored. `source`: bucket and key of the version, for people."""
+    """The stored record of an object at a remote. `upload_id`: of the multipart upload that makes it, "" for none.
+    `size`: in bytes, as stored. `source`: bucket and key of the version, for display."""
 
     place: RemoteObject
     upload_id: str = ""

@@ -298,7 +298,7 @@ def _requested_parts(root: Element) -> Iterator[RequestedPart]:
 # Grammars of configuration documents. One declaration per kind parses, checks and writes them.
 
 Leaf = Callable[[str], str]
-"""Returns the canonical form of an element's text. Raises ValueError (answered as MalformedXML) or an S3Error."""
+"""Returns the canonical form of an element's text. Raises ValueError (reported as MalformedXML) or an S3Error."""
 ElementShape = Union["Record", Leaf]
 NodeValue = Union[str, "XmlNode"]
 
@@ -329,7 +329,7 @@ class XmlNode:
 
     @property
     def items(self) -> tuple[tuple[str, NodeValue], ...]:
-        """Every (name, value). A value is a text or a XmlNode."""
+        """Every (name, value). A value is a text or an XmlNode."""
         return self._items
 
     def texts(self, name: str) -> list[str]:

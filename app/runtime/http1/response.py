@@ -1,6 +1,6 @@
 """Writes responses: the framing of an application's response (RFC 9112 section 6.3), and responses to bad requests.
 
-The head is sent with the first piece of the body, so that an application that fails before can still be answered with
+The head is sent with the first piece of the body, so that an application that fails before can still return
 500. A body that is longer or shorter than its Content-Length ends the connection.
 """
 
@@ -247,7 +247,7 @@ ERROR_CODES: Final = {
 
 
 class BadRequest(Exception):
-    """A malformed or unsupported request, answered with `status`; then the connection closes.
+    """A malformed or unsupported request, rejected with `status`; then the connection closes.
 
     `message` goes to the client and to the log, and must not quote the request.
     """

@@ -157,7 +157,7 @@ class TlsConnection(ClientConnection):
 
     def shake_hands(self) -> None:
         """The handshake, once the client has sent something. Raises ClientGone, and BadRequest for plain HTTP, which is
-        answered without encryption."""
+        rejected without encryption."""
         try:
             first = self._tls.recv(1, socket.MSG_PEEK)
         except OSError as error:

@@ -296,7 +296,7 @@ class HttpSession:
                     close()
         except (ClientGone, ClientStalled):
             raise
-        except Exception as error:  # noqa: BLE001 - a bug of the application: logged, and answered with 500
+        except Exception as error:  # noqa: BLE001 - a bug of the application: logged, and reported as 500
             return self._fail(error, response)
         persists = response.persists and (body.ended or self._drain(body))
         self._head, self._body = None, EMPTY_BODY  # idle connections keep no memory of their last request
@@ -343,7 +343,8 @@ class HttpSession:
         return body.ended
 
     def _fail(self, error: Exception, response: ResponseWriter) -> bool:
-        """Answer a request whose application raised. Returns False: the connection ends. Raises _ResponseCutShort."""
+        """Respond to a request whose application raised. Returns False: the connection ends. Raises
+        _ResponseCutShort."""
         if error is self._body.failure and isinstance(error, S3Error) and not response.head_sent:
             self._send_error(error.status, error.code, error.message)
             return False

@@ -58,7 +58,7 @@ def kind_of(operation: str) -> str:
 
 
 def latency(classes: Sequence[float], share: float) -> float | None:
-    """The time in seconds within which this share of the requests was answered, such as 0.99, estimated within its
+    """The time in seconds within which this share of the requests was served, such as 0.99, estimated within its
     latency class. `classes`: requests by latency class. None without requests."""
     wanted, below_s = sum(classes) * share, 0.0
     for count, bound_s in zip(classes, LATENCY_BOUNDS_S, strict=False):

@@ -6,7 +6,7 @@ from typing import Final
 
 _BLOCK_BYTES: Final = 64 * 1024
 _PROBE_BYTES: Final = 16 * 1024
-_LINE_BYTES_MAX: Final = 256 * 1024  # what is longer is no line of ours, and is left out
+_LINE_BYTES_MAX: Final = 256 * 1024  # a longer line is invalid, and is skipped
 
 
 def lines_backwards(

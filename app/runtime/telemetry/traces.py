@@ -64,11 +64,11 @@ TRACE_FIELDS: Final = (
 )
 """The fields of a line, in order. Lines have no field names, which halves their size."""
 _FORMER_FIELDS: Final = TRACE_FIELDS.index("action")
-"""Lines of earlier releases have so many."""
+"""Lines of earlier releases have this many."""
 
 
 class TracedCaller(Protocol):
-    """What a trace needs of services.context.Caller; this layer must not import services."""
+    """The part of services.context.Caller that a trace needs; this layer must not import services."""
 
     @property
     def account_id(self) -> str: ...
@@ -77,7 +77,7 @@ class TracedCaller(Protocol):
 
 
 class TracedStages(Protocol):
-    """What a trace needs of services.context.Stages."""
+    """The part of services.context.RequestTrace that a trace needs."""
 
     decision: Decision | None
     chunks: int
@@ -201,7 +201,7 @@ class TraceFilter(NamedTuple):
     """Which requests are listed; "" and 0 stand for any.
 
     `status`: "404", "5xx", or "error" for 400 and above. `caller`: a part of the ARN, or the access key. `prefix`:
-    beginning of the object's key. `slower_s`: took at least so long. `before_ms`: answered before this time.
+    beginning of the object's key. `slower_s`: took at least so long. `before_ms`: completed before this time.
     """
 
     account_id: str = ""
@@ -238,7 +238,7 @@ class TraceFilter(NamedTuple):
 
 
 class TracePage(NamedTuple):
-    """Requests that were found. `searched_ms`: all of those answered since then were looked at. `more`: whether there
+    """Requests that were found. `searched_ms`: all requests completed since then were examined. `more`: whether there
     may be older ones."""
 
     traces: list[Mapping[str, Any]]

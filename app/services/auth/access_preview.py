@@ -47,7 +47,8 @@ _EVERYTHING: Final = AttachedPolicy(
 
 
 class Extent(NamedTuple):
-    """What may be done. `kind`: all, none, only (these patterns of keys) or except (these patterns)."""
+    """The keys to which a permission applies. `kind`: all, none, only (these patterns of keys) or except (these
+    patterns)."""
 
     kind: str
     patterns: tuple[str, ...] = ()
@@ -108,8 +109,8 @@ class AccessPreviewer:
         self._principals = PrincipalTranslator(cluster)
 
     def preview(self, call: RequestContext, bucket: Bucket, policy: str | None, everyone: bool) -> AccessPreview:
-        """Who may do what. `policy`: instead of the bucket's own; "" for none, None for the bucket's own. `everyone`:
-        about all accounts, not only the owner's and those that the policies name."""
+        """The access of each principal. `policy`: instead of the bucket's own; "" for none, None for the bucket's own.
+        `everyone`: about all accounts, not only the owner's and those that the policies name."""
         document = bucket.configs.get(POLICY_CONFIG)
         if policy is not None:
             document = None

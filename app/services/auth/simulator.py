@@ -279,7 +279,7 @@ ListTraces = Callable[[TraceFilter, int, bool], TracePage]
 
 
 class RequestTraces:
-    """Finds traces of requests answered by this node. One per process."""
+    """Finds traces of requests served by this node. One per process."""
 
     def __init__(self, cluster: Cluster, find: FindTrace, list_traces: ListTraces) -> None:
         self._cluster = cluster

@@ -227,7 +227,7 @@ class Migrations:
     # --- changing
 
     def pause(self, name: str) -> MigrationView:
-        """Copy nothing more until `resume`. Its buckets keep answering for the source."""
+        """Copy nothing more until `resume`. Its buckets keep serving the source's objects."""
         return self._switch(name, ("running", "finishing"), "paused")
 
     def resume(self, name: str) -> MigrationView:

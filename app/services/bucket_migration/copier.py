@@ -59,14 +59,14 @@ _INITIATOR: Final = "migration"
 
 
 class Copied(NamedTuple):
-    """What was copied of a key."""
+    """The result of copying one key."""
 
     versions: int = 0
     size: int = 0
 
 
 class Writers(NamedTuple):
-    """What a copy is written with. `is_class`: whether a storage class exists here."""
+    """The services with which a copy is written. `is_class`: whether a storage class exists here."""
 
     objects: Objects
     uploads: MultipartUploads
@@ -136,7 +136,7 @@ class VersionCopier:
         return has_note(self._store, name)
 
     def _copy(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int) -> int:
-        """Copy a version, and remove it again if a client removed it for good meanwhile. Returns its size."""
+        """Copy a version, and remove it again if a client removed it permanently meanwhile. Returns its size."""
         if version.marker:
             self._store.place_marker(listed_version(bucket, version, seq), self._tasks(bucket))
         else:
@@ -177,7 +177,8 @@ class VersionCopier:
             self._writers.objects.put(self._call(), target, options, UploadBody(body, declared))
 
     def _copy_parts(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, origin: VersionOrigin) -> None:
-        """Copy a version part by part. What an interrupted copy has received stays, and is not asked for again."""
+        """Copy a version part by part. The data that an interrupted copy has received is kept, and is not requested
+        again."""
         found = source.describe(version, source.head(version), locks=bucket.object_lock)
         options = self._options(bucket, found, origin)
         upload = self._resumed_upload(bucket, version, found, origin) or self._begin_upload(

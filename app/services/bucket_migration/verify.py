@@ -37,7 +37,7 @@ _CONFIRMED_GONE_MAX: Final = 1_000  # further unlisted copies are counted withou
 
 @dataclass(slots=True)
 class BucketComparison:
-    """What was found in one bucket.
+    """The findings for one bucket.
 
     `listed`, `listed_bytes`: versions and delete markers at the source. `same`, `same_bytes`: those with an identical
     copy. `changed_here`: those that clients removed, replaced or retagged locally. `written_here`: versions written

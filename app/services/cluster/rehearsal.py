@@ -27,9 +27,9 @@ JsonObject = dict[str, Any]
 
 
 class Rehearsal:
-    """Makes changes in a copy. Each response has what the change itself would respond, and:
+    """Makes changes in a copy. Each response has what the change itself would return, and:
 
-    - `effects`: what gets worse, in lines for people.
+    - `effects`: what gets worse, in lines for display.
     - `redundancy`: a row for new objects of each storage class, and for the stored objects of each profile: `kept_as`
       and how many hosts or disks may fail at once, now and after the change.
     - `space`: bytes that move or are made again, and how full the devices are, now and then.

@@ -1,7 +1,7 @@
 """The progress of a rolling upgrade: the release of each node, and whether all nodes read the newest formats.
 
 While a node cannot read a new format, no node writes it. The managers' leader then raises the level in the control
-state, for good; nodes that are too old for it are refused. See docs/upgrading.md.
+state, permanently; nodes that are too old for it are refused. See docs/upgrading.md.
 """
 
 from collections.abc import Callable, Mapping
@@ -20,7 +20,7 @@ _FIRST_VERSION: Final = "0.1.0"
 
 
 def release_text(release: NodeRelease | None) -> str:
-    """A release for people; "unknown" for a node that has not responded."""
+    """A release for display; "unknown" for a node that has not responded."""
     return "unknown" if release is None else release.version or _FIRST_VERSION
 
 

@@ -1,6 +1,6 @@
 """Stores the versions that another ZapFS server replicates to this one, with their order, id, time, lock and ACL.
 
-Whoever sends them needs s3:ReplicateObject, s3:ReplicateDelete and s3:ReplicateTags. What they may then do is done by
+The sender needs s3:ReplicateObject, s3:ReplicateDelete and s3:ReplicateTags. What they may then do is done by
 the server itself, as on S3: no further permission is asked for.
 """
 
@@ -50,7 +50,7 @@ class Replicas:
     def receive(
         self, call: RequestContext, target: ObjectRef, options: WriteOptions, facts: ReplicaFacts
     ) -> tuple[RequestContext, WriteOptions]:
-        """Who writes a version that is about to arrive, and its options. Raises AccessDenied, InvalidRequest without
+        """The writer of a version that is about to arrive, and its options. Raises AccessDenied, InvalidRequest without
         versioning, and ALREADY_HERE."""
         bucket = self._authorize(call, target, "s3:ReplicateObject")
         if options.attributes.tags:

@@ -376,7 +376,7 @@ class BucketConfigs:
     # --- one document per bucket
 
     def get(self, call: RequestContext, target: BucketRef, kind: ConfigKind) -> bytes:
-        """The canonical document. Without one, returns the empty document that S3 answers with for this kind, or
+        """The canonical document. Without one, returns the empty document that S3 returns for this kind, or
         raises the kind's error (`kind.absent`). Raises NoSuchBucket, AccessDenied."""
         bucket = self._guard.authorize(call, target.bucket, kind.reads, expected_owner=target.expected_owner).bucket
         stored = bucket.configs.get(kind.name)

@@ -108,7 +108,7 @@ class TierCounts:
 
 
 class _NotNowError(Exception):
-    """A task stays as it is: its remote did not answer another one, or another process works on it by now."""
+    """A task stays as it is: its remote did not respond to another one, or another process works on it by now."""
 
 
 class _VersionGoneError(Exception):
@@ -289,7 +289,7 @@ class TierWorker:
 
     @contextmanager
     def _talking_to(self, remote: str) -> Iterator[None]:
-        """Raises _NotNowError for a remote that did not answer a moment ago."""
+        """Raises _NotNowError for a remote that did not respond a moment ago."""
         if self._away_until_ms.get(remote, 0) > self._now_ms():
             raise _NotNowError
         try:
@@ -310,7 +310,7 @@ class TierWorker:
         wanted = todo.storage_class or version.attributes.storage_class
         tier = self._stores.profiles.tiers().get(wanted)
         if wanted == version.attributes.storage_class and (state is None or state.place is not None):
-            return None  # moved already, or restored for good
+            return None  # moved already, or restored permanently
         if tier is None:
             if state is not None and state.place is None:
                 self._change(version, wanted, None)  # the tier was removed meanwhile

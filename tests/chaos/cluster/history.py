@@ -44,7 +44,7 @@ class Operation:
     """One client operation in a history.
 
     `value`: written, or seen by a read. `called`, `returned`: seconds of one clock; `returned` is inf for UNKNOWN.
-    `client`, `note`: for people.
+    `client`, `note`: for display.
     """
 
     key: str
@@ -58,7 +58,7 @@ class Operation:
     note: str = ""
 
     def describe(self) -> str:
-        """One line for people."""
+        """One line for display."""
         condition = f" if {self.expected or 'absent'}" if self.kind in (Kind.CREATE, Kind.REPLACE) else ""
         until = "…" if self.returned == inf else f"{self.returned:.3f}"
         what = f"{self.kind} {self.value or 'absent'}{condition}: {self.outcome}"

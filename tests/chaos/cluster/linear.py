@@ -33,7 +33,7 @@ class Broken:
     operations: tuple[Operation, ...]
 
     def describe(self) -> str:
-        """Lines for people."""
+        """Lines for display."""
         around = self.operations
         if self.last is not None:
             end = self.last.returned

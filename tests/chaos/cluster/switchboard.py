@@ -4,7 +4,7 @@ Knows TCP connections and who opened them. A member binds 127.0.0.1 and is adver
 where this process listens and passes everything on. Who opened a connection is found in /proc: the socket's inode, the
 process that has it, and that process's session, which is one member's. No privilege is needed for any of that.
 
-Orders are lines of JSON on the standard input, each answered by one line: {"members": {session: name}} says which
+Orders are lines of JSON on the standard input, each acknowledged by one line: {"members": {session: name}} says which
 session is whose, {"rules": [[source, target, action, seconds]]} replaces all rules. Actions: "hold" keeps what source
 sends to target until the rule is gone, as a network that drops packets does (a connection can still be opened, and
 stays silent); "delay" keeps each piece for so many seconds; "break" resets connections and refuses new ones.

@@ -1,7 +1,7 @@
 """Two of six file hosts die under load: `python -m tests.chaos.cluster.two_hosts [--seconds S]`.
 
 Six hosts of two devices, erasure coding 4+2. Twice two hosts are killed while clients write and read: no read may fail,
-writes must continue. The first time the hosts come back, the second time they are removed for good; each time
+writes must continue. The first time the hosts come back, the second time they are removed permanently; each time
 redundancy must be full again, verified, and every key must read as its history says.
 """
 

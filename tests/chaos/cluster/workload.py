@@ -271,7 +271,7 @@ class Workload:
             thread.start()
 
     def stop(self) -> dict[int, int]:
-        """End after the requests in flight; how often each status was answered."""
+        """End after the requests in flight; how often each status was returned."""
         self.scene.stop.set()
         for thread in self.threads:
             thread.join(4 * RESPONSE_SECONDS_MAX)

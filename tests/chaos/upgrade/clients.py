@@ -67,7 +67,7 @@ class Figures:
         )
 
     def describe(self) -> str:
-        """A line for people, and one for each kind of failure."""
+        """A line for display, and one for each kind of failure."""
         kinds = Counter(line.partition(": ")[2].partition(" URL")[0] for line in self.failed)
         lines = [f"{count} x {kind}" for kind, count in kinds.most_common(12)]
         counts = f"{self.calls} calls, {self.retried} retries, {len(self.failed)} failed"

@@ -1,4 +1,4 @@
-"""A raw HTTP/1.1 connection: sends any bytes, right or wrong, and reads answers strictly.
+"""A raw HTTP/1.1 connection: sends any bytes, right or wrong, and reads responses strictly.
 
 Knows framing of responses by Content-Length or chunked coding. Must not correct what a test wants to get wrong.
 """
@@ -19,7 +19,7 @@ class Closed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One answer; header names in lower case."""
+    """One response; header names in lower case."""
 
     status: int
     headers: Mapping[str, str]

@@ -1,4 +1,4 @@
-"""What ZapFS asks an OIDC provider when people sign in, and which answers it refuses."""
+"""What ZapFS asks an OIDC provider when people sign in, and which responses it refuses."""
 
 import json
 from base64 import urlsafe_b64encode
@@ -25,7 +25,7 @@ def token(**claims: str) -> str:
 
 
 class Provider:
-    """Answers from memory."""
+    """Responds from memory."""
 
     def __init__(self, answer: object = None, **configuration: Any) -> None:
         self.configuration = CONFIGURATION | configuration

@@ -1,4 +1,4 @@
-"""The S3 application: authentication first, one answer for every outcome, one record for every response."""
+"""The S3 application: authentication first, one response for every outcome, one record for every response."""
 
 from dataclasses import dataclass, field
 from io import BytesIO

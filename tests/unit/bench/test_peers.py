@@ -1,4 +1,4 @@
-"""`make bench` beside other stores: its tables, stores that are not there or do not start, and answers in chunks."""
+"""`make bench` beside other stores: its tables, stores that are not there or do not start, and chunked responses."""
 
 import contextlib
 import os
@@ -63,7 +63,7 @@ def test_dead_store_is_reported_without_figures(tmp_path: Path, capsys, monkeypa
 
 @contextlib.contextmanager
 def answering(*pieces: bytes) -> Iterator[int]:
-    """The port of a server that answers one request with these pieces, then closes."""
+    """The port of a server that responds to one request with these pieces, then closes."""
 
     def answer() -> None:
         connection, _ = listener.accept()

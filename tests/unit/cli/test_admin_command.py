@@ -214,7 +214,7 @@ def address(listener):
 
 
 def answering(listener, response):
-    """Answers one connection with these bytes."""
+    """Responds to one connection with these bytes."""
 
     def serve():
         connection, _ = listener.accept()
@@ -307,7 +307,7 @@ def test_tables_format_sizes_and_timestamps():
 
 
 def answers(*transitions):
-    """One answer after the other, the last for ever."""
+    """One response after the other, the last for ever."""
     text = [None if one is None else {"complete_percent": one, "groups_pending": 100 - one} for one in transitions]
     return lambda: {"transition": text.pop(0) if len(text) > 1 else text[0]}
 

@@ -37,7 +37,7 @@ def condition(code: str, minute: int) -> Case:
 
 
 def requests(failed: int, refused: int) -> dict[str, str]:
-    """1,000 requests a minute, of which so many are answered 5xx, and so many of these by a rate limit."""
+    """1,000 requests a minute, of which so many return 5xx, and so many of these by a rate limit."""
     return {
         'zapfs_requests_total{status="2xx"}': f"0+{1000 - failed}x60",
         'zapfs_requests_total{status="5xx"}': f"0+{failed}x60",

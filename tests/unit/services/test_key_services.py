@@ -223,7 +223,7 @@ def test_wrong_services_are_refused_in_one_line(text, reason):
 
 
 class Answering:
-    """An HTTP server that answers by `answer(handler, body)` -> (status, JSON)."""
+    """An HTTP server that responds with `answer(handler, body)` -> (status, JSON)."""
 
     def __init__(self, answer):
         class Handler(BaseHTTPRequestHandler):

@@ -44,10 +44,11 @@ class MayCall(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ConsoleParts:
-    """What visits use. `admin`: the admin API of this process. `s3_client(address, access_key, secret, token)`: a boto3
-    client. `secret_of(access_key)`: None for a key that does not exist or is disabled. `s3_url(host)`: where people
-    reach S3, if they reached the console at this host name. `cluster`: the node belongs to a cluster of several
-    machines. `s3_url_guessed`: public_s3_url is not set. `base`: the path of public_console_url, before /console.
+    """The dependencies of console requests. `admin`: the admin API of this process. `s3_client(address, access_key,
+    secret, token)`: a boto3 client. `secret_of(access_key)`: None for a key that does not exist or is disabled.
+    `s3_url(host)`: where people reach S3, if they reached the console at this host name. `cluster`: the node belongs to
+    a cluster of several machines. `s3_url_guessed`: public_s3_url is not set. `base`: the path of public_console_url,
+    before /console.
     """
 
     admin: Wsgi
@@ -90,7 +91,7 @@ class ConsoleContext:
 
     @property
     def name(self) -> str:
-        """Who signed in, for people: the user's name, or the account's."""
+        """The display name of the signed-in user: the user's name, or the account's."""
         identity = self.caller.identity
         return identity.name or (identity.arn.partition("/")[2] if identity.role_arn else self.caller.display_name)
 
@@ -107,10 +108,10 @@ class ConsoleContext:
     # --- the admin API
 
     def admin(self, method: str, path: str, content: object = None, *, with_buckets: bool = False) -> Any:
-        """The JSON that the admin API answers, None for an empty response. `path`: as "/v1/iam/users?after=x".
+        """The JSON that the admin API returns, None for an empty response. `path`: as "/v1/iam/users?after=x".
 
-        What this node does not have is asked from a node that has it. `with_buckets`: the response depends on buckets,
-        which managers do not know although they have the path. Raises ApiError, Unavailable.
+        Requests that this node cannot serve are forwarded to one that can. `with_buckets`: the response depends on
+        buckets, which managers do not know although they have the path. Raises ApiError, Unavailable.
         """
         body = b"" if content is None else json.dumps(content).encode()
         for address in self.parts.nodes.admin() if with_buckets else ():
@@ -262,7 +263,7 @@ class ConsoleContext:
         secret = self.parts.secret_of(access_key) if access_key else None
         return (access_key, secret, "") if secret else self.key[:3]
 
-    # --- answers
+    # --- responses
 
     def page(self, template: str, **values: object) -> Response:
         """A page made of a template."""
@@ -277,7 +278,7 @@ class ConsoleContext:
 
 
 def done_text(name: str) -> str:
-    """What a page says about the action before it, "" for an unknown name: the address may come from anybody."""
+    """The notice about the previous action, "" for an unknown name: the address may come from anybody."""
     try:
         return say(f"done.{name}")
     except KeyError:

@@ -72,7 +72,7 @@ class SignIn:
         )
 
     def _ask_sts(self, viewer: Viewer, **parameters: str) -> str:
-        """The session token that an unsigned action of STS answers."""
+        """The session token that an unsigned action of STS returns."""
         body = urlencode({"Version": "2011-06-15", **parameters}).encode()
         headers = {
             "content-type": "application/x-www-form-urlencoded",

@@ -10,7 +10,7 @@ TAGS = b"<Tagging><TagSet><Tag><Key>colour</Key><Value>red &amp; blue</Value></T
 
 
 class FakeConsole:
-    """Answers as S3 does for an object of 6 GiB."""
+    """Responds as S3 does for an object of 6 GiB."""
 
     def __init__(self):
         self.asked = []

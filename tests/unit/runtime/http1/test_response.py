@@ -1,4 +1,4 @@
-"""Answers over a real socket: framing, promises kept to the byte, and what the client is reported about the
+"""Responses over a real socket: framing, promises kept to the byte, and what the client learns about the
 connection."""
 
 import os

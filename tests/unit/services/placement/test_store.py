@@ -64,8 +64,8 @@ def test_collecting_too_few_fragments_reports_reason(coded: MemoryCluster) -> No
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("profile", [COPIES, PROFILES[4], EC, PROFILES[6]], ids=named)
 def test_acknowledged_data_stays_readable_under_tolerated_failures(profile: Profile, seed: int) -> None:
-    """Between puts and reads devices stop and return; of what a put acknowledged at quorum as many devices are lost for
-    good as the quorum allows beyond what reading needs."""
+    """Between puts and reads devices stop and return; of what a put acknowledged at quorum as many devices are lost
+    permanently as the quorum allows beyond what reading needs."""
     chance = Random(f"{profile.number} {seed}")
     with placed(profile, profile.width + 2) as env:
         kept: dict[int, bytes] = {}

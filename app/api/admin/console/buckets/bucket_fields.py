@@ -40,7 +40,7 @@ def of_bucket(show: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class WrongField(Exception):
-    """A value that cannot be used. `message`: for people, shown at the field."""
+    """A value that cannot be used. `message`: a message, shown at the field."""
 
     def __init__(self, name: str, message: str) -> None:
         super().__init__(message)
@@ -176,4 +176,4 @@ HELPERS: Final[Mapping[str, Any]] = {
     "options": _options,
     "written_size": written_size,
 }
-"""What templates/buckets/fields.html needs from a page."""
+"""The values that templates/buckets/fields.html needs from a page."""

@@ -351,7 +351,7 @@ def _event_targets(console: ConsoleContext) -> Sequence[str]:
 
 
 def configured(console: ConsoleContext, name: str) -> Sequence[str]:
-    """A setting of the server, () for people who may not see it."""
+    """A setting of the server, () for users who may not see it."""
     with suppress(ApiError):
         found: Sequence[str] = console.admin("GET", "/v1/config")["settings"][name]
         return found

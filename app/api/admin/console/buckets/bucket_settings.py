@@ -70,7 +70,7 @@ def show_settings(console: ConsoleContext, bucket: str) -> Any:
 
 
 def _anonymous_access(console: ConsoleContext, bucket: str) -> str:
-    """What the authorizer allows anonymous requests from the person's address; "" for people who may not ask it."""
+    """What the authorizer allows anonymous requests from the person's address; "" for users who may not ask it."""
     try:
         found = console.admin("POST", f"/v1/buckets/{bucket}/access-preview", {})["access"]
     except ApiError as error:
@@ -91,7 +91,7 @@ def _anonymous_access(console: ConsoleContext, bucket: str) -> str:
 
 
 def _replication(console: ConsoleContext, bucket: str, about: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
-    """How replication to each destination does, for people who may ask."""
+    """The replication status of each destination, for authorized users."""
     if not about or "replication" not in about["configurations"]:
         return []
     try:
@@ -104,7 +104,7 @@ def _replication(console: ConsoleContext, bucket: str, about: Mapping[str, Any] 
 
 
 def about_bucket(console: ConsoleContext, bucket: str) -> Mapping[str, Any] | None:
-    """The bucket with its usage; None for people who may not ask the admin API about it."""
+    """The bucket with its usage; None for users who may not ask the admin API about it."""
     try:
         found: Mapping[str, Any] = console.admin("GET", f"/v1/buckets/{bucket}")
     except ApiError as error:
@@ -196,7 +196,7 @@ def save_or_show(console: ConsoleContext, bucket: str, setting: BucketSetting, v
 
 
 def typed(setting: BucketSetting, prefix: str = "") -> dict[str, Any]:
-    """What was typed into the fields, for a form that comes back."""
+    """The submitted field values, for redisplaying a form."""
     lists = ("lines", "checks")
     return {
         field.name: request.form.getlist(prefix + field.name)

@@ -60,7 +60,7 @@ def show_buckets(console: ConsoleContext) -> Any:
 
 
 def _buckets(console: ConsoleContext, whole: bool) -> tuple[Sequence[Mapping[str, Any]], bool, str]:
-    """Buckets by name; whether their usage is known, which is for people who may ask the admin API; and the name after
+    """Buckets by name; whether their usage is known, which is for users who may ask the admin API; and the name after
     which the next page begins. `whole`: all of them, not a page."""
     try:
         if whole:
@@ -76,7 +76,7 @@ def _buckets(console: ConsoleContext, whole: bool) -> tuple[Sequence[Mapping[str
 
 
 def create_bucket(console: ConsoleContext) -> Any:
-    """Create a bucket, then set what the form says besides. What cannot be set is shown in its own form."""
+    """Create a bucket, then set what the form says besides. A setting that cannot be set is shown in its own form."""
     name = request.form.get("name", "").strip()
     options: dict[str, Any] = {"ObjectLockEnabledForBucket": True} if "lock" in request.form else {}
     changed: list[tuple[BucketSetting, Values]] = []
@@ -134,7 +134,7 @@ def _new_page(console: ConsoleContext, wrong: WrongField | None = None) -> Any:
 
 @of_bucket
 def show_end(console: ConsoleContext, bucket: str) -> Any:
-    """What is in the bucket, and the button that deletes it when it is empty."""
+    """The contents of the bucket, and the button that deletes it when it is empty."""
     return console.page("buckets/delete.html", bucket=bucket, **_left(console, bucket))
 
 

@@ -98,7 +98,7 @@ def _page(
 
 
 def _preview(console: ConsoleContext, bucket: str, document: rules.Rule) -> Any:
-    """None for people who may not know it."""
+    """None for users who may not know it."""
     try:
         return console.admin("POST", f"/v1/buckets/{bucket}/lifecycle-preview", {"configuration": _plain(document)})
     except ApiError as error:

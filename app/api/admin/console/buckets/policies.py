@@ -100,7 +100,7 @@ def _page(console: ConsoleContext, bucket: str, text: str, refused: str = "") ->
 
 
 def _preview(console: ConsoleContext, bucket: str, text: str) -> Any:
-    """None for people who may not know it."""
+    """None for users who may not know it."""
     content = {"policy": text.replace("\r\n", "\n").strip()}
     try:
         return console.admin("POST", f"/v1/buckets/{bucket}/access-preview", content)

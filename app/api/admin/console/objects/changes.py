@@ -154,7 +154,7 @@ def _copy_form(console: ConsoleContext, selection: Selection, target: str, to: s
     except Exception as refused:
         if getattr(refused, "response", None) is None:
             raise
-        buckets = []  # the person may know the name all the same
+        buckets = []  # the person may know the name anyway
     return _confirmation(console, "objects/copy.html", selection, buckets=buckets, target=target, to=to, error=error)
 
 

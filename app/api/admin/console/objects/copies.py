@@ -63,7 +63,7 @@ def _written(value: str) -> str:
 
 
 def header_text(value: str) -> str:
-    """A header as text for people: UTF-8 if it is valid, otherwise Latin-1."""
+    """A header as text for display: UTF-8 if it is valid, otherwise Latin-1."""
     try:
         return value.encode("latin-1").decode()
     except UnicodeError:
@@ -83,7 +83,7 @@ def header_value(text: str) -> str:
 def ask_s3(
     console: ConsoleContext, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b""
 ) -> Any:
-    """The XML that S3 answers, None for an empty response. Raises ApiError, also for an error after a good status."""
+    """The XML that S3 returns, None for an empty response. Raises ApiError, also for an error after a good status."""
     response = console.send_to_s3(method, target, headers, body)
     try:
         document = response.read()

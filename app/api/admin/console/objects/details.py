@@ -175,7 +175,7 @@ def _versions(console: ConsoleContext, thing: Thing) -> Sequence[Found]:
 
 
 def _optional(console: ConsoleContext, target: str) -> Any:
-    """What S3 answers, None when there is nothing, or nothing for this person."""
+    """S3's response, or None if the resource is absent or hidden from this user."""
     try:
         return ask_s3(console, "GET", target)
     except ApiError as error:
@@ -212,7 +212,7 @@ def _header_name(row: str) -> str:
 
 
 def _editable(headers: Mapping[str, str], tags: Sequence[tuple[str, str]] | None) -> dict[str, Any]:
-    """What the forms of the page depend on."""
+    """The state that the forms of the page depend on."""
     shown = {name: value for name, value in headers.items() if name in _IDENTITY or name.startswith(_LOCK)}
     return {**shown, "metadata": dict(_metadata(headers)), "tags": dict(tags or ())}
 
@@ -352,7 +352,7 @@ def _require_versions_kept(console: ConsoleContext, source: Thing) -> None:
 
 
 def erase_version(console: ConsoleContext, bucket: str) -> Any:
-    """Delete one version for good. For the current delete marker, delete all markers that hide the object."""
+    """Delete one version permanently. For the current delete marker, delete all markers that hide the object."""
     thing = _named(bucket)
     doomed, said = [thing.version], "object_erased"
     if "marker" in request.form:

@@ -76,7 +76,7 @@ def show_objects(console: ConsoleContext, bucket: str) -> Any:
 
 
 def _beginning(read: Callable[[str, int], Listed]) -> Listed:
-    """As much of a folder as can be sorted. It has a mark if there is more."""
+    """List a folder up to the limit for sorting. The result has a mark if there are more entries."""
     found, folders, mark = list[Found](), list[str](), ""
     for _ in range(_SORTED_PAGES_MAX):
         page = read(mark, LIST_KEYS_MAX)

@@ -62,7 +62,7 @@ def submit(console: ConsoleContext, path: str, content: Mapping[str, Any]) -> An
     try:
         return console.admin("GET", f"/v1/jobs/{job['id']}?wait={_PATIENCE_SECONDS}")
     except (ApiError, Unavailable):
-        return job  # it runs all the same, so an error page would invite a second one
+        return job  # it runs anyway, so an error page would invite a second one
 
 
 def start(console: ConsoleContext, action: str, request: Mapping[str, Any]) -> JobView:

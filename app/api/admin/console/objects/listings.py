@@ -12,7 +12,7 @@ from app.api.admin.console.context import ConsoleContext
 from app.core.limits import LIST_KEYS_MAX
 
 ROWS: Final = 200
-"""Objects and folders on a page for people."""
+"""Objects and folders per page of the browser."""
 
 _MARKS: Final = frozenset({"continuation-token", "key-marker", "version-id-marker"})
 _LAST_CHARACTER: Final = "\U0010ffff"
@@ -40,7 +40,7 @@ class Listed(NamedTuple):
 
 
 class ListingScope(NamedTuple):
-    """What to list: keys of `bucket` that begin with `prefix`. `delimiter`: "/" for one level of folders."""
+    """The scope of a listing: keys of `bucket` that begin with `prefix`. `delimiter`: "/" for one level of folders."""
 
     bucket: str
     prefix: str = ""

@@ -21,7 +21,7 @@ _ACTIONS: Final = {
     "write": "s3:PutObject",
     "delete": "s3:DeleteObject",
 }
-"""What people call an action -> its name."""
+"""The label of an action -> its name."""
 _REQUEST_ID: Final = re.compile(r"[0-9A-Za-z]{8,64}", re.ASCII)
 _MESSAGE: Final = re.compile(r'User: (\S+) is not authorized to perform: (\S+) on resource: "?([^"]+?)"?(?= |$)')
 """AWS's error message, which programs log."""
@@ -36,7 +36,7 @@ class Question(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Who, for people: "reader", or "role guest"."""
+        """The display name of the principal: "reader", or "role guest"."""
         if self.who == EVERYBODY:
             return say("access.anybody")
         kind, _, name = self.who.split(":", 5)[-1].partition("/")
@@ -61,8 +61,8 @@ class Question(NamedTuple):
 class Explanation(NamedTuple):
     """A decision with its reasons.
 
-    `people`: of the account of whoever is asked about. `reason`: key of a text in access.toml. `level`: of access to a
-    bucket that would allow it, "" if a policy has to be written. `bucket_page`: where the bucket's policy can be
+    `people`: of the account of the principal being checked. `reason`: key of a text in access.toml. `level`: of access
+    to a bucket that would allow it, "" if a policy has to be written. `bucket_page`: where the bucket's policy can be
     changed, "" if that is of no use. `trace`: of the request, None for a question.
     """
 
@@ -145,7 +145,7 @@ _DECIDED: Final = ("policy", "statement", "missing")
 
 
 def _foretell(people: People, question: Question) -> Explanation:
-    """What would be decided now. Raises ApiError."""
+    """The decision under the current policies. Raises ApiError."""
     content = {"principal": question.who, "action": question.action, "resource": question.resource}
     details = people.console.admin("POST", "/v1/iam/simulate", content, with_buckets=True)
     return _explanation(people, question, details["decision"] == "allowed", details)

@@ -16,7 +16,7 @@ from app.core.cluster.state import BUILT_IN_POLICIES, BUILT_IN_POLICY_PREFIX
 class Decider(NamedTuple):
     """The policy that decided a request.
 
-    `name`: for people. `path`: of the page that shows the policy, "" without one. `pieces`: its lines, each with
+    `name`: for display. `path`: of the page that shows the policy, "" without one. `pieces`: its lines, each with
     whether it is the statement that decided; empty when the person may not read it.
     """
 
@@ -26,7 +26,7 @@ class Decider(NamedTuple):
 
 
 def decider(people: People, who: str, bucket: str, details: Mapping[str, Any]) -> Decider:
-    """The policy of a decision. `people`: of the account of whoever asked; `who`: their ARN. `details`: `kind`,
+    """The policy of a decision. `people`: of the account of the requester; `who`: their ARN. `details`: `kind`,
     `policy` and `statement`."""
     kind, policy = details["kind"], details["policy"]
     try:

@@ -88,7 +88,7 @@ class People(NamedTuple):
 
 
 def people_of(console: ConsoleContext) -> People:
-    """Whose people the address asks for."""
+    """The account whose identities the URL selects."""
     return People(console, request.args.get("account", ""))
 
 

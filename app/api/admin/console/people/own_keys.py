@@ -58,7 +58,7 @@ def _key(element: Any) -> dict[str, str]:
 
 
 def _ask(console: ConsoleContext, action: str, **parameters: str) -> Any:
-    """The XML that IAM answers. Raises ApiError, Unavailable."""
+    """The XML that IAM returns. Raises ApiError, Unavailable."""
     address = console.parts.nodes.s3()
     body = urlencode({"Version": _VERSION, "Action": action, **parameters}).encode()
     access_key, secret, token, _ = console.key
