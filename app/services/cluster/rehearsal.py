@@ -71,15 +71,17 @@ class Rehearsal:
         effects = change_effects(before, after)
         if space["bytes_used"] > space["bytes_total_after"]:
             effects.append("the remaining devices do not have enough space for all data: add devices first")
+        risk = risk_of_loss(before, self._heartbeats.health(), _given_up(before, after))
         ledgers = [one.report.ledger for one in self._heartbeats.health().values() if one.report]
         if any(counts.lost or counts.unreadable for ledger in ledgers for counts in ledger.values()):
             effects.append("some objects are unreadable: do not give up a disk that is down if it can be brought back")
-        elif risk := risk_of_loss(before, self._heartbeats.health(), _given_up(before, after)):
+        elif risk:
             effects.append(risk)
         stored = {number for one in self._heartbeats.health().values() for number in _stored_profiles(one.report)}
         return {
             "dry_run": True,
             "effects": effects,
+            "risk_of_loss": risk,
             "redundancy": _redundancy(before, after, stored & before.profiles.keys()),
             "space": space,
         }

@@ -621,6 +621,7 @@ def test_hosts_with_all_copies_of_a_group_are_given_up_only_with_lost(rig):
         assert "may be lost" in rig.refused(*words)
         assert "--lost" in rig.refused(*words, "--dry-run")
         assert "may be lost" in rig(*words, "--lost", "--dry-run")
+        assert "may be lost" in rig.json(*words, "--lost", "--dry-run")["risk_of_loss"]
     assert rig.writer.state() is before
     assert "out: 3, 4" in rig("replace-devices", "file-2", "--by", "9", "--lost")
 
