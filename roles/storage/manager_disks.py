@@ -35,9 +35,10 @@ from app.core.placement.local_disks import NODE_ID
 from app.core.placement.savings import Savings, status_field
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import server_places
-from app.operations.node.data_dir import DataDir
+from app.operations.node.data_dir import DataDir, tolerating_full_disk
 from app.operations.storage import local_devices
 from app.operations.storage.database_status import metadata_copies
+from app.operations.storage.degraded_writes import DegradedWrites
 from app.operations.storage.server_disks import ServerDisks
 from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
@@ -107,7 +108,8 @@ def start(
         return cluster.state().placement
 
     census = _start_census(running, store, partial(_absent_from_disks, storage, placement))
-    own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census)
+    degraded = DegradedWrites(running.config.settings.data_dir, monotonic)
+    own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census, degraded)
     running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
     _start_healing(running, commands, disks, own)
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
@@ -119,6 +121,7 @@ def start(
     status.verdict = sources.verdict
     shown = DiskStatus(status, disks)
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
+    _record_degraded_writes(running, degraded, lambda: degraded.observe(placement(), disks.is_up, status.is_healed))
     rehearsal = Rehearsal(commands, own, wide=False)
     rehearse = partial(rehearsal.disks, disks, copies=copies, compression=compression)
     endpoints = [
@@ -146,6 +149,15 @@ def _start_healing(running: WorkerProcess, commands: CommandSubmitter, disks: Se
     )
 
 
+def _record_degraded_writes(running: WorkerProcess, degraded: DegradedWrites, observe: Callable[[], None]) -> None:
+    def step() -> None:
+        observe()
+        with tolerating_full_disk():  # the next step writes it again
+            running.offload.call(degraded.save)
+
+    running.run_every("degraded writes", _WATCH_SECONDS, step).run_now()
+
+
 def _gauges(own: "_OwnNode", status: ClusterStatus, shown: DiskStatus) -> Readings:
     text = "1 while every change of the database is durable on a second disk too."
     of_copy = {"zapfs_database_copied": (text, float(status.metadata().losses_survived > 0))}
@@ -171,11 +183,14 @@ def _wait_for_workers() -> None:
 class _OwnNode:
     """app.ports.cluster.HeartbeatClient for the only node there is, which needs no heartbeats."""
 
-    def __init__(self, devices: NodeDevices, is_up: Callable[[int], bool], census: ChunkCensus) -> None:
+    def __init__(
+        self, devices: NodeDevices, is_up: Callable[[int], bool], census: ChunkCensus, degraded: DegradedWrites
+    ) -> None:
+        self._degraded = degraded
         self.devices = devices
         self._is_up = is_up
         self._census = census
-        self._health: dict[str, NodeHealth] = {}
+        self._health = NodeHealth(NODE_ID, True, now_ms(), None, NodeRelease(version("zapfs"), FORMATS))
 
     def refresh(self) -> None:
         """Take a new report, with the chunks that only the census can find. Called as often as a node of a cluster
@@ -187,13 +202,13 @@ class _OwnNode:
             number = number if number in ledger else next(iter(ledger))  # stored before there were disks
             ledger[number] = replace(ledger[number], lost=ledger[number].lost + 1)
         report = replace(report, ledger=ledger)
-        self._health = {NODE_ID: NodeHealth(NODE_ID, True, now_ms(), report, NodeRelease(version("zapfs"), FORMATS))}
+        self._health = replace(self._health, seen_ms=now_ms(), report=report)
 
     def health(self) -> Mapping[str, NodeHealth]:
         """See HeartbeatClient. A disk that has failed since the last report is down at once."""
-        own = self._health.get(NODE_ID)
-        if own is None or own.report is None:
-            return self._health
+        own = replace(self._health, degraded_writes=self._degraded.holders)
+        if own.report is None:
+            return {NODE_ID: own}
         devices = tuple(
             replace(one, status=DEVICE_DOWN) if one.status == DEVICE_UP and not self._is_up(one.number) else one
             for one in own.report.devices

@@ -36,3 +36,16 @@ def test_disk_with_single_copies_is_replaced_only_with_lost(tmp_path):
 
         server.admin("disk", "replace", str(disk), "--lost")
         assert (disk / "device.json").exists()
+
+
+def test_disk_is_not_replaced_before_its_mirror_has_caught_up(tmp_path):
+    with server_with(tmp_path, "a", "b") as server:
+        (tmp_path / "b").rename(tmp_path / "old-b")
+        wait_until((tmp_path / "data/degraded-writes.json").exists)
+        server.stop()
+        (tmp_path / "old-b").rename(tmp_path / "b")
+        (tmp_path / "a").rename(tmp_path / "old-a")
+        (tmp_path / "a").mkdir()
+        server.start()
+        with pytest.raises(ServerFailed, match=r"written while other disks were down.*--lost"):
+            server.admin("disk", "replace", str(tmp_path / "a"))

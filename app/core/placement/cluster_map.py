@@ -365,3 +365,5 @@ class NodeHealth:
     seen_ms: int
     report: NodeReport | None = None
     release: NodeRelease = FIRST_RELEASE
+    degraded_writes: frozenset[frozenset[int]] = frozenset()
+    """On a single server, the sets of devices that accepted writes below the quorum. Not transmitted."""

@@ -49,6 +49,9 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
                 f"objects of {profile.storage_class} (profile {profile.number}) may be lost, because the remaining "
                 "working devices do not have enough copies or fragments of them"
             )
+    remaining = placement.devices.keys() - absent
+    if any(_depends_on_absent(placement, each, remaining) for one in health.values() for each in one.degraded_writes):
+        return "objects that were written while other disks were down may be lost, because they may not be repaired yet"
     if any(count and _needs_sweep(placement, reports, profile, count) for profile, count in missed.items()):
         return (
             "it is not known yet whether the remaining devices have all data; repeat the command when "
@@ -79,6 +82,12 @@ def _most_fragments_absent(placement: Placement, profile: Profile, leaving: Set[
         groups |= {placement.previous.homes(width, group) for group in placement.pending.get(width, ())}
     affected = (homes for homes in groups if not leaving.isdisjoint(homes))
     return max((sum(homes[index % len(homes)] in absent for index in range(width)) for homes in affected), default=0)
+
+
+def _depends_on_absent(placement: Placement, holders: Set[int], remaining: Set[int]) -> bool:
+    """Whether chunks that were written only to `holders` would be unreadable. An empty set is an unknown one."""
+    written = (one for one in placement.profiles.values() if one.needed <= len(holders) < one.quorum)
+    return not holders or any(len(holders & remaining) < one.needed for one in written)
 
 
 def _needs_sweep(placement: Placement, reports: Sequence[NodeReport], profile: Profile, absent: int) -> bool:
