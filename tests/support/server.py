@@ -180,7 +180,8 @@ class Server:
 
     def admin_get(self, path: str) -> tuple[int, str]:
         """GET on the admin bind: status and text."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=10)
+        # The socket accepts connections while its worker is still starting.
+        connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=START_SECONDS_MAX)
         try:
             connection.request("GET", path)
             response = connection.getresponse()
