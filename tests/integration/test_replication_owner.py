@@ -1,6 +1,7 @@
 """A local replication rule delivers only to the account that owned its destination when it was saved."""
 
 import json
+from functools import partial
 
 import pytest
 
@@ -40,9 +41,15 @@ def test_rule_stops_when_another_account_takes_the_destination_name(server, s3, 
     assert versions(other, target) == []
     (route,) = json.loads(server.admin("replication", "status", "--bucket", source, "--json"))["routes"]
     assert (route["stopped"], route["failed"]) == (True, 0)
-    assert "save the replication configuration" in route["error"]
+    assert "set Destination.Account" in route["error"]
 
-    s3.put_bucket_replication(Bucket=source, ReplicationConfiguration=configuration)
+    save, arn = partial(s3.put_bucket_replication, Bucket=source), f"arn:aws:s3:::{target}"
+    assert refusal(save, ReplicationConfiguration=configuration) == "InvalidRequest"
+    save(ReplicationConfiguration=rules(arn, Status="Disabled"))
+    assert refusal(save, ReplicationConfiguration=configuration) == "InvalidRequest"
+    account = json.loads(server.admin("account", "show", "namereuser", "--json"))["account_id"]
+    save(ReplicationConfiguration=rules(arn, Destination={"Bucket": arn, "Account": account}))
+    server.admin("replication", "resync", source)
     wait_until(lambda: len(versions(other, target)) == 2)
 
 

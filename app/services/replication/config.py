@@ -27,7 +27,7 @@ from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.auth.acls import BucketRef, amend_bucket
 from app.services.auth.authorization import AuthorizationRequest, Authorizer, evaluate
 from app.services.context import RequestContext
-from app.services.replication.owners import encode_owners
+from app.services.replication.owners import bound_owners, encode_owners
 from app.services.s3.buckets import ReadDocument
 
 ROUTES: Final = "replication/"
@@ -130,7 +130,10 @@ class ReplicationSettings:
 
         def amend(current: Bucket) -> Bucket:
             check_replication(current, node)
-            own = {REPLICATION.name: document, ACTIVE_CONFIG: encode_owners(owners or {}), SHARED_CONFIG: b"1"}
+            # A disabled rule keeps its binding, so that enabling it is no consent to a new owner.
+            kept = {name: owner for name, owner in bound_owners(current).items() if name.encode() in document}
+            bindings = encode_owners({**kept, **(owners or {})})
+            own = {REPLICATION.name: document, ACTIVE_CONFIG: bindings, SHARED_CONFIG: b"1"}
             return replace(current, configs={**current.configs, **own})
 
         amend_bucket(self._store, bucket, amend)
@@ -163,6 +166,10 @@ class ReplicationSettings:
             if account is None or account.canonical_id != target.owner:
                 text = f"The account {account_id} does not own {target.name}. Correct the rule's Destination.Account."
                 raise S3Error("InvalidRequest", text)
+        is_accepted = target.owner == source.owner or any(rule.account for rule in rules)
+        if not is_accepted and bound_owners(source).get(target.name, target.owner) != target.owner:
+            text = f"{target.name} now belongs to another account. To replicate to it, set Destination.Account."
+            raise S3Error("InvalidRequest", text)
         return target
 
     def _check_remote(self, call: RequestContext, destination: Destination) -> None:

@@ -43,7 +43,7 @@ def stop_reason(store: MetadataStore, source: Bucket, destination: Destination) 
         return ""
     return (
         f"Replication is stopped: {target.name} does not belong to the account to which the rule is bound. Change the "
-        f"destination, or save the replication configuration of {source.name} again to accept the current owner."
+        f"destination, or set Destination.Account in the rule of {source.name} to accept the current owner."
     )
 
 
