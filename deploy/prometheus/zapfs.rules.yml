@@ -380,7 +380,8 @@ groups:
           max by (job) (zapfs_cluster_warnings) > 0
           or max by (job) (
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
-          or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|gateway_down"})
+          or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|gateway_down"}
+          or zapfs_condition{code=~"disk_full|maintenance_paused"})
         for: 1h
         labels: {severity: warning}
         annotations:

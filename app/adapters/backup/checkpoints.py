@@ -90,7 +90,8 @@ def write_copy(root: Path, manifest: CheckpointManifest, packed: Path, reserve_b
     for leftover in folder.glob(f"*{_PARTIAL}"):
         shutil.rmtree(leftover)
     if shutil.disk_usage(folder).free - manifest.stored_bytes < reserve_bytes:
-        raise Full(f"{root} does not have enough free space for a checkpoint of {manifest.stored_bytes // MIB + 1} MiB")
+        size_mib = manifest.stored_bytes // MIB + 1
+        raise Full(f"{root.absolute()} does not have enough free space for a checkpoint of {size_mib} MiB")
     partial = folder / (manifest.name + _PARTIAL)
     partial.mkdir(mode=0o700)
     try:

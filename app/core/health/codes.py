@@ -182,7 +182,7 @@ REDUNDANCY_REDUCED: Final = ConditionKind(
     "redundancy_reduced",
     WARNING,
     "the redundancy of objects is reduced",
-    "bring the unavailable disks and hosts back online, or replace them; then wait for the repair",
+    "fix the disks and hosts that are down or full, then wait for the repair",
     has_field=True,
 )
 DISK_DOWN: Final = ConditionKind(
@@ -191,6 +191,9 @@ DISK_DOWN: Final = ConditionKind(
     "a disk is down or failing",
     "check its mount, its cable and `smartctl -a`; replace it if it has failed",
     has_field=True,
+)
+DISK_FULL: Final = ConditionKind(
+    "disk_full", WARNING, "a disk is full", "free space on it, delete objects, or add disks", has_field=True
 )
 HOST_DOWN: Final = ConditionKind(
     "host_down",
@@ -277,6 +280,9 @@ KEY_DELETION_WAITING: Final = ConditionKind(
 )
 REPAIR_PAUSED: Final = ConditionKind(
     "repair_paused", WARNING, "repair is paused, so damage that reads or fsck find is not shown", "resume the repair"
+)
+MAINTENANCE_PAUSED: Final = ConditionKind(
+    "maintenance_paused", WARNING, "the scrub or the rebalancing is paused", "resume it", has_field=True
 )
 LAYOUT_DEGRADED: Final = ConditionKind(
     "layout_degraded",

@@ -46,8 +46,14 @@ from app.core.placement.group_assignment import (
 from app.core.placement.margins import Margin, smallest
 from app.core.placement.savings import status_field
 from app.ports.cluster import Cluster, HeartbeatClient
-from app.services.cluster.availability import quorum_conditions
-from app.services.cluster.conditions import disk_down, node_conditions, redundancy_conditions, repair_conditions
+from app.services.cluster.availability import drives_of, quorum_conditions
+from app.services.cluster.conditions import (
+    disk_down,
+    node_conditions,
+    redundancy_conditions,
+    repair_conditions,
+    space_conditions,
+)
 from app.services.cluster.database_gauges import database_gauges
 from app.services.cluster.last_copies import require_other_copies
 from app.services.cluster.metadata_status import (
@@ -264,6 +270,8 @@ class ClusterStatus:
         for device in _down_devices(placement, health, set()):
             if health[device.node_id].up:
                 yield disk_down(f"{device.node_id}/device-{device.number}", reports[device.number].status)
+        for drive in drives_of(placement, health).values():
+            yield from space_conditions(drive.name, drive.bytes_total, drive.bytes_free)
 
     def layout_conditions(self) -> list[Condition]:
         """Report reduced redundancy of new objects. Cheap while the placement does not change."""

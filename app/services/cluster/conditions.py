@@ -31,14 +31,25 @@ def redundancy_conditions(level: str, disks_may_fail: int) -> list[Condition]:
 
 
 def repair_conditions(placement: Placement) -> Iterator[Condition]:
-    """While repair is paused, reports of damage wait in the repair queue and are not counted."""
+    """Report paused work. While repair is paused, reports of damage wait in the repair queue and are not counted."""
     if placement.heal_settings(REPAIR).paused:
         yield codes.REPAIR_PAUSED(remedy="run `zapfs admin cluster repair --resume`")
+    for kind in ("scrub", "rebalance"):
+        if placement.heal_settings(kind).paused:
+            yield codes.MAINTENANCE_PAUSED(
+                f"{kind} is paused", subject=kind, remedy=f"run `zapfs admin cluster {kind} --resume`"
+            )
 
 
 def disk_down(name: str, status: str, reason: str = "") -> Condition:
     """The condition for a disk in service that does not work."""
     return codes.DISK_DOWN(f"disk {name} is {status}{': ' + reason if reason else ''}", subject=name)
+
+
+def space_conditions(name: str, bytes_total: int | None, bytes_free: int | None) -> Iterator[Condition]:
+    """Report a working disk that cannot store another chunk. Its size is 0 or None while it is not measured."""
+    if bytes_total and bytes_free is not None and bytes_free < limits.CHUNK_BYTES_MAX:
+        yield codes.DISK_FULL(f"disk {name} is full", subject=name)
 
 
 def node_conditions(

@@ -5,7 +5,7 @@ from typing import Any
 
 from app.core.health.conditions import Condition
 from app.core.health.verdict import Verdict
-from app.core.placement.cluster_map import DRAINING, IN
+from app.core.placement.cluster_map import DRAINING, IN, STANDARD
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DiskDirectories
 from app.services.cluster.admin import ClusterStatus, JsonObject
 from app.services.cluster.availability import (
@@ -15,6 +15,7 @@ from app.services.cluster.availability import (
 from app.services.cluster.conditions import (
     disk_down,
     redundancy_conditions,
+    space_conditions,
 )
 from app.services.cluster.metadata_status import MetadataStatus, server_metadata_conditions
 from app.services.cluster.redundancy_history import FULL, LOST, UNKNOWN
@@ -38,7 +39,9 @@ class DiskStatus:
         """
         report = self._status.redundancy()
         names = ("since_ms", "restored_percent", "done_ms", "disks_may_fail", "data_disks_may_fail", "may_fail_known")
-        standard = next((one for one in self._status.profiles() if one["in_force"]), None)
+        standard = next(
+            (one for one in self._status.profiles() if one["in_force"] and one["storage_class"] == STANDARD), None
+        )
         return {
             "redundancy": report["level"],
             **{name: report[name] for name in names},
@@ -133,3 +136,5 @@ def _disk_conditions(rows: Iterable[JsonObject]) -> Iterator[Condition]:
         is_expected = row["state"] in (IN, DRAINING) or "silent" in row["state"]  # marked out, but not by an operator
         if is_expected and row["status"] not in (DEVICE_UP, UNKNOWN):
             yield disk_down(row["path"], row["status"], row["why"])
+        elif row["state"] == IN:
+            yield from space_conditions(row["path"], row["bytes_total"], row["bytes_free"])

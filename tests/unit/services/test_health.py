@@ -8,10 +8,12 @@ import pytest
 from gevent.event import Event
 
 from app.core import limits
+from app.core.cluster.commands import PutHealSettings
 from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, judge
+from app.core.placement.cluster_map import HealSettings
 from app.services.cluster.conditions import for_heartbeat
 from app.services.health import HealthRegistry
 from tests.support.console_cluster import ConsoleCluster
@@ -88,3 +90,11 @@ def test_failed_hosts_and_disks_are_named(cluster):
     cluster.beat("file-2", down=(2,))
     found = {(each.code, each.subject) for each in cluster.status.verdict().problems}
     assert found >= {("host_down", "file-1"), ("disk_down", "file-2/device-2"), ("writes_unavailable", "")}
+
+
+def test_full_disk_and_paused_scrub_are_named(cluster):
+    report = cluster.nodes["file-1"].report
+    cluster.send_heartbeat(replace(report, devices=(replace(report.devices[0], bytes_free=0),)))
+    cluster.writer.submit(PutHealSettings("pause", "scrub", HealSettings(paused=True)))
+    found = [(each.code, each.subject) for each in cluster.status.verdict().problems]
+    assert found == [("disk_full", "file-1/device-1"), ("maintenance_paused", "scrub")]
