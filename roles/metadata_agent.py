@@ -184,6 +184,7 @@ def _membership_conditions(state: ClusterState, sealer: Sealer) -> Iterator[Cond
             sealer.unseal(key.access_key, key.sealed_secret)
     except Corrupt:
         yield codes.MASTER_KEY_MISMATCH()
+        return
     if not state.placement.profiles:
         yield codes.NOT_JOINED(
             "no device has been added to the cluster yet (zapfs admin cluster add-devices --waiting)"
