@@ -6,10 +6,11 @@ Each node with the metadata database notes it for itself, in files below its dat
 import heapq
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from app.core.limits import USAGE_BUCKETS_MAX, USAGE_FILES_MAX, USAGE_STEPS
+from app.core.limits import BUCKETS_PAGE, USAGE_BUCKETS_MAX, USAGE_FILES_MAX, USAGE_STEPS
 from app.core.model import BucketId
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
@@ -65,9 +66,11 @@ class UsageHistory:
         return History(self._directory / (bucket_id.hex() or "all"), USAGE_STEPS, (), _NAMES)
 
     def _sizes(self) -> Iterator[_BucketSize]:
-        for bucket in all_buckets(self._store):
-            usage = self._store.bucket_usage(bucket.bucket_id)
-            yield _BucketSize(usage.total_bytes, usage.objects, bucket.bucket_id)
+        buckets = all_buckets(self._store)
+        while page := list(islice(buckets, BUCKETS_PAGE)):
+            for bucket in page:
+                usage = self._store.bucket_usage(bucket.bucket_id)
+                yield _BucketSize(usage.total_bytes, usage.objects, bucket.bucket_id)
             self._pause()
 
     def _write(self, sizes: Sequence[_BucketSize]) -> None:

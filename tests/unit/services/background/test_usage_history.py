@@ -36,7 +36,7 @@ def offload():
 
 def test_the_largest_buckets_and_all_together_have_a_history(tmp_path, offload, monkeypatch):
     monkeypatch.setattr(usage_history, "USAGE_BUCKETS_MAX", 3)
-    monkeypatch.setattr("app.core.limits.BUCKETS_PAGE", 2)
+    monkeypatch.setattr(usage_history, "BUCKETS_PAGE", 2)
     held, clock, pauses = {f"b{number}": number * 10 for number in range(7)}, [NOW_S], []
     usage = UsageHistory(tmp_path, Buckets(held), offload, lambda: clock[0], lambda: pauses.append(1))
     usage.run()
