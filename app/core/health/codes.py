@@ -134,6 +134,13 @@ TOO_MANY_ORPHANS: Final = ConditionKind(
     "many stored blobs are missing from the database",
     "restore the right database; see docs/garbage-collection.md",
 )
+OBJECTS_UNCONFIRMED: Final = ConditionKind(
+    "objects_unconfirmed",
+    UNKNOWN,
+    "objects may exist only on devices that were marked out",
+    "bring those devices back online. Run `zapfs fsck` before you replace them",
+    has_field=True,
+)
 CHECK_FAILED: Final = ConditionKind(
     "check_failed",
     UNKNOWN,

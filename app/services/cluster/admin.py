@@ -55,7 +55,7 @@ from app.services.cluster.conditions import (
     space_conditions,
 )
 from app.services.cluster.database_gauges import database_gauges
-from app.services.cluster.last_copies import require_other_copies
+from app.services.cluster.last_copies import classes_on_silent_devices, require_other_copies
 from app.services.cluster.metadata_status import (
     MetadataStatus,
     cluster_metadata_conditions,
@@ -113,6 +113,7 @@ class ClusterStatus:
         self.history = history or RedundancyHistory(now_ms)
         self._seen = (0, 0, 0)  # an epoch, when its status was first read here, and the groups pending then
         self._warned: tuple[Placement | None, list[Condition]] = None, []
+        self._stranded: tuple[object, list[str]] = None, []
         self._unheard: dict[str, int] = {}  # file host -> since when the managers' leader has not heard of it
         self._survived: tuple[Placement | None, dict[int, tuple[int, int]]] = None, {}
 
@@ -251,6 +252,7 @@ class ClusterStatus:
         yield from redundancy_conditions(level, disks_may_fail)
         yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
         yield from self.layout_conditions()
+        yield from self._stranded_conditions(placement)
         yield from repair_conditions(placement)
         if self.is_converting():
             yield codes.CONVERTING()
@@ -272,6 +274,14 @@ class ClusterStatus:
                 yield disk_down(f"{device.node_id}/device-{device.number}", reports[device.number].status)
         for drive in drives_of(placement, health).values():
             yield from space_conditions(drive.name, drive.bytes_total, drive.bytes_free)
+
+    def _stranded_conditions(self, placement: Placement) -> Iterator[Condition]:
+        """Sweeps do not see chunks that exist only on devices that are out. Cheap within one epoch."""
+        inputs = placement.current.epoch, placement.devices, placement.profiles
+        if self._stranded[0] != inputs:
+            self._stranded = inputs, classes_on_silent_devices(placement)
+        for name in self._stranded[1]:
+            yield codes.OBJECTS_UNCONFIRMED(f"objects of {name} may exist only on unreachable devices", subject=name)
 
     def layout_conditions(self) -> list[Condition]:
         """Report reduced redundancy of new objects. Cheap while the placement does not change."""

@@ -38,11 +38,7 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
     if up is None:
         up = {device.number for report in reports for device in report.devices if device.status == DEVICE_UP}
     absent = numbers | {n for n, device in placement.devices.items() if n not in up or is_given_up(device)}
-    views = [placement, *_before_marking_out(placement, numbers)]
-    missed = {
-        profile: max(_most_fragments_absent(view, profile, numbers, absent) for view in views)
-        for profile in placement.profiles.values()
-    }
+    missed = _absent_by_profile(placement, numbers, absent)
     for profile, count in missed.items():
         if profile.width - count < profile.needed:
             return (
@@ -58,6 +54,21 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
             "`zapfs admin cluster status` shows no unswept groups"
         )
     return ""
+
+
+def classes_on_silent_devices(placement: Placement) -> list[str]:
+    """The storage classes whose objects may need devices that were marked out automatically. Computes a layout."""
+    silent = {number for number, device in placement.devices.items() if device.silent}
+    missed = _absent_by_profile(placement, silent, silent) if silent else {}
+    return sorted({one.storage_class for one, count in missed.items() if one.width - count < one.needed})
+
+
+def _absent_by_profile(placement: Placement, leaving: Set[int], absent: Set[int]) -> dict[Profile, int]:
+    views = [placement, *_before_marking_out(placement, leaving)]
+    return {
+        profile: max(_most_fragments_absent(view, profile, leaving, absent) for view in views)
+        for profile in placement.profiles.values()
+    }
 
 
 def is_given_up(device: Device) -> bool:

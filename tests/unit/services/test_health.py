@@ -8,12 +8,12 @@ import pytest
 from gevent.event import Event
 
 from app.core import limits
-from app.core.cluster.commands import PutHealSettings
+from app.core.cluster.commands import PutHealSettings, SetDeviceState
 from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, judge
-from app.core.placement.cluster_map import HealSettings
+from app.core.placement.cluster_map import OUT, HealSettings
 from app.services.cluster.conditions import for_heartbeat
 from app.services.health import HealthRegistry
 from tests.support.console_cluster import ConsoleCluster
@@ -98,3 +98,12 @@ def test_full_disk_and_paused_scrub_are_named(cluster):
     cluster.writer.submit(PutHealSettings("pause", "scrub", HealSettings(paused=True)))
     found = [(each.code, each.subject) for each in cluster.status.verdict().problems]
     assert found == [("disk_full", "file-1/device-1"), ("maintenance_paused", "scrub")]
+
+
+@pytest.mark.parametrize(("copies", "subjects"), [(1, ["ONEZONE_IA"]), (2, [])])
+def test_objects_stay_unconfirmed_after_their_only_host_is_marked_out(cluster, copies, subjects):
+    cluster.changes.put_profile("ONEZONE_IA", {"copies": copies})
+    cluster.settle()
+    assert not cluster.writer.submit(SetDeviceState("out", (1,), OUT, silent=True)).error
+    cluster.settle()
+    assert [each.subject for each in cluster.status.conditions() if each.code == "objects_unconfirmed"] == subjects
