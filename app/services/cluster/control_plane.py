@@ -40,6 +40,7 @@ from app.core.placement.cluster_map import (
 from app.core.placement.database_report import DatabaseReport
 from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, QuorumStatus, ReplicatedLog
 from app.services.cluster.admin import change_effects
+from app.services.cluster.last_copies import risk_of_loss
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,7 +313,8 @@ class SilentNodeMonitor:
             outside = [one for one in own if one.state == OUT and one.silent]
             too_long = 0 < self._out_after_s <= silent_s and not is_cut_off
             if leaving and too_long:
-                self._set(leaving, OUT, silent=False)  # it was being drained, so it does not come back in
+                # A device that was being drained does not come back in, unless it may have the only copy of some data.
+                self._set(leaving, OUT, silent=self._may_be_needed(placement, leaving))
             if inside and too_long and self._set(inside, OUT, silent=True):
                 what = f"{node_id} has sent no heartbeat for {silent_s:.0f} s: its devices are marked out"
                 lines.append("; ".join([what, *change_effects(placement, self._placement())]))
@@ -323,6 +325,9 @@ class SilentNodeMonitor:
             ):
                 lines.append(f"{node_id} is reachable again: its devices are marked in")
         return lines
+
+    def _may_be_needed(self, placement: Placement, devices: list[Device]) -> bool:
+        return bool(risk_of_loss(placement, {one.node_id: one for one in self._heartbeats.health()}, devices))
 
     def _set(self, devices: list[Device], state: str, *, silent: bool = False) -> bool:
         numbers = tuple(device.number for device in devices)

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from app.core.cluster import ClusterState, Outcome, apply
-from app.core.cluster.commands import FoundCluster, RegisterNode, SetDeviceState
+from app.core.cluster.commands import FoundCluster, GroupsMoved, PutProfile, RegisterNode, SetDeviceState
 from app.core.errors import Conflict, Corrupt, Full, Unavailable
 from app.core.limits import CONTROL_NODES_MAX, HEARTBEAT_SECONDS_MAX
 from app.core.placement.cluster_map import (
@@ -17,8 +17,10 @@ from app.core.placement.cluster_map import (
     HealingProgress,
     NodeReport,
     RedundancyCounts,
+    replicated_profile,
 )
 from app.services.cluster.control_plane import HeartbeatRegistry, SilentNodeMonitor
+from app.services.cluster.last_copies import risk_of_loss
 
 
 class Leader:
@@ -52,7 +54,12 @@ class Leader:
 
     def beat(self, *node_ids: str) -> None:
         for node_id in node_ids:
-            self.heartbeats.record(NodeReport(node_id, "file", 0))
+            placement = self.state.placement
+            devices = tuple(
+                DeviceReport(n, "up", 1, 1, 1) for n, one in placement.devices.items() if one.node_id == node_id
+            )
+            ledger = {str(number): RedundancyCounts() for number in placement.profiles}
+            self.heartbeats.record(NodeReport(node_id, "file", 0, placement.current.epoch, "", devices, ledger))
 
     def states(self, node_id: str) -> set[str]:
         return {one.state for one in self.state.placement.devices.values() if one.node_id == node_id}
@@ -113,6 +120,19 @@ def test_devices_that_were_draining_when_their_node_fell_silent_do_not_come_back
     env.later(5, "file-1", "file-2")
     states = {number: env.state.placement.devices[number].state for number in numbers}
     assert states == {numbers[0]: OUT, numbers[1]: IN}
+
+
+def test_draining_device_with_the_only_copy_is_not_given_up_and_comes_back(env):
+    env.submit(PutProfile("single", replicated_profile(0, "ONEZONE_IA", 1)))
+    while pending := env.state.placement.pending:
+        width, groups = next(iter(pending.items()))
+        env.submit(GroupsMoved(env._new_id().hex(), env.state.placement.current.epoch, width, tuple(groups)))
+    env.submit(SetDeviceState("drain", (3, 4), DRAINING))
+    env.later(61, "file-1")
+    assert env.states("file-2") == {OUT}
+    assert "ONEZONE_IA" in risk_of_loss(env.state.placement, {}, [env.state.placement.devices[3]], up={1, 2})
+    env.later(5, "file-1", "file-2")
+    assert env.states("file-2") == {IN}
 
 
 def test_new_leader_restarts_timeouts_and_readmits_automatically_removed_devices(env):
