@@ -1,6 +1,7 @@
 """The status of a single server's disks, and the redundancy of the objects on them."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 from app.core.health.conditions import Condition
@@ -17,6 +18,7 @@ from app.services.cluster.conditions import (
     redundancy_conditions,
     space_conditions,
 )
+from app.services.cluster.disks import UNDRAINABLE
 from app.services.cluster.metadata_status import MetadataStatus, server_metadata_conditions
 from app.services.cluster.redundancy_history import FULL, LOST, UNKNOWN
 
@@ -135,6 +137,9 @@ def _disk_conditions(rows: Iterable[JsonObject]) -> Iterator[Condition]:
     for row in rows:
         is_expected = row["state"] in (IN, DRAINING) or "silent" in row["state"]  # marked out, but not by an operator
         if is_expected and row["status"] not in (DEVICE_UP, UNKNOWN):
-            yield disk_down(row["path"], row["status"], row["why"])
+            down = disk_down(row["path"], row["status"], row["why"])
+            yield (
+                replace(down, remedy=UNDRAINABLE) if (row["state"], row["status"]) == (DRAINING, DEVICE_DOWN) else down
+            )
         elif row["state"] == IN:
             yield from space_conditions(row["path"], row["bytes_total"], row["bytes_free"])

@@ -40,6 +40,10 @@ from app.services.cluster.admin import devices_in_maps
 from app.services.cluster.last_copies import Health, require_other_copies
 from app.services.context import CommandSubmitter
 
+UNDRAINABLE: Final = (
+    "its data cannot be moved until it is back online. To give it up instead, check the effect with "
+    "`zapfs admin disk remove PATH --lost --dry-run`"
+)
 _ADDRESS: Final = "local"  # a node needs one; it accepts no connections
 _ZONE: Final = "default"
 
@@ -154,11 +158,13 @@ class DiskChanges:
                 f"{path} has held the database since a failover. Stop the server, unmount this disk and start the "
                 "server, which fails over to a standby; then remove the disk with --lost",
             )
+        if device.silent and not lost:
+            raise CommandRefused("InvalidInput", f"the disk at {path} is down: {UNDRAINABLE}")
         if device.state == IN:
             placement = self._placement()
             self._follow_number(placement, len(_in_use(placement)) - 1)
         state = OUT if lost else DRAINING
-        if device.state != state:
+        if device.state != state or device.silent:
             self._commands.submit(lambda command_id: SetDeviceState(command_id, (device.number,), state))
 
     def finish_removals(self, report: NodeReport) -> list[str]:

@@ -217,6 +217,18 @@ def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(tmp_path)
     assert machine.states()["/disks/a"] == IN
 
 
+def test_disk_that_was_marked_out_is_removed_only_with_lost(tmp_path):
+    machine = Machine(tmp_path, 3)
+    watch = DiskWatch(machine.commands, machine.bay, iter([0.0, 900.0, 901.0]).__next__, 900)
+    machine.bay.broken.add(machine.bay.at["/disks/a"])
+    assert watch.step() + watch.step()
+    with pytest.raises(CommandRefused, match="--lost --dry-run"):
+        machine.changes.remove("/disks/a")
+    machine.changes.remove("/disks/a", lost=True)
+    machine.bay.broken.clear()
+    assert (watch.step(), machine.states()["/disks/a"]) == ([], OUT)
+
+
 def test_no_disk_goes_out_while_no_other_one_works(tmp_path):
     machine, clock = Machine(tmp_path, 2), [0.0]
     watch = DiskWatch(machine.commands, machine.bay, lambda: clock[0], 1)
