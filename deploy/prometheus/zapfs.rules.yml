@@ -381,7 +381,7 @@ groups:
           or max by (job) (
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
           or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|gateway_down"}
-          or zapfs_condition{code=~"disk_full|maintenance_paused"})
+          or zapfs_condition{code=~"disk_full|maintenance_paused|files_set_aside"})
         for: 1h
         labels: {severity: warning}
         annotations:

@@ -311,6 +311,13 @@ NODE_TLS_MISMATCH: Final = ConditionKind(
     "use compatible values on all nodes; see docs/tls.md",
     is_private=True,
 )
+FILES_SET_ASIDE: Final = ConditionKind(
+    "files_set_aside",
+    WARNING,
+    "damaged or outdated files were replaced and set aside",
+    "find the cause in the log, check the disk, run `zapfs fsck`, then delete the set-aside directories",
+    has_field=True,
+)
 CONVERTING: Final = ConditionKind(
     "converting",
     WARNING,

@@ -177,6 +177,8 @@ def _backup_risk(backup: BackupReport | None, observed: DatabaseReport) -> str:
 def server_metadata_conditions(status: MetadataStatus, *, needs_standby: bool) -> Iterator[Condition]:
     """The conditions of a server's database. It needs a standby if the object data survives the loss of a disk."""
     yield from codes.DATABASE_PROBLEM.each(status.problems)
+    if status.set_aside:
+        yield codes.FILES_SET_ASIDE()
     kind = codes.NO_STANDBY if needs_standby else codes.SINGLE_POINT_OF_FAILURE
     yield from kind.each(status.single_points_of_failure, "database")
 

@@ -15,6 +15,7 @@ from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, judge
 from app.core.placement.cluster_map import OUT, HealSettings
 from app.services.cluster.conditions import for_heartbeat
+from app.services.cluster.metadata_status import MetadataStatus, server_metadata_conditions
 from app.services.health import HealthRegistry
 from tests.support.console_cluster import ConsoleCluster
 
@@ -107,3 +108,8 @@ def test_objects_stay_unconfirmed_after_their_only_host_is_marked_out(cluster, c
     assert not cluster.writer.submit(SetDeviceState("out", (1,), OUT, silent=True)).error
     cluster.settle()
     assert [each.subject for each in cluster.status.conditions() if each.code == "objects_unconfirmed"] == subjects
+
+
+def test_server_warns_while_a_replaced_database_is_set_aside():
+    status = MetadataStatus("/data", 1, set_aside=("/data/set-aside/1",))
+    assert judge(server_metadata_conditions(status, needs_standby=True)).problems == [codes.FILES_SET_ASIDE()]
