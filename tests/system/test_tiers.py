@@ -45,7 +45,8 @@ def test_objects_go_to_another_server_and_come_back(server: Server, s3: Any, own
     client.put_object(Bucket="photos", Key="safe", Body=b"secret", StorageClass="VAULT", ServerSideEncryption="AES256")
     wait_until(lambda: there("vault") == 1)
     assert refusal(client.get_object, Bucket="photos", Key="safe") == "InvalidObjectState"
-    assert client.head_object(Bucket="photos", Key="safe")["ContentLength"] == 0
+    # The remote has the object before the move is committed, and the size is hidden only afterwards.
+    wait_until(lambda: client.head_object(Bucket="photos", Key="safe")["ContentLength"] == 0)
     page = Person(here, here.credentials).get("buckets/photos/object?key=safe")
     assert (page.status_code, "(6 bytes)" in page.text, "The object is archived" in page.text) == (200, True, True)
     client.restore_object(Bucket="photos", Key="safe", VersionId="null", RestoreRequest={"Days": 4})
