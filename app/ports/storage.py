@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, NamedTuple, Protocol
 
+import xxhash
+
 from app.core.errors import StoreError, Unavailable
 from app.core.model import BlobId, ChunkId, FileSpan, RefId
 
@@ -127,6 +129,53 @@ class ChunkStore(Protocol):
 # Devices: each holds fragments (whole copies or erasure-coded parts) of blobs.
 
 
+class DiskPosition(NamedTuple):
+    """A position in the disk order of a device. The default is its start."""
+
+    segment_id: int = 0
+    offset: int = 0
+
+
+class StoredFragment(NamedTuple):
+    """A fragment and its length in bytes."""
+
+    name: BlobName
+    length: int
+
+
+class DiskPage(NamedTuple):
+    """Fragments in disk order. `next`: None at the end of the device; any earlier page may be short or empty."""
+
+    fragments: list[StoredFragment]
+    next: DiskPosition | None
+
+
+class ScrubPage(NamedTuple):
+    """The result of verifying a part of a device. `damaged` includes unreadable fragments. `next`: as in DiskPage."""
+
+    intact: list[StoredFragment]
+    damaged: list[BlobName]
+    bytes_read: int
+    next: DiskPosition | None
+
+
+@dataclass(frozen=True, slots=True)
+class FragmentDigest:
+    """A summary of a set of fragments. `checksum`: the XOR of their `fragment_checksum`."""
+
+    count: int = 0
+    checksum: int = 0
+
+
+GroupDigests = Mapping[tuple[int, int], FragmentDigest]
+"""By profile number and fragment index. Empty sets are omitted."""
+
+
+def fragment_checksum(fragment_id: BlobId) -> int:
+    """A 64-bit checksum that is the same for all fragments of a blob."""
+    return xxhash.xxh3_64_intdigest(fragment_id[:14] + fragment_id[15:])
+
+
 class DeviceStore(Protocol):
     """Stores fragments on one device. The module docstring has the rules of every method."""
 
@@ -217,12 +266,14 @@ class DeviceHealth:
     """The health of a local device.
 
     `status`: up, failing (too many recent errors) or down (hangs, is gone, was never opened). `errors`: since the
-    process started. `why`: one line, "" when up.
+    process started. `why`: one line, "" when up. `recovering`: the device is down because its index is being rebuilt,
+    and the rebuild is making progress.
     """
 
     status: str
     errors: int = 0
     why: str = ""
+    recovering: bool = False
 
 
 class LocalReader(ChunkReader, Protocol):
