@@ -7,13 +7,11 @@ here (reference.py): regenerate the page after a change.
 """
 
 import base64
-import ipaddress
 import re
 from collections.abc import Mapping
 from dataclasses import Field, dataclass, fields
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from app.config import values as form
 from app.config.declaration import (
@@ -38,6 +36,7 @@ from app.config.declaration import SUBJECTS as SUBJECTS
 from app.config.declaration import setting as _setting
 from app.config.member_settings import MemberSettings
 from app.config.secret_files import FILE_SUFFIX, SettingsLayer, read_secret_files, read_systemd_credentials
+from app.config.sign_in_checks import ldap_mistakes, oidc_mistakes
 from app.config.values import Bind
 from app.core import limits
 from app.core.typed_text import parse_toml
@@ -930,48 +929,4 @@ def _contradictions(settings: Settings) -> list[str]:
             f"tls_keys: lists {len(settings.tls_keys)} files, but tls_certificates lists "
             f"{len(settings.tls_certificates)}; specify one key for each certificate, in the same order"
         )
-    return mistakes + _ldap_mistakes(settings) + _oidc_mistakes(settings)
-
-
-def _ldap_mistakes(settings: Settings) -> list[str]:
-    if not settings.ldap_url:
-        return ["ldap_role_map: requires ldap_url"] if settings.ldap_role_map else []
-    mistakes = []
-    parts = urlsplit(settings.ldap_url)
-    if (parts.scheme == "ldaps") is not (settings.ldap_tls == "ldaps"):
-        mistakes.append(f"ldap_url and ldap_tls: {parts.scheme}:// cannot be combined with {settings.ldap_tls}")
-    if settings.ldap_tls == "none" and not settings.dev and not _is_loopback(parts.hostname or ""):
-        mistakes.append("ldap_tls: none would send passwords unencrypted; it requires a loopback address or --dev")
-    if not settings.ldap_user_base:
-        mistakes.append("ldap_user_base: required with ldap_url, as the base DN for user searches")
-    if "{user}" not in settings.ldap_user_filter:
-        mistakes.append("ldap_user_filter: must contain {user}")
-    if bool(settings.ldap_bind_dn) is not bool(settings.ldap_bind_password):
-        mistakes.append("ldap_bind_dn and ldap_bind_password: set both or neither")
-    if not settings.ldap_role_map:
-        mistakes.append("ldap_role_map: required with ldap_url, to assign roles to directory users")
-    return mistakes
-
-
-def _oidc_mistakes(settings: Settings) -> list[str]:
-    if not settings.oidc_issuer:
-        named = (name for name in ("oidc_client_id", "oidc_client_secret", "oidc_roles") if getattr(settings, name))
-        return [f"{name}: requires oidc_issuer" for name in named]
-    mistakes = []
-    parts = urlsplit(settings.oidc_issuer)
-    if parts.scheme == "http" and not (settings.dev and _is_loopback(parts.hostname or "")):
-        mistakes.append("oidc_issuer: must begin with https://; http:// is only for loopback addresses with --dev")
-    if not settings.oidc_client_id:
-        mistakes.append("oidc_client_id: required with oidc_issuer")
-    if not settings.oidc_roles:
-        mistakes.append("oidc_roles: required with oidc_issuer, to grant permissions to users who sign in")
-    if "openid" not in settings.oidc_scopes.split():
-        mistakes.append("oidc_scopes: must contain openid")
-    return mistakes
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return host == "localhost" or ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
+    return mistakes + ldap_mistakes(settings) + oidc_mistakes(settings)
