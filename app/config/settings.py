@@ -91,6 +91,14 @@ class Settings(MemberSettings):
         "devices survives the loss of a disk; see docs/disks.md.",
         old="device",
     )
+    index_dir: Path | None = _setting(
+        (ADDRESSES, (SERVER, FILE_HOST)),
+        form.path,
+        None,
+        "PATH",
+        "Existing directory on an SSD for the indexes of the devices. By default, each device stores its own index; "
+        "see docs/sizing.md.",
+    )
     s3_bind: Bind = _setting(
         (ADDRESSES, _S3),
         form.bind,

@@ -4,13 +4,6 @@ import ipaddress
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from app.config.declaration import FILE_HOST as FILE_HOST
-from app.config.declaration import GATEWAY as GATEWAY
-from app.config.declaration import MANAGER as MANAGER
-from app.config.declaration import ROLES as ROLES
-from app.config.declaration import SERVER as SERVER
-from app.config.declaration import SUBJECTS as SUBJECTS
-
 if TYPE_CHECKING:
     from app.config.settings import Settings
 

@@ -118,12 +118,11 @@ COMPACT_SOURCES_MAX: Final = 48  # segments merged into one; their ids fit into 
 COMPACT_BYTES_MAX: Final = 128 * MIB  # live bytes copied in one maintenance step
 COMPACT_LIVE_PERCENT: Final = 50  # sealed segments with a smaller live share are compacted
 UNLINK_SEGMENTS_MAX: Final = 64  # empty segments removed in one maintenance step
-INDEX_CHECK_SECONDS: Final = 86_400.0  # between two verifications of an index without a suspicion
 INDEX_CHECK_REST_SECONDS_MIN: Final = 60.0  # between two verifications by one process
-INDEX_CHECKSUM_BYTES_MAX: Final = 1 * GIB  # reading a larger index would delay the shutdown; the next start walks it
+INDEX_SMALL_BYTES: Final = 1 * MIB  # every start verifies such an index; a larger one is verified in the background
 CENSUS_ROWS: Final = 200  # chunks looked up on the disks in one step: 40 random reads of the indexes a second
 CENSUS_SECONDS: Final = 5.0  # between two steps
-SURVEY_STEPS: Final = 64  # maintenance steps between two scans of all segments, at most
+SURVEY_STEPS: Final = 64  # maintenance steps between two listings of the sparse segments, at most
 RESCAN_FINDINGS_MAX: Final = 1_000  # damaged regions that a recovery reports one by one; further ones are counted
 
 # --- metadata store and its sweeps (docs/internals/metadata.md)
@@ -604,7 +603,6 @@ INTERNAL_SKEW_MS: Final = 300_000  # between the clocks of two nodes
 HOST_BUFFER_BYTES: Final = 256 * MIB  # fragments being received by one worker of a file host
 DEVICE_THREADS: Final = 4  # native threads per device and process: a hanging device blocks only its own
 DEVICE_CALL_SECONDS_MAX: Final = 10.0  # one call; a device that takes longer is down
-DEVICE_STATS_SECONDS_MAX: Final = 1.0  # then the last known values are reported, so that heartbeats do not wait
 DEVICE_ERRORS_MAX: Final = 5  # within DEVICE_ERRORS_SECONDS; then the device is failing
 DEVICE_ERRORS_SECONDS: Final = 30.0
 DEVICE_RETRY_SECONDS: Final = 5.0  # a failing device is not used for this long, then checked

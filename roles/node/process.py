@@ -17,6 +17,7 @@ from app.core.callbacks import always_false, do_nothing
 from app.core.errors import Full, S3Error, StoreError, Unavailable
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
+from app.runtime.crash_log import record_crashes
 from app.runtime.tasks import PeriodicTask, ThreadPool
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.log import FailureFields, Log
@@ -33,6 +34,7 @@ class WorkerProcess:
 
     def __init__(self, config: InheritedConfig, threads: int) -> None:
         self.config = config
+        record_crashes(config.settings.data_dir)
         self.log = Log(config.settings.log_level, now_ms)
         self.offload = ThreadPool(threads)
         self.tasks: dict[str, TaskRecord] = {}

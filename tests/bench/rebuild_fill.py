@@ -20,8 +20,8 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqliteStore
 from app.adapters.storage import codecs, recovery
 from app.adapters.storage.index import Index
+from app.adapters.storage.segment_writer import BlobWrite, SegmentWriter
 from app.adapters.storage.segments import PAGE, DeviceFiles, SegmentFile
-from app.adapters.storage.store import BlobWrite, SegmentWriter
 from app.core.checksums import block_checksums
 from app.core.model import NULL_VERSION, ChunkEntry, Content, Version, make_id
 from app.core.placement.cluster_map import STANDARD, Placement, blob_id_for, chunk_id_for, fragment_id
@@ -92,7 +92,7 @@ def compare(dataset: Dataset) -> None:
     """Exits unless the first disk has its fragment of every chunk, byte for byte."""
     placement, files = _placement(dataset), DeviceFiles(Path(dataset.disks[0]))
     own = _number(placement, dataset.disks[0])
-    with closing(Index(files.index)) as index:
+    with closing(Index(files)) as index:
         for number in range(dataset.chunks):
             fragment, data = _encoded(placement, chunk_of(number, dataset.chunk_bytes), dataset.written_ms)[1][own]
             place = index.get(fragment)
@@ -126,7 +126,7 @@ def _writer(path: str) -> Iterator[SegmentWriter]:
     files = DeviceFiles(Path(path))
     recovery.recover(files)
     device, lock = recovery.join_device(files)
-    index = Index(device.index)
+    index = Index(device)
     writer = SegmentWriter(device, index)
     yield writer
     writer.seal()

@@ -12,10 +12,11 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from app.adapters.storage.index import IndexEntry
+from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_watch import IndexDamaged
+from app.adapters.storage.segments import IndexEntry
 from app.core.errors import Corrupt
-from app.core.limits import INDEX_CHECK_SECONDS
+from app.ports.storage import DiskPosition
 from tests.support.chunk_stores import device_at, flip, name_of, opened, payload_of, read_all, recovered_blobs
 from tests.support.server import Server
 from tests.support.waiting import eventually
@@ -66,7 +67,7 @@ def test_index_is_rebuilt_at_the_start(tmp_path, accident, ending):
     else:
         {"node offsets": break_node_offsets, "entry": flip_an_entry}[accident](index)
     if ending == "killed":
-        (device.root / "state").write_text(device.boot())
+        (device.root / "state").write_text(f"open {device.boot()}")
     report, blobs = recovered_blobs(device)
     assert (report.rebuilt, bool(report.index_damage), blobs) == (True, True, blobs_of(range(1, 20)))
 
@@ -85,18 +86,19 @@ def test_maintenance_keeps_records_that_the_index_has_lost(tmp_path, kept):
     assert recovered_blobs(device)[1] == blobs_of(range(1, 45))
 
 
-def test_daily_check_finds_a_damaged_entry_while_the_device_is_open(tmp_path):
+def test_scrub_finds_a_damaged_entry_while_the_device_is_open(tmp_path):
     device, now = device_at(tmp_path), [1.0]
     with opened(device) as store:
         put(store, range(1, 20))
         store.maintain()
         for _ in range(2):  # the index is intact
             store.watch.poll(lambda: now[0])
-            store.watch.close()
-            now[0] += INDEX_CHECK_SECONDS
+            store.watch.wait()
+            now[0] += 86_400
+            store.scrub(DiskPosition(), 1 << 20)
         flip_an_entry(device.index / "data.mdb")
         store.watch.poll(lambda: now[0])
-        store.watch.close()
+        store.watch.wait()
         with pytest.raises(IndexDamaged, match="checksum"):
             store.watch.poll(lambda: now[0])
     assert recovered_blobs(device)[0].rebuilt
@@ -124,7 +126,8 @@ def test_running_server_rebuilds_an_index_that_crashes_its_readers(tmp_path, dis
         for key, body in bodies.items():
             client.put_object(Bucket="bucket", Key=key, Body=body)
         damaged = (device / "index/data.mdb").open("rb")  # keeps its inode number from being used again
-        break_node_offsets(device / "index/data.mdb")
+        for name in FILES:
+            break_node_offsets(device / "index" / name)
 
         def is_recovered():
             with suppress(BotoCoreError, ClientError):

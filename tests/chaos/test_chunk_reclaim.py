@@ -88,8 +88,8 @@ def test_empty_segments_are_deleted_and_sparse_ones_merged(tmp_path: Path) -> No
 def test_one_segment_scan_plans_many_reclaim_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "COMPACT_SOURCES_MAX", 2)
     scans: list[Index] = []
-    counts = Index.counts
-    monkeypatch.setattr(Index, "counts", lambda index: scans.append(index) or counts(index))
+    counts = Index.sparse_segments
+    monkeypatch.setattr(Index, "sparse_segments", lambda index, *page: scans.append(index) or counts(index, *page))
     device = device_at(tmp_path, segment_bytes_max=MIB)
     alive = sparse(device)
     with opened(device) as store:
@@ -182,7 +182,7 @@ def test_upkeep_skips_segment_being_created_by_another_process(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("moment", ["before the switch", "after the switch", "after the commit"])
-@pytest.mark.parametrize("boot", ["same boot", "next boot"])
+@pytest.mark.parametrize("boot", ["same boot", "next boot", "lost index"])
 def test_a_merge_cut_off_at_any_moment_loses_and_revives_nothing(tmp_path: Path, moment: str, boot: str) -> None:
     device = device_at(tmp_path, segment_bytes_max=SMALL)
     alive = sparse(device)
@@ -191,9 +191,11 @@ def test_a_merge_cut_off_at_any_moment_loses_and_revives_nothing(tmp_path: Path,
         deleted = [name_of(number).blob_id for number in alive[:5]]
         gone = {blob for blob, dead in zip(deleted, store.delete_many(deleted), strict=True) if dead}
     if boot == "next boot":
-        (device.root / "state").write_text("an earlier boot")
+        (device.root / "state").write_text("open earlier-boot")
+    elif boot == "lost index":
+        shutil.rmtree(device.index)
     report, blobs = recovered_blobs(device)
-    assert report.rebuilt == (boot == "next boot")
+    assert report.rebuilt == (boot == "lost index")
     assert blobs == {
         name_of(number).blob_id: payload_of(number, length_of(number))
         for number in alive

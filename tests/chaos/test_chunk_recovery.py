@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from app.adapters.storage import segments
+from app.adapters.storage.contents import seal_file
 from app.adapters.storage.recovery import recover
 from app.adapters.storage.segments import (
     CREATING_SUFFIX,
@@ -25,11 +26,13 @@ from app.runtime import disk_space
 from app.runtime.tasks import ThreadPool
 from tests.support.chunk_stores import (
     device_at,
+    drop_contents,
     flip,
     name_of,
     opened,
     payload_of,
     read_all,
+    records_end,
     recovered_blobs,
     segment_files,
 )
@@ -53,6 +56,7 @@ def filled(device: DeviceFiles, numbers: range) -> dict[bytes, bytes]:
 
 def unsealed(device: DeviceFiles) -> Path:
     """Take the end mark away from the only segment: its writer has died."""
+    drop_contents(device)
     (path,) = segment_files(device)
     with path.open("r+b") as file:
         file.seek(segments.END_OFFSET)
@@ -60,9 +64,10 @@ def unsealed(device: DeviceFiles) -> Path:
     return path
 
 
-def after_power_loss(device: DeviceFiles) -> DeviceFiles:
-    """The same device, left by a boot that ended without a close."""
-    (device.root / "state").write_text("an earlier boot")
+def with_headers_only(device: DeviceFiles) -> DeviceFiles:
+    """The same device without an index and tables of contents."""
+    shutil.rmtree(device.index, ignore_errors=True)
+    drop_contents(device)
     return device
 
 
@@ -84,16 +89,16 @@ def test_a_lost_index_is_rebuilt_as_it_was(tmp_path: Path) -> None:
         assert sorted(store.names(), key=lambda name: name.blob_id) == names
 
 
-def test_an_index_of_another_boot_is_not_believed_and_one_ended_cleanly_is(tmp_path: Path) -> None:
+def test_index_of_another_boot_needs_a_recovery_but_no_rebuild(tmp_path: Path) -> None:
     device = device_at(tmp_path, boot_id="first")
     data = filled(device, range(5))
     second = device_at(tmp_path, boot_id="second")
     assert not recover(second).rebuilt
-    (tmp_path / "state").write_text("first")  # the first boot ended without a close
+    (tmp_path / "state").write_text("open first")  # the first boot ended without a close
     with pytest.raises(Unavailable, match="recovery"):
         SegmentStore(second, ThreadPool(1))
     report, blobs = recovered_blobs(second)
-    assert report.rebuilt
+    assert not report.rebuilt
     assert blobs == data
 
 
@@ -137,10 +142,10 @@ def test_a_segment_cut_anywhere_keeps_every_record_before_the_cut(tmp_path: Path
     cut = random.Random(seed).randrange(PAGE, path.stat().st_size)
     whole = {name_of(number).blob_id for number in ends_before(cut)}
     os.truncate(path, cut)
-    _, blobs = recovered_blobs(after_power_loss(device))
+    _, blobs = recovered_blobs(with_headers_only(device))
     assert blobs.keys() >= whole
     assert all(blobs[blob_id] == data[blob_id] for blob_id in blobs)
-    assert recovered_blobs(after_power_loss(device))[1] == blobs
+    assert recovered_blobs(with_headers_only(device))[1] == blobs
 
 
 def ends_before(cut: int) -> list[int]:
@@ -165,21 +170,15 @@ def test_a_torn_last_record_is_dropped_and_nothing_else(tmp_path: Path, place: s
     with path.open("r+b") as file:
         file.seek(offset[place])
         file.write((junk * 6000)[:6000] if place != "table" else b"\xaa\xbb\xcc")
-    report, blobs = recovered_blobs(after_power_loss(device))
+    report, blobs = recovered_blobs(with_headers_only(device))
     if place != "after":
         del data[last]
     assert blobs == data
     assert not report.damage
-    assert read_end_of(path) is not None
+    assert records_end(path) is not None
     if place != "after":
         with opened(device, recovering=True) as store, pytest.raises(Missing):
             store.open(last)
-
-
-def read_end_of(path: Path) -> int | None:
-    page = path.read_bytes()[:PAGE]
-    head = segments.decode_segment_head(page)
-    return segments.decode_end(head, page) if head else None
 
 
 def test_a_damaged_head_in_the_middle_costs_one_blob_and_is_reported(tmp_path: Path) -> None:
@@ -188,7 +187,7 @@ def test_a_damaged_head_in_the_middle_costs_one_blob_and_is_reported(tmp_path: P
     (path,) = segment_files(device)
     start = PAGE + sum(segments.record_size(LENGTHS[number]) for number in range(3))
     flip(path, start + 30)
-    report, blobs = recovered_blobs(after_power_loss(device))
+    report, blobs = recovered_blobs(with_headers_only(device))
     del data[name_of(3).blob_id]
     assert blobs == data
     assert [(damage.offset, damage.length) for damage in report.damage] == [
@@ -247,8 +246,7 @@ def test_payload_that_resembles_records_is_not_recovered_as_a_record(tmp_path: P
         assert store.delete_many([name_of(number).blob_id for number in (*range(4), 90)]) == [True] * 5
     (newest,) = (file for file in segment_files(device) if file != path)
     flip(newest, PAGE + segments.record_size(len(stolen)) + 20)  # the scan must walk through the payload of 91
-    shutil.rmtree(device.index)
-    _, blobs = recovered_blobs(device)
+    _, blobs = recovered_blobs(with_headers_only(device))
     assert set(blobs) == {name_of(92).blob_id}
 
 
@@ -287,7 +285,7 @@ def test_neighbours_that_were_deleted_together_are_one_dead_record(
     assert len(holes) == (4 if punches else 2)  # two gaps, each a payload and a head
     shutil.rmtree(device.index)
     unsealed(device)
-    report, blobs = recovered_blobs(after_power_loss(device))
+    report, blobs = recovered_blobs(with_headers_only(device))
     assert not report.damage
     assert blobs == {blob_id: payload for blob_id, payload in data.items() if blob_id not in gone}
 
@@ -320,7 +318,8 @@ def test_a_blob_found_in_two_places_is_kept_once(tmp_path: Path) -> None:
     head = segments.RecordHead(name_of(0), len(payload), 1, False, segments.table_digest(table))
     page = head_page(segments.encode_record_head(again.head, PAGE, head), table)
     again.append([page, payload.ljust(PAGE, b"\0")], 2 * PAGE)
-    again.seal()
+    seal_file(device, again.fd, again.head, again.end, None)
+    again.close()
     shutil.rmtree(device.index)
     assert recovered_blobs(device)[1] == data
     with opened(device) as store:
@@ -333,6 +332,7 @@ def test_a_blob_found_in_two_places_is_kept_once(tmp_path: Path) -> None:
 def test_files_of_incomplete_segment_or_merge_are_removed(tmp_path: Path) -> None:
     device = device_at(tmp_path)
     data = filled(device, range(3))
+    device.add_pending(77)
     Path(device.path(77, CREATING_SUFFIX)).touch()
     OpenSegment(device, (5, 6), MERGING_SUFFIX).close()
     assert len(segment_files(device)) == 3
@@ -345,6 +345,7 @@ def test_corrupt_acknowledged_last_blob_is_reported_and_not_treated_as_torn(tmp_
     data = filled(device, range(4))
     path = unsealed(device)
     flip(path, path.stat().st_size - 1)
+    (device.root / "state").write_text(f"open {device.boot()}")
     report = recover(device)  # the index is of this boot: it knows that the last blob was acknowledged
     assert (report.torn, report.sealed) == (0, 1)
     with opened(device) as store:
@@ -360,7 +361,7 @@ def test_a_segment_without_a_readable_head_is_reported_and_left_alone(tmp_path: 
     size = path.stat().st_size
     with path.open("r+b") as file:
         file.write(b"\xff" * PAGE)
-    report, blobs = recovered_blobs(after_power_loss(device))
+    report, blobs = recovered_blobs(with_headers_only(device))
     assert blobs == {}
     assert [(damage.offset, damage.length) for damage in report.damage] == [(0, size)]
     with opened(device) as store:

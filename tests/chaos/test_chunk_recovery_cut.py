@@ -38,6 +38,7 @@ def left_behind(root: Path) -> tuple[DeviceFiles, dict[bytes, bytes]]:
         file.write(bytes(64))
         file.seek(0, os.SEEK_END)
         file.write(b"half a record".ljust(2 * segments.PAGE, b"!"))
+    device.add_pending(77)
     Path(device.path(77, CREATING_SUFFIX)).touch()
     OpenSegment(device, (5, 6), MERGING_SUFFIX).close()
     return device, data
@@ -69,7 +70,7 @@ def killed_before(change: int, root: Path) -> bool:
     return code == CUT
 
 
-@pytest.mark.parametrize("state", ["clean", "an earlier boot", ""])
+@pytest.mark.parametrize("state", ["clean", "open earlier-boot", ""])
 def test_a_recovery_killed_before_any_of_its_changes_is_done_again_whole(tmp_path: Path, state: str) -> None:
     _, data = left_behind(tmp_path / "left")
     (tmp_path / "left" / "state").write_text(state)

@@ -5,7 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from app.adapters.storage.recovery import RecoveryReport, recover
+from app.adapters.storage import segments
+from app.adapters.storage.index_recovery import RecoveryReport
+from app.adapters.storage.recovery import recover
 from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Missing
@@ -72,3 +74,17 @@ def flip(path: Path, offset: int, mask: int = 1) -> None:
     with path.open("r+b", buffering=0) as file:
         byte = os.pread(file.fileno(), 1, offset)
         os.pwrite(file.fileno(), bytes([byte[0] ^ mask]), offset)
+
+
+def records_end(path: Path) -> int | None:
+    """Where the records of a segment end, and its table of contents begins; None if it is not sealed."""
+    with path.open("rb") as file:
+        head = segments.read_head(file.fileno())
+        return head and segments.read_end(file.fileno(), head)
+
+
+def drop_contents(device: DeviceFiles) -> None:
+    """Remove all tables of contents, as in the segments of 0.3.0."""
+    for path in segment_files(device):
+        if end := records_end(path):
+            os.truncate(path, end)

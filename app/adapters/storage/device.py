@@ -15,13 +15,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-import gevent
 from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
 
 from app.adapters.storage import recovery, segments
 from app.adapters.storage.index_watch import IndexDamaged
 from app.adapters.storage.recovery import DeviceMarker
+from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.small_records import SmallRead
 from app.adapters.storage.store import SegmentReader, SegmentStore
@@ -39,6 +39,10 @@ from app.ports.storage import (
     ChunkStoreStats,
     DeviceHealth,
     DeviceTimeout,
+    DiskPage,
+    DiskPosition,
+    GroupDigests,
+    ScrubPage,
 )
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
@@ -116,16 +120,28 @@ class SegmentDevice:
         found = self._store.read_small(fragment_ids, SmallRead(limits.SMALL_BATCH_BYTES_MAX, True, self._clock))
         return [0 if data is None else len(data) for data in found]
 
+    def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
+        """See SegmentStore."""
+        return self._store.list_in_disk_order(start, limit)
+
+    def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
+        """See SegmentStore."""
+        return self._store.scrub(start, bytes_max)
+
+    def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
+        """See SegmentStore."""
+        return self._store.group_digests(ranges)
+
     def maintain(self) -> int:
         """Run one bounded step of the store's maintenance; the bytes it freed."""
         return self._store.maintain()
 
-    def stats(self) -> ChunkStoreStats:
-        """See DeviceStore."""
-        return self._store.stats()
+    def stats(self, bytes_free: int | None = None) -> ChunkStoreStats:
+        """See SegmentStore."""
+        return self._store.stats(bytes_free)
 
     def watch_index(self, clock: Callable[[], float]) -> None:
-        """Raises IndexDamaged, and releases the directory then; see IndexWatch.look."""
+        """Raises IndexDamaged, and releases the directory then; see IndexWatch.poll."""
         try:
             self._store.watch.poll(clock)
         except IndexDamaged:
@@ -161,8 +177,8 @@ class IsolatedDevice:
         self._hung: set[AsyncResult] = set()
         self._checking = BoundedSemaphore(1)
         self._reading_batch = BoundedSemaphore(1)
-        self._stats_task: gevent.Greenlet | None = None
-        self._last_stats: ChunkStoreStats | None = None
+        self._opener = StoreOpener(self._offload)
+        self._bytes_free = 0
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See DeviceStore. After DeviceTimeout, `data` is still in use."""
@@ -218,6 +234,18 @@ class IsolatedDevice:
         """See DeviceStore."""
         return self._read_batch(lambda device: device.verify_small(fragment_ids))
 
+    def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
+        """See SegmentStore."""
+        return self._call_device(lambda device: device.list_in_disk_order(start, limit))
+
+    def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
+        """See SegmentStore."""
+        return self._call_device(lambda device: device.scrub(start, bytes_max))
+
+    def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
+        """See SegmentStore."""
+        return self._call_device(lambda device: device.group_digests(ranges))
+
     def _read_batch(self, work: Callable[[SegmentDevice], T]) -> T:
         """One batch at a time, so that healing leaves the other threads and most of the disk's queue to clients. The
         wait for that is not held against the device."""
@@ -237,21 +265,8 @@ class IsolatedDevice:
         return int(self._result_or_raise(result, error))
 
     def stats(self) -> ChunkStoreStats:
-        """See DeviceStore. The last known figures while a step of maintenance delays new ones.
-
-        Raises Unavailable when there are no figures yet.
-        """
-        opened = self._require_up()
-        if self._stats_task is None:
-            self._stats_task = gevent.spawn(_result_or_error, opened.stats)
-        task = self._stats_task
-        task.join(limits.DEVICE_STATS_SECONDS_MAX)
-        if task.ready():
-            self._stats_task = None
-            self._last_stats = self._result_or_raise(*task.value)
-        if self._last_stats is None:
-            raise Unavailable(f"device {self.device_id} is still computing its usage; try again")
-        return self._last_stats
+        """See DeviceStore. Never waits for the disk: the free space is that of the last `check_health`."""
+        return self._require_up().stats(self._bytes_free)
 
     def health(self) -> DeviceHealth:
         """See LocalDevice."""
@@ -266,6 +281,8 @@ class IsolatedDevice:
             return
         try:
             self.call_in_time(self._check_and_open)
+        except StillRecovering as progress:
+            self._health = DeviceHealth(DEVICE_DOWN, self._health.errors, str(progress), recovering=True)
         except (OSError, StoreError) as error:
             self._set_down(DEVICE_DOWN, str(error))
         else:
@@ -283,7 +300,7 @@ class IsolatedDevice:
     def close(self) -> None:
         """Close the device cleanly. One that hangs, or was replaced since it was opened, is left untouched."""
         opened, self._opened = self._opened, None
-        if self._hung:
+        if not self._opener.close() or self._hung:
             return
         try:
             if (
@@ -336,7 +353,9 @@ class IsolatedDevice:
 
     def _check_and_open(self) -> None:
         """Raises OSError, StoreError."""
-        marker, identity = self._offload.call(_inspect, self._device, self._owner[0], self._opened is not None)
+        marker, identity, self._bytes_free = self._offload.call(
+            _inspect, self._device, self._owner[0], self._opened is not None
+        )
         self.found_id = "" if marker is None else marker.device_id
         if marker is None or marker.device_id != self.device_id:
             present = f"device {marker.device_id}" if marker else "no device"
@@ -348,7 +367,7 @@ class IsolatedDevice:
             self._opened = None  # mounted again since: the old store is dropped without a clean close
         self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
         self._offload.call(recovery.claim_device, self._device, *self._owner)
-        self._opened = SegmentDevice(self.device_id, self._open_store(), self.clock)
+        self._opened = SegmentDevice(self.device_id, self._opener.open(self._device), self.clock)
         self._identity = self._offload.call(_directory_identity, self._device)
 
     def _watch_index(self, opened: SegmentDevice) -> None:
@@ -359,16 +378,8 @@ class IsolatedDevice:
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors + 1)
             raise
 
-    def _open_store(self) -> SegmentStore:
-        try:
-            return SegmentStore(self._device, self._offload)
-        except Unavailable:
-            # The device was missing at the start, or its index is damaged. Recovery waits until no process uses it.
-            self._offload.call(recovery.recover, self._device)
-            return SegmentStore(self._device, self._offload)
-
     def _count_error(self, error: BaseException) -> None:
-        if not isinstance(error, Unavailable | OSError):
+        if not isinstance(error, Unavailable | OSError) or isinstance(error, StillRecovering):
             return
         self._health = DeviceHealth(self._health.status, self._health.errors + 1, self._health.why)
         self._error_times.append(self.clock())
@@ -428,10 +439,12 @@ def _result_or_error(work: Callable[[], Any]) -> tuple[Any, BaseException | None
 
 def _inspect(
     device: DeviceFiles, cluster_id: str, was_opened: bool
-) -> tuple[DeviceMarker | None, tuple[int, int] | None]:
-    """The device's marker, and which directory it is if it `was_opened`. Raises Conflict, Unavailable."""
+) -> tuple[DeviceMarker | None, tuple[int, int] | None, int]:
+    """The marker, which directory it is if it `was_opened`, and the free bytes. Raises Conflict, Unavailable."""
     marker = recovery.check_marker(device, cluster_id)
-    return marker, _directory_identity(device) if was_opened and marker is not None else None
+    if marker is None:
+        return None, None, 0
+    return marker, _directory_identity(device) if was_opened else None, device.free_bytes()
 
 
 def _directory_identity(device: DeviceFiles) -> tuple[int, int]:

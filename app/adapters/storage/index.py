@@ -1,324 +1,325 @@
-"""The LMDB index of a device: the location of each blob, and how much of each segment is live.
+"""The index of a device: the location of each blob, and how much of each segment is live.
 
-- The index is a cache: recovery rebuilds it from the segments.
-- It is synced only when the last process closes the device, so a commit does not wait for the disk. A killed process
-  loses nothing, because the kernel has the pages. After a reboot without a clean end the index is rebuilt.
-- All processes share one environment. A write transaction may wait for one of another process, so it runs in a native
-  thread, never in gevent's hub.
-- The map has its full size (INDEX_MAP_BYTES) from the start, so that no process has to resize it.
+- The segments are the truth, and the index can be rebuilt from them.
+- A commit is not durable; a checkpoint is. After a power failure, recovery brings the last checkpoint up to date from
+  the journal and the pending segments.
+- A write may wait for one of another process, so it runs in a native thread, never in gevent's hub.
 
-Manual: docs/internals/storage.md.
+Manual: docs/internals/device-index.md.
 """
 
 import struct
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack
-from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import islice, takewhile
+from typing import Final
 
 import lmdb
 
-from app.adapters.storage.index_walk import COMPLETE, COUNTS, DIGEST, ENTRY, entry_digest
-from app.adapters.storage.segments import record_size
-from app.core.callbacks import do_nothing
+from app.adapters.storage import index_digests, segments
+from app.adapters.storage.index_counts import DeviceTotals, IndexChange, SegmentCounts, decode_counts, decode_totals
+from app.adapters.storage.index_layers import CurrentTables, IndexLayers, SavedTables
+from app.adapters.storage.index_walk import (
+    BLOBS,
+    COMPLETE,
+    DELETED,
+    DIGEST,
+    ENTRY,
+    META,
+    SEGMENTS,
+    SPARSE,
+    TOTALS,
+    TOTALS_KEY,
+)
+from app.adapters.storage.journal import TOKEN_BYTES, DeviceJournal, locked_journal
+from app.adapters.storage.segments import DeviceFiles, IndexEntry, RecordLocation, SegmentSize
 from app.core.errors import Full, StoreError, Unavailable
-from app.core.limits import INDEX_MAP_BYTES, INDEX_PAGE_NAMES, INDEX_READERS_MAX
+from app.core.limits import INDEX_PAGE_NAMES
 from app.core.model import BlobId
-from app.ports.storage import BlobName
+from app.ports.storage import BlobName, GroupDigests
 
-_ERRORS = (lmdb.Error, struct.error)
-
-
-@dataclass(frozen=True, slots=True)
-class RecordLocation:
-    """Where a record starts and how long its payload is, in bytes."""
-
-    segment_id: int
-    offset: int
-    length: int
-
-
-@dataclass(frozen=True, slots=True)
-class IndexEntry:
-    """A blob and its location."""
-
-    name: BlobName
-    place: RecordLocation
-
-
-@dataclass(frozen=True, slots=True)
-class SegmentCounts:
-    """Live blobs of a segment: their number, the bytes of their payloads, the bytes of their records."""
-
-    blobs: int = 0
-    bytes_live: int = 0
-    bytes_taken: int = 0
+_ERRORS: Final = (lmdb.Error, struct.error, LookupError)
+_TOKENS: Final = b"tokens"  # of the last checkpoint, and of the journal when that checkpoint began
+_SURVEY: Final = b"survey"
 
 
 class Index:
-    """Every method is one short transaction. Those that write may block. Raises Unavailable, and Full when writing.
+    """Every method is one short transaction. Raises Unavailable, and Full when writing.
 
     `is_suspect`: something happened that damage would explain. IndexWatch then verifies the index.
     """
 
-    def __init__(self, path: Path, after_crash: Callable[[], object] = do_nothing) -> None:
-        """Refuses a truncated file, because reading a page behind its end kills the process (SIGBUS). `after_crash` is
-        called before any page is read, if a process died while it had the index open; it may raise."""
+    def __init__(self, device: DeviceFiles) -> None:
         self.is_suspect = False
+        self._device = device
         try:
-            with ExitStack() as opened:
-                self._env: Any = lmdb.open(
-                    str(path),
-                    map_size=INDEX_MAP_BYTES,
-                    max_dbs=2,
-                    max_readers=INDEX_READERS_MAX,
-                    max_spare_txns=8,
-                    sync=False,
-                    metasync=False,
-                )
-                opened.callback(self._env.close)
-                if not _has_all_pages(self._env, path):
-                    raise Unavailable("the chunk index is truncated")
-                if self._env.reader_check():  # frees the reader slots of killed processes
-                    after_crash()
-                self._blobs: Any = self._env.open_db(b"blobs")
-                self._segments: Any = self._env.open_db(b"segments")
-                opened.pop_all()
+            self._layers = IndexLayers(device.index)
         except (lmdb.Error, OSError) as error:
-            raise Unavailable(f"the chunk index cannot be opened: {error}") from error
+            raise self._failure(error, "opened") from error
 
-    @property
-    def is_complete(self) -> bool:
-        """Whether `declare_complete` was called. False for a new, empty environment."""
-        try:
-            with self._env.begin() as txn:
-                return txn.get(COMPLETE) is not None
-        except _ERRORS as error:
-            raise self._unreadable(error) from error
-
-    def declare_complete(self) -> None:
-        """Record that every segment has been added."""
-        self._write(lambda txn, _: txn.put(COMPLETE, b"1"))
-
-    def start_digest(self, digest: int) -> None:
-        """Keep a checksum of all entries from now on, unless there is one. `digest`: of the present entries."""
-        self._write(lambda txn, _: txn.put(DIGEST, digest.to_bytes(8), overwrite=False))
-
-    def last_transaction(self) -> int:
-        """The number of the last commit by any process. It never decreases."""
-        try:
-            return int(self._env.info()["last_txnid"])
-        except _ERRORS as error:
-            raise self._unreadable(error) from error
+    # --- entries
 
     def get(self, blob_id: BlobId) -> RecordLocation | None:
         """The blob's location, None when it is not stored."""
         try:
-            with self._env.begin(db=self._blobs) as txn:
-                value = txn.get(blob_id)
-            return None if value is None else RecordLocation(*ENTRY.unpack(value)[:3])
+            return _location(self._layers.get(BLOBS, blob_id))
         except _ERRORS as error:
-            raise self._unreadable(error) from error
+            raise self._failure(error, "read") from error
 
     def locations(self, blob_ids: Iterable[BlobId]) -> dict[BlobId, RecordLocation]:
         """The locations of those of the blobs that are stored."""
-        try:
-            with self._env.begin(db=self._blobs) as txn:
-                values = ((blob_id, txn.get(blob_id)) for blob_id in blob_ids)
-                return {
-                    blob_id: RecordLocation(*ENTRY.unpack(value)[:3]) for blob_id, value in values if value is not None
-                }
-        except _ERRORS as error:
-            raise self._unreadable(error) from error
-
-    def add(self, entries: Iterable[IndexEntry]) -> list[IndexEntry]:
-        """Add entries in one transaction. Returns those refused because their blob has another location already."""
-
-        def change(txn: Any, counts: "_CountChanges") -> list[IndexEntry]:
-            refused = []
-            for entry in entries:
-                place, name = entry.place, entry.name
-                value = ENTRY.pack(place.segment_id, place.offset, place.length, name.chunk_id, name.ref_id)
-                if txn.put(name.blob_id, value, db=self._blobs, overwrite=False):
-                    counts.add(place, 1, entry_digest(name.blob_id, value))
-                elif txn.get(name.blob_id, db=self._blobs) != value:
-                    refused.append(entry)
-            return refused
-
-        refused: list[IndexEntry] = self._write(change)
-        return refused
-
-    def remove(self, gone: Iterable[tuple[BlobId, RecordLocation]]) -> None:
-        """Remove blobs in one transaction, except those that have another location by now."""
-
-        def change(txn: Any, counts: "_CountChanges") -> None:
-            for blob_id, place in gone:
-                value = txn.get(blob_id, db=self._blobs)
-                if value is not None and RecordLocation(*ENTRY.unpack(value)[:3]) == place:
-                    txn.delete(blob_id, db=self._blobs)
-                    counts.add(place, -1, entry_digest(blob_id, value))
-
-        self._write(change)
-
-    def move(self, moves: Iterable[tuple[IndexEntry, RecordLocation]]) -> None:
-        """Change the locations of blobs, all in one transaction: (new entry, old location).
-
-        Raises Unavailable, and changes nothing, when one of them is no longer at its old location.
-        """
-
-        def change(txn: Any, counts: "_CountChanges") -> None:
-            for entry, old in moves:
-                name, new = entry.name, entry.place
-                value = txn.get(name.blob_id, db=self._blobs)
-                if value is None or RecordLocation(*ENTRY.unpack(value)[:3]) != old:
-                    raise Unavailable("a blob moved while its segment was being merged")
-                fresh = ENTRY.pack(new.segment_id, new.offset, new.length, name.chunk_id, name.ref_id)
-                txn.put(name.blob_id, fresh, db=self._blobs)
-                counts.add(old, -1, entry_digest(name.blob_id, value))
-                counts.add(new, 1, entry_digest(name.blob_id, fresh))
-
-        self._write(change)
-
-    def forget_segment(self, segment_id: int) -> None:
-        """Drop the counts of a deleted segment, unless it has live blobs."""
-
-        def change(txn: Any, _: "_CountChanges") -> None:
-            key = segment_id.to_bytes(8, "big")
-            value = txn.get(key, db=self._segments)
-            if value is not None and not SegmentCounts(*COUNTS.unpack(value)).blobs:
-                txn.delete(key, db=self._segments)
-
-        self._write(change)
-
-    def count(self, segment_id: int) -> SegmentCounts:
-        """The live blobs of one segment."""
-        try:
-            with self._env.begin(db=self._segments) as txn:
-                value = txn.get(segment_id.to_bytes(8, "big"))
-            return SegmentCounts(*COUNTS.unpack(value)) if value else SegmentCounts()
-        except _ERRORS as error:
-            raise self._unreadable(error) from error
-
-    def counts(self) -> dict[int, SegmentCounts]:
-        """The live blobs of each segment. A segment without any may be missing."""
-        try:
-            with self._env.begin(db=self._segments) as txn:
-                return {int.from_bytes(key, "big"): SegmentCounts(*COUNTS.unpack(value)) for key, value in txn.cursor()}
-        except _ERRORS as error:
-            raise self._unreadable(error) from error
-
-    def page(self, after: BlobId = b"") -> list[IndexEntry]:
-        """Up to INDEX_PAGE_NAMES entries with ids greater than `after`, in order of ids."""
-        page: list[IndexEntry] = []
-        try:
-            with self._env.begin(db=self._blobs) as txn, txn.cursor() as cursor:
-                found = cursor.set_range(after + b"\0") if after else cursor.first()
-                while found and len(page) < INDEX_PAGE_NAMES:
-                    blob_id, value = cursor.item()
-                    segment_id, offset, length, chunk_id, ref_id = ENTRY.unpack(value)
-                    page.append(
-                        IndexEntry(BlobName(blob_id, chunk_id, ref_id), RecordLocation(segment_id, offset, length))
-                    )
-                    found = cursor.next()
-        except _ERRORS as error:
-            raise self._unreadable(error) from error
-        return page
+        with self._read() as tables:
+            return {blob_id: place for blob_id in blob_ids if (place := _location(tables.get(BLOBS, blob_id)))}
 
     def names_within(self, first: bytes, end: bytes | None, after: BlobId, limit: int) -> list[BlobName]:
         """Up to `limit` names with first <= id < end (None: to the end) and id > `after`, in order of ids."""
-        names: list[BlobName] = []
-        start = max(first, after + b"\0") if after else first
-        try:
-            with self._env.begin(db=self._blobs) as txn, txn.cursor() as cursor:
-                found = cursor.set_range(start) if start else cursor.first()
-                while found and len(names) < limit:
-                    blob_id, value = cursor.item()
-                    if end is not None and blob_id >= end:
-                        break
-                    names.append(BlobName(blob_id, *ENTRY.unpack(value)[3:]))
-                    found = cursor.next()
-        except _ERRORS as error:
-            raise self._unreadable(error) from error
-        return names
+        with self._read() as tables:
+            rows = islice(tables.scan(BLOBS, max(first, after + b"\0")), limit)
+            within = takewhile(lambda row: end is None or row[0] < end, rows)
+            return [BlobName(blob_id, *ENTRY.unpack(value)[3:]) for blob_id, value in within]
 
-    def entries(self) -> Iterator[IndexEntry]:
-        """Every entry, page by page. No transaction stays open between two pages."""
-        page = self.page()
-        while page:
-            yield from page
-            page = self.page(page[-1].name.blob_id)
+    def search(self, segment_id: int, start: bytes) -> tuple[list[IndexEntry], BlobId | None]:
+        """The entries of one segment within a page of ids from `start` on, and the first id of the next page."""
+        with self._read() as tables:
+            rows, wanted = tables.scan(BLOBS, start), segment_id.to_bytes(8)
+            found = [decode_entry(*row) for row in islice(rows, 8 * INDEX_PAGE_NAMES) if row[1][:8] == wanted]
+            return found, next((blob_id for blob_id, _ in rows), None)
 
-    def check_readers(self) -> None:
-        """Free the reader slots of killed processes. A damaged page may have killed them."""
-        if self._env.reader_check():
-            self.is_suspect = True
+    def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
+        """The digests of each range of ids; None where they are not available."""
+        with self._read() as tables:
+            return [index_digests.digests_within(tables, first, end) for first, end in ranges]
+
+    def add(self, entries: Sequence[IndexEntry], size: SegmentSize | None = None) -> list[IndexEntry]:
+        """Add entries. Returns those refused because their blob has another location already.
+
+        `size`: of their segment, if they are its last unindexed records. It is not recorded when an entry is refused,
+        so that a recovery finds that record again.
+        """
+        refused = []
+        with self._write() as change:
+            for entry in entries:
+                value, old = encode_entry(entry), change.tables.get(BLOBS, entry.name.blob_id)
+                if not old:
+                    change.replace(entry.name.blob_id, old, value)
+                elif old != value:
+                    refused.append(entry)
+            if size is not None and not refused:
+                counts = change.segment(entries[0].place.segment_id)
+                counts.end, counts.bytes_allocated = size
+        return refused
+
+    def remove(self, gone: Iterable[tuple[BlobId, RecordLocation]]) -> None:
+        """Remove blobs, except those that have another location by now."""
+        with self._write() as change:
+            for blob_id, place in gone:
+                if _location(old := change.tables.get(BLOBS, blob_id)) == place:
+                    change.replace(blob_id, old, DELETED)
+
+    def move(self, moves: Iterable[tuple[IndexEntry, RecordLocation]]) -> None:
+        """Change the locations of blobs to a merged segment: (new entry, old location).
+
+        Raises Unavailable, and changes nothing, when one of them is no longer at its old location.
+        """
+        with self._write() as change:
+            for entry, place in moves:
+                if _location(old := change.tables.get(BLOBS, entry.name.blob_id)) != place:
+                    raise Unavailable("a blob moved while its segment was being merged")
+                change.replace(entry.name.blob_id, old, encode_entry(entry))
+                counts = change.segment(entry.place.segment_id)
+                counts.end = max(counts.end, entry.place.end)
+
+    # --- segments
+
+    def totals(self) -> DeviceTotals:
+        with self._read() as tables:
+            return decode_totals(tables.get(META, TOTALS_KEY))
+
+    def count(self, segment_id: int) -> SegmentCounts:
+        """The live blobs of one segment."""
+        with self._read() as tables:
+            return decode_counts(tables.get(SEGMENTS, segment_id.to_bytes(8)))
+
+    def sparse_segments(self, first: int, limit: int) -> dict[int, SegmentCounts]:
+        """Up to `limit` sealed segments that are mostly or completely dead, from the id `first` on."""
+        with self._read() as tables:
+            keys = [key for key, _ in islice(tables.scan(SPARSE, first.to_bytes(8)), limit)]
+            return {int.from_bytes(key): decode_counts(tables.get(SEGMENTS, key)) for key in keys}
+
+    def next_segment(self, first: int) -> int | None:
+        """The lowest id from `first` on of a segment with live blobs."""
+        with self._read() as tables:
+            rows = tables.scan(SEGMENTS, first.to_bytes(8)) if first < 1 << 64 else ()
+            return next((int.from_bytes(key) for key, value in rows if decode_counts(value).blobs), None)
+
+    def set_sealed(self, sizes: Mapping[int, SegmentSize]) -> None:
+        """Record that segments are sealed, and that all of their live records are indexed."""
+        with self._write() as change:
+            for segment_id, size in sizes.items():
+                counts = change.segment(segment_id)
+                (counts.end, counts.bytes_allocated), counts.is_sealed = size, True
+
+    def set_allocated(self, segment_id: int, bytes_allocated: int) -> None:
+        with self._write() as change:
+            change.segment(segment_id).bytes_allocated = bytes_allocated
+
+    def forget_segments(self, segment_ids: Iterable[int]) -> None:
+        """Drop the counts of deleted segments, except those with live blobs."""
+        with self._write() as change:
+            for counts in map(change.segment, segment_ids):
+                if not counts.blobs:
+                    counts.end, counts.bytes_allocated, counts.is_sealed = 0, 0, False
+
+    def survey_position(self) -> int | None:
+        """The id from which segment files may exist that are neither pending nor known to be sealed."""
+        return int.from_bytes(value) if (value := self._meta(_SURVEY)) else None
+
+    def set_survey_position(self, segment_id: int | None) -> None:
+        with self._write() as change:
+            change.tables.put(META, _SURVEY, DELETED if segment_id is None else segment_id.to_bytes(8))
+
+    # --- durability
+
+    def unsaved(self) -> int:
+        """The number of changes since the last checkpoint, by all processes."""
+        with self._errors("read"):
+            return self._layers.unsaved()
+
+    def checkpoint(self, changes_min: int = 1) -> None:
+        """Make all earlier commits durable. Does no I/O if there are fewer than `changes_min` changes."""
+        if self.unsaved() >= changes_min:
+            with self._errors("written"), locked_journal(self._device) as journal:
+                if self.unsaved() >= changes_min:  # another process may have been faster
+                    self.checkpoint_with(journal)
+
+    def checkpoint_with(self, journal: DeviceJournal) -> None:
+        """Write a checkpoint, and remove what a recovery no longer needs from the journal and the pending segments."""
+        token = self._device.entropy(TOKEN_BYTES)
+
+        def prepare(saved: SavedTables, changes: list[tuple[bytes, bytes, bytes]]) -> None:
+            saved.put(META, _TOKENS, token + journal.token)
+            index_digests.apply_changes(saved, ((key, value) for table, key, value in changes if table == BLOBS))
+
+        with self._errors("written"):
+            sealed = [segment_id for segment_id in self._device.pending_ids() if self.count(segment_id).is_sealed]
+            self._layers.save(prepare)
+            journal.token = token
+            journal.clear()
+            journal.write()
+            for segment_id in sealed:
+                self._device.remove_pending(segment_id)
+
+    def belongs_to(self, journal: DeviceJournal) -> bool:
+        """Whether the index has the journal's checkpoint, or the one after it. If not, it is outdated or foreign."""
+        tokens = self._meta(_TOKENS)
+        return journal.is_valid and journal.token in (tokens[:TOKEN_BYTES], tokens[TOKEN_BYTES:])
+
+    def versions(self) -> tuple[int, int]:
+        """See IndexLayers."""
+        with self._errors("read"):
+            return self._layers.versions()
 
     def sync(self) -> None:
-        """Make the index durable, when the last process closes the device."""
-        try:
-            self._env.sync(True)
-        except lmdb.Error as error:
-            raise Unavailable(f"the chunk index cannot be synced: {error}") from error
+        """Flush the files, while no other process uses the device."""
+        with self._errors("synced"):
+            self._layers.sync()
 
     def close(self) -> None:
-        """Close the environment. No transaction may be open."""
-        self._env.close()
+        """Close the files. No transaction may be open."""
+        self._layers.close()
 
-    def _write(self, change: Callable[[Any, "_CountChanges"], Any]) -> Any:
+    # --- rebuild and conversion
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether `declare_complete` was called. False for a new, empty index."""
+        return bool(self._meta(COMPLETE))
+
+    def declare_complete(self) -> None:
+        """Record that every sealed segment has been added."""
+        with self._write() as change:
+            change.tables.put(META, COMPLETE, b"1")
+
+    def last_loaded(self) -> BlobId:
+        """The greatest blob id that `load` has stored; b"" for none."""
+        with self._read() as tables:
+            return tables.saved.last_key(BLOBS)
+
+    def load(self, rows: list[tuple[BlobId, bytes]]) -> None:
+        """Durably add encoded entries, in ascending order of ids, to an index without unsaved changes."""
+        with self._errors("written"), self._layers.durable() as saved:
+            change = IndexChange(saved)
+            saved.append(BLOBS, rows)
+            for blob_id, value in rows:
+                change.count(blob_id, value, 1)
+            change.finish()
+
+    def released_digest(self) -> int | None:
+        """The checksum of all entries, as release 0.3.0 stored it."""
+        return int.from_bytes(value) if (value := self._meta(DIGEST)) else None
+
+    def adopt(self, digest: int) -> None:
+        """Add totals to an index of 0.3.0 or earlier. Maintenance converts the rest. `digest`: of its entries."""
+        with self._errors("written"), self._layers.durable() as saved:
+            rows = [decode_counts(value) for _, value in saved.scan(SEGMENTS)]
+            sums = (sum(getattr(row, name) for row in rows) for name in ("blobs", "bytes_live", "bytes_allocated"))
+            saved.put(META, TOTALS_KEY, TOTALS.pack(*sums, len(rows), digest))
+            saved.put(META, _SURVEY, bytes(8))
+
+    def extend_digests(self) -> bool:
+        """Compute missing group digests in one bounded step; False if none were missing."""
+        if not self._device.has_groups or self._meta(index_digests.DIGESTED) == index_digests.ALL:
+            return False
+        with self._errors("written"), self._layers.durable() as saved:
+            index_digests.extend(saved)
+        return True
+
+    # --- transactions
+
+    def _meta(self, key: bytes) -> bytes:
+        with self._errors("read"):
+            return self._layers.get(META, key)
+
+    @contextmanager
+    def _read(self) -> Iterator[CurrentTables]:
+        with self._errors("read"), self._layers.current() as tables:
+            yield tables
+
+    @contextmanager
+    def _write(self) -> Iterator[IndexChange]:
+        with self._errors("written"), self._layers.current(write=True) as tables:
+            change = IndexChange(tables)
+            yield change
+            change.finish()
+
+    @contextmanager
+    def _errors(self, action: str) -> Iterator[None]:
         try:
-            with self._env.begin(write=True) as txn:
-                counts = _CountChanges(txn, self._segments)
-                result = change(txn, counts)
-                counts.write()
-                return result
+            yield
         except _ERRORS as error:
-            translated = _store_error(error)
-            self.is_suspect |= not isinstance(translated, Full)
-            raise translated from error
+            raise self._failure(error, action) from error
+        except OSError as error:
+            raise segments.store_error(error, f"the chunk index cannot be {action}") from error
 
-    def _unreadable(self, error: Exception) -> Unavailable:
-        self.is_suspect = True
-        return Unavailable(f"the chunk index cannot be read: {error}")
-
-
-class _CountChanges:
-    """The changes of a transaction to the segments' counts and to the checksum of all entries, each written once."""
-
-    def __init__(self, txn: Any, segments: Any) -> None:
-        self._txn = txn
-        self._segments = segments
-        self._changes: dict[int, SegmentCounts] = {}
-        self._digest = 0
-
-    def add(self, place: RecordLocation, sign: int, digest: int) -> None:
-        """Count a blob added to (`sign` 1) or removed from (-1) the segment of `place`. `digest`: of its entry."""
-        self._digest ^= digest
-        old = self._changes.get(place.segment_id, SegmentCounts())
-        self._changes[place.segment_id] = SegmentCounts(
-            old.blobs + sign,
-            old.bytes_live + sign * place.length,
-            old.bytes_taken + sign * record_size(place.length),
-        )
-
-    def write(self) -> None:
-        """Add the changes to the stored counts."""
-        stored = self._txn.get(DIGEST) if self._digest else None
-        if stored is not None:
-            self._txn.put(DIGEST, (int.from_bytes(stored[:8]) ^ self._digest).to_bytes(8))
-        for segment_id, change in self._changes.items():
-            key = segment_id.to_bytes(8, "big")
-            value = self._txn.get(key, db=self._segments)
-            old = SegmentCounts(*COUNTS.unpack(value)) if value else SegmentCounts()
-            sums = (old.blobs + change.blobs, old.bytes_live + change.bytes_live, old.bytes_taken + change.bytes_taken)
-            self._txn.put(key, COUNTS.pack(*(max(0, value) for value in sums)), db=self._segments)
+    def _failure(self, error: Exception, action: str) -> StoreError:
+        is_full = isinstance(error, (lmdb.MapFullError, lmdb.DiskError)) or "No space left" in str(error)
+        if "Input/output error" in str(error):  # LMDB's report of a short write
+            is_full = self._device.is_index_disk_full()
+        self.is_suspect |= not is_full
+        return (Full if is_full else Unavailable)(f"the chunk index cannot be {action}: {error}")
 
 
-def _has_all_pages(env: Any, path: Path) -> bool:
-    pages = env.info()["last_pgno"] + 1
-    return (path / "data.mdb").stat().st_size >= int(pages * env.stat()["psize"])
+def encode_entry(entry: IndexEntry) -> bytes:
+    """The value that is stored under the entry's blob id."""
+    place, name = entry.place, entry.name
+    return ENTRY.pack(place.segment_id, place.offset, place.length, name.chunk_id, name.ref_id)
 
 
-def _store_error(error: Exception) -> StoreError:
-    full = isinstance(error, (lmdb.MapFullError, lmdb.DiskError)) or "No space left" in str(error)
-    return (Full if full else Unavailable)(f"the chunk index cannot be written: {error}")
+def decode_entry(blob_id: BlobId, value: bytes) -> IndexEntry:
+    """The inverse of `encode_entry`."""
+    segment_id, offset, length, chunk_id, ref_id = ENTRY.unpack(value)
+    return IndexEntry(BlobName(blob_id, chunk_id, ref_id), RecordLocation(segment_id, offset, length))
+
+
+def _location(value: bytes) -> RecordLocation | None:
+    return RecordLocation(*ENTRY.unpack(value)[:3]) if value else None

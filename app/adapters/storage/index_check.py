@@ -1,78 +1,29 @@
-"""Decides whether the index of a device can be trusted, and records the result in the device's `state` file.
-
-`state` has one of these:
-
-- `clean CHECKSUM`: the last process closed the device. The checksum covers the index file and the names and sizes of
-  the segments. Release 0.2.0 and earlier wrote `clean` alone, as does this one for a very large index.
-- The id of the boot in which the index was last written.
-- Anything else, such as `damaged REASON`: the index must be rebuilt.
-
-The file is overwritten in place, within one sector, so that this works on a full file system. Functions block.
-"""
+"""Verifies a whole index, and compares it with the segments. Functions block."""
 
 import json
 import os
 import posix  # not patched by gevent, whose versions of these calls do not work in native threads
+import select
+import signal
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
-import xxhash
+from gevent import monkey
 
 from app.adapters.storage import index_walk, segments
+from app.adapters.storage.contents import ContentsFile
 from app.adapters.storage.index import Index
+from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.segments import PAGE, Damage, DeviceFiles
-from app.core.errors import Corrupt, Unavailable
-from app.core.limits import INDEX_CHECKSUM_BYTES_MAX, MIB
-from app.runtime.durable_files import write_whole
+from app.core.errors import Corrupt, Full, Unavailable
+from app.core.limits import MIB
 
-CLEAN: Final = "clean"
-_DAMAGED: Final = "damaged"
-_STATE_BYTES: Final = 256
+_Poll: Any = monkey.get_original("select", "poll")
+_POLL_MS: Final = 200
+_CHECKED: Final = "crashes-checked"  # in the index directory: the size of the crash log at the last verification
 _CHILD_DIRECTORY: Final = 3  # the descriptor of the device's directory in the child process
-
-
-def read_state(device: DeviceFiles) -> str:
-    """The content of `state`; "" without the file. Raises OSError."""
-    try:
-        return (device.files / "state").read_text(errors="replace").strip()
-    except FileNotFoundError:
-        return ""
-
-
-def write_state(device: DeviceFiles, state: str) -> None:
-    """Replace the content of `state`, durably. Raises OSError."""
-    fd = os.open(device.files / "state", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        write_whole(fd, state.encode()[:_STATE_BYTES].ljust(_STATE_BYTES), 0)
-        os.ftruncate(fd, _STATE_BYTES)
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
-def mark_damaged(device: DeviceFiles, reason: str) -> None:
-    """Make every process close the device, and the first that opens it again rebuild the index. Raises OSError."""
-    write_state(device, f"{_DAMAGED} {reason}")
-
-
-def damage_of(state: str) -> str:
-    """The reason given to `mark_damaged`; "" for other states."""
-    return state.removeprefix(_DAMAGED).strip() if state.startswith(_DAMAGED) else ""
-
-
-def clean_state(device: DeviceFiles) -> str:
-    """The state of the device as it is now, while no process uses it. Raises OSError."""
-    running = xxhash.xxh3_128()
-    with (device.index / "data.mdb").open("rb") as file:
-        if os.fstat(file.fileno()).st_size > INDEX_CHECKSUM_BYTES_MAX:
-            return CLEAN
-        while block := file.read(MIB):
-            running.update(block)
-    for segment_id in device.segment_ids():
-        running.update(segment_id.to_bytes(8) + os.stat(device.path(segment_id)).st_size.to_bytes(8))
-    return f"{CLEAN} {running.hexdigest()}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,22 +37,38 @@ class IndexSummary:
     last: dict[int, int]
 
 
-def walk_index(device: DeviceFiles) -> IndexSummary:
+def unchecked_crash(device: DeviceFiles) -> int:
+    """The size of the crash log if a process has crashed since the index was last verified, otherwise 0."""
+    size = 0
+    with suppress(FileNotFoundError):
+        size = 0 if device.crash_log is None else device.crash_log.stat().st_size
+        if size and (device.index / _CHECKED).read_bytes() == b"%d" % size:
+            return 0
+    return size
+
+
+def note_checked(device: DeviceFiles, crash: int) -> None:
+    """Record that the index did not cause the crashes up to this result of `unchecked_crash`."""
+    if crash:
+        with suppress(OSError):  # the index is then verified again
+            (device.index / _CHECKED).write_bytes(b"%d" % crash)
+
+
+def walk_index(device: DeviceFiles, progress: Progress) -> IndexSummary:
     """Read the whole index in a child process. The device's directory must be open; others may use it meanwhile.
 
     Raises Corrupt when the index is damaged, Unavailable or OSError when the check could not run.
     """
     arguments = [sys.executable, "-P", index_walk.__file__, f"/proc/self/fd/{_CHILD_DIRECTORY}/index"]
+    crash = unchecked_crash(device)
     reading, writing = os.pipe()
-    with open(reading, "rb") as pipe:
+    with open(reading, "rb"):
         try:
             actions = [(os.POSIX_SPAWN_DUP2, writing, 1), (os.POSIX_SPAWN_DUP2, device.directory, _CHILD_DIRECTORY)]
             pid = posix.posix_spawn(sys.executable, arguments, os.environ, file_actions=actions)
         finally:
             os.close(writing)
-        output = pipe.read()
-    with suppress(ChildProcessError):  # the event loop may have collected it
-        posix.waitpid(pid, 0)
+        output = _read_output(pid, reading, progress)
     if not output.startswith(index_walk.STARTED):
         raise Unavailable(f"the check of the index of {device.root} could not be started")
     try:
@@ -110,10 +77,31 @@ def walk_index(device: DeviceFiles) -> IndexSummary:
         raise Corrupt("reading it crashes the process") from None
     if "damage" in found:
         raise Corrupt(found["damage"])
+    note_checked(device, crash)
     return IndexSummary(found["digest"], dict(found["last"]))
 
 
-def compare_with_segments(device: DeviceFiles, index: Index, summary: IndexSummary) -> None:
+def _read_output(pid: int, pipe: int, progress: Progress) -> bytes:
+    """Wait for the child process. It is killed if `progress` raises an exception."""
+    output, poll = b"", _Poll()
+    poll.register(pipe, select.POLLIN)
+    try:
+        while True:
+            while not poll.poll(_POLL_MS):
+                progress("verifying the index")
+            if not (data := os.read(pipe, MIB)):
+                return output
+            output += data
+    except BaseException:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+        raise
+    finally:
+        with suppress(ChildProcessError):  # the event loop may have collected it
+            posix.waitpid(pid, 0)
+
+
+def compare_with_segments(device: DeviceFiles, index: Index, summary: IndexSummary, progress: Progress) -> None:
     """Raises Corrupt when an intact index is older than the segments or belongs to others: it refers to a segment that
     does not exist, or a sealed segment has live records behind its last entry. Raises OSError, Unavailable.
 
@@ -121,13 +109,25 @@ def compare_with_segments(device: DeviceFiles, index: Index, summary: IndexSumma
     """
     present = device.segment_ids()
     for segment_id in summary.last.keys() - set(present):
-        names = (device.path(segment_id, segments.MERGING_SUFFIX), device.path(segment_id))
-        if not any(map(os.path.exists, names)) and index.count(segment_id).blobs:
+        if not device.has_segment(segment_id) and index.count(segment_id).blobs:
             raise Corrupt(f"it refers to segment {segment_id:016x}, which does not exist")
-    for segment_id in present:
-        with suppress(FileNotFoundError), open(device.path(segment_id), "rb") as file:
-            if _has_unindexed_records(index, file.fileno(), segment_id, summary.last.get(segment_id, PAGE)):
-                raise Corrupt(f"it lacks records of segment {segment_id:016x}")
+    for number, segment_id in enumerate(present):
+        progress(f"verifying the index: {number} of {len(present)} segments compared")
+        with suppress(FileNotFoundError), device.open_for_update(segment_id) as fd:
+            if _has_unindexed_records(index, fd, segment_id, summary.last.get(segment_id, PAGE)):
+                raise Corrupt(distrust_contents(device, segment_id))
+    unknown = (key for key in present if not device.is_pending(key) and not index.count(key).is_sealed)
+    if (first := next(unknown, None)) is not None:
+        with suppress(Full):
+            index.set_survey_position(first)
+
+
+def distrust_contents(device: DeviceFiles, segment_id: int) -> str:
+    """Make the next rebuild read the headers of a segment that has unindexed records. Returns the reason for it."""
+    with device.open_for_update(segment_id) as fd:
+        if (head := segments.read_head(fd)) is not None and (end := segments.read_end(fd, head)) is not None:
+            ContentsFile(device, fd, head, end).discard()
+    return f"it lacks records of segment {segment_id:016x}"
 
 
 def _has_unindexed_records(index: Index, fd: int, segment_id: int, start: int) -> bool:

@@ -11,6 +11,8 @@ import signal
 import struct
 import sys
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import Any, Final
 
 import lmdb
@@ -18,11 +20,27 @@ import xxhash
 
 ENTRY: Final = struct.Struct(">QQI32s16s")
 """Segment id, offset, length, chunk id, reference id."""
-COUNTS: Final = struct.Struct(">QQQ")
-"""Blobs, bytes of their payloads, bytes of their records."""
+COUNTS: Final = struct.Struct(">qqqqQ?")
+"""The fields of SegmentCounts."""
+TOTALS: Final = struct.Struct(">qqqqQ")
+"""The fields of DeviceTotals."""
+
+SAVED_FILE: Final = "data.mdb"
+RECENT_FILE: Final = "recent.mdb"
+DELETED: Final = b""
+
+BLOBS: Final = b"b"
+GROUPS: Final = b"g"
+META: Final = b"m"
+SEGMENTS: Final = b"s"
+SPARSE: Final = b"t"
+TABLES: Final = {BLOBS: b"blobs", GROUPS: b"groups", META: None, SEGMENTS: b"segments", SPARSE: b"sparse"}
+"""The database of each table in SAVED_FILE, by the prefix of its keys in RECENT_FILE."""
+
 COMPLETE: Final = b"complete"
+TOTALS_KEY: Final = b"totals"
 DIGEST: Final = b"digest"
-"""Key of the XOR of `entry_digest` over all entries. Indexes of release 0.2.0 and earlier have none."""
+"""Key under which release 0.3.0 stored the digest of the totals. Earlier releases stored none."""
 STARTED: Final = b"started\n"
 
 _SECONDS_MAX: Final = 6 * 3_600  # a cycle of damaged pages would never end
@@ -39,42 +57,74 @@ def _walk(path: str) -> dict[str, Any]:
     `digest`: of all entries. `last`: pairs of segment id and the highest offset of its entries. Raises ValueError
     and the errors of the driver for a damaged index.
     """
-    with lmdb.open(path, readonly=True, max_dbs=2, max_spare_txns=0) as env:
-        blobs, segments = env.open_db(b"blobs", create=False), env.open_db(b"segments", create=False)
-        with env.begin() as txn:
-            digest, last, counts = _walk_entries(txn, blobs)
-            stored = {int.from_bytes(key): COUNTS.unpack(value)[0] for key, value in txn.cursor(db=segments)}
+    with ExitStack() as opened, open(os.devnull, "wb") as nowhere:
+        envs = [opened.enter_context(lmdb.open(path, readonly=True, max_dbs=2, max_spare_txns=0))]
+        if os.path.exists(f"{path}/{RECENT_FILE}"):
+            envs.append(opened.enter_context(lmdb.open(f"{path}/{RECENT_FILE}", readonly=True, subdir=False)))
+        blobs, segments = (envs[0].open_db(TABLES[table], create=False) for table in (BLOBS, SEGMENTS))
+        txn, recent = _snapshot(*envs)
+        with txn:
+            digest, last, counts = _summarize(_rows(txn, blobs, recent[BLOBS]))
+            rows = _rows(txn, segments, recent[SEGMENTS])
+            stored = {int.from_bytes(key): int.from_bytes(value[:8]) for key, value in rows}
             if txn.get(COMPLETE) is None or +Counter(stored) != counts:
                 raise ValueError("its entries do not match their counts")
-            if txn.get(DIGEST) not in (None, digest.to_bytes(8)):
+            checksum = recent[META].get(TOTALS_KEY) or txn.get(TOTALS_KEY) or txn.get(DIGEST)
+            if checksum is not None and checksum[-8:] != digest.to_bytes(8):
                 raise ValueError("its entries do not match their checksum")
-        with open(os.devnull, "wb") as nowhere:
+        for env in envs:
             env.copyfd(nowhere.fileno(), compact=True)  # reads the list of free pages, which only writers use
     return {"digest": digest, "last": list(last.items())}
 
 
-def _walk_entries(txn: Any, blobs: Any) -> tuple[int, dict[int, int], Counter[int]]:
-    digest, previous = 0, b""
+def _snapshot(saved: Any, recent: Any = None) -> tuple[Any, dict[bytes, dict[bytes, bytes]]]:
+    """A transaction of the saved state, and the changes to each table since exactly that state."""
+    while True:
+        txn = saved.begin()
+        changes: dict[bytes, dict[bytes, bytes]] = {table: {} for table in TABLES}
+        if recent is not None:
+            with recent.begin() as unsaved:
+                for key, value in _rows(unsaved, None, {}):
+                    changes[key[:1]][key[1:]] = value
+        with saved.begin() as latest:
+            if latest.id() == txn.id():
+                return txn, changes
+        txn.abort()
+
+
+def _rows(txn: Any, database: Any, changes: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
+    previous = b""
+    for key, value in txn.cursor(db=database):
+        if key <= previous or txn.get(key, db=database) != value:  # a lookup also reads the branch pages
+            raise ValueError("its entries are out of order")
+        previous = key
+        if key not in changes:
+            yield key, value
+    yield from (row for row in changes.items() if row[1])
+
+
+def _summarize(entries: Iterator[tuple[bytes, bytes]]) -> tuple[int, dict[int, int], Counter[int]]:
+    digest = 0
     last: dict[int, int] = {}
     counts: Counter[int] = Counter()
-    for blob_id, value in txn.cursor(db=blobs):
-        if blob_id <= previous or txn.get(blob_id, db=blobs) != value:  # a lookup also reads the branch pages
-            raise ValueError("its entries are out of order")
+    for blob_id, value in entries:
         segment_id, offset, *_ = ENTRY.unpack(value)
         last[segment_id] = max(offset, last.get(segment_id, 0))
         counts[segment_id] += 1
-        digest, previous = digest ^ entry_digest(blob_id, value), blob_id
+        digest ^= entry_digest(blob_id, value)
     return digest, last, counts
 
 
 def _main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # the parent would take the exit for a crash
+        signal.signal(stop, signal.SIG_IGN)
     signal.alarm(_SECONDS_MAX)
     sys.stdout.buffer.write(STARTED)
     sys.stdout.flush()
     try:
         found = _walk(sys.argv[1])
-    except (lmdb.Error, ValueError, struct.error, MemoryError) as error:
+    except (lmdb.Error, ValueError, KeyError, struct.error, MemoryError) as error:
         found = {"damage": str(error) or type(error).__name__}
     json.dump(found, sys.stdout)
 

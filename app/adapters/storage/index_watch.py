@@ -8,10 +8,14 @@ from typing import Final
 import gevent
 
 from app.adapters.storage import index_check, segments
+from app.adapters.storage.device_state import OPEN, mark_damaged, read_state
 from app.adapters.storage.index import Index
+from app.adapters.storage.index_layers import FILES
+from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.segments import DeviceFiles
+from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError, Unavailable
-from app.core.limits import INDEX_CHECK_REST_SECONDS_MIN, INDEX_CHECK_SECONDS
+from app.core.limits import INDEX_CHECK_REST_SECONDS_MIN
 from app.runtime.tasks import ThreadPool
 
 _REST_FACTOR: Final = 20  # a process waits at least this many times the duration of its last check
@@ -21,15 +25,15 @@ class IndexDamaged(Unavailable):
     """The store must be closed; the next recovery rebuilds the index."""
 
 
-def check_index(device: DeviceFiles, index: Index | None) -> None:
+def check_index(device: DeviceFiles, index: Index | None, progress: Progress = do_nothing) -> None:
     """Verify the whole index, and mark the device if it is damaged. `index`: None to skip the comparison with the
     segments. Blocks. Raises IndexDamaged, Unavailable, OSError."""
     try:
-        summary = index_check.walk_index(device)
+        summary = index_check.walk_index(device, progress)
         if index is not None:
-            index_check.compare_with_segments(device, index, summary)
+            index_check.compare_with_segments(device, index, summary, progress)
     except Corrupt as error:
-        index_check.mark_damaged(device, str(error))
+        mark_damaged(device, str(error))
         raise _damaged(device, str(error)) from error
 
 
@@ -38,17 +42,16 @@ def _damaged(device: DeviceFiles, reason: str) -> IndexDamaged:
 
 
 class IndexWatch:
-    """One per open store. `scrubs`: this process maintains the device, and verifies the index regularly."""
+    """One per open store."""
 
     def __init__(self, device: DeviceFiles, index: Index, offload: ThreadPool) -> None:
-        self.scrubs = False
+        self._is_closing = False
         self._device = device
         self._index = index
         self._offload = offload
-        self._file = os.stat(device.index / "data.mdb")
-        self._transaction = 0
+        self._files = self._stat_files()
+        self._versions = (0, 0)
         self._rested_s = 0.0
-        self._scrub_s: float | None = None
         self._checking: gevent.Greenlet[..., None] | None = None
 
     def poll(self, clock: Callable[[], float]) -> None:
@@ -60,40 +63,52 @@ class IndexWatch:
             raise segments.store_error(error, f"checking {self._device.root}") from error
         if reason:
             raise _damaged(self._device, reason)
-        if self.scrubs and clock() >= (self._scrub_s or 0.0):
-            self._index.is_suspect |= self._scrub_s is not None
-            self._scrub_s = clock() + INDEX_CHECK_SECONDS
         if self._index.is_suspect and not self._checking and clock() >= self._rested_s:
             self._index.is_suspect = False
             self._checking = gevent.spawn(self._check, clock)
 
-    def close(self) -> None:
-        """Wait for a running check, which uses the index and the device's directory."""
+    def wait(self) -> None:
+        """Wait for a running check."""
         if self._checking is not None:
             self._checking.join()
 
+    def close(self) -> None:
+        """Interrupt a running check, which uses the index and the device's directory."""
+        self._is_closing = True
+        self.wait()
+
+    def _progress(self, _: str) -> None:
+        if self._is_closing:
+            raise Unavailable("the chunk store is closing")
+
     def _damage(self) -> str:
         """Why the index must be rebuilt, by what can be seen without reading it; "" for no reason."""
-        state = index_check.read_state(self._device)
-        if state != self._device.boot():
-            return index_check.damage_of(state) or "the state file was changed"
+        state = read_state(self._device)
+        if state != (OPEN, self._device.boot()):
+            return state.damage or "the state file was changed"
         reason = self._change_of_file()
         if reason:
-            index_check.mark_damaged(self._device, reason)
+            mark_damaged(self._device, reason)
         return reason
 
     def _change_of_file(self) -> str:
         try:
-            before, self._file = self._file, os.stat(self._device.index / "data.mdb")
+            before, self._files = self._files, self._stat_files()
+            self._device.pending.stat()
         except FileNotFoundError:
             return "its file was deleted"
-        if self._file.st_ino != before.st_ino or self._file.st_size < before.st_size:
+        if any(
+            new.st_ino != old.st_ino or new.st_size < old.st_size for old, new in zip(before, self._files, strict=True)
+        ):
             return "its file was replaced or truncated"
-        seen, self._transaction = self._transaction, self._index.last_transaction()
-        return "its file was overwritten" if self._transaction < seen else ""
+        seen, self._versions = self._versions, self._index.versions()
+        return "its file was overwritten" if any(map(int.__lt__, self._versions, seen)) else ""
+
+    def _stat_files(self) -> list[os.stat_result]:
+        return [os.stat(self._device.index / name) for name in FILES]
 
     def _check(self, clock: Callable[[], float]) -> None:
         begun_s = clock()
         with suppress(StoreError, OSError):  # the next check finds the mark; a check that could not run proves nothing
-            self._offload.call(check_index, self._device, self._index)
+            self._offload.call(check_index, self._device, self._index, self._progress)
         self._rested_s = clock() + max(INDEX_CHECK_REST_SECONDS_MIN, _REST_FACTOR * (clock() - begun_s))

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
-from app.adapters.storage import recovery
 from app.adapters.storage.index_watch import IndexDamaged
+from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core.errors import DataUnavailable, Missing, Unavailable
 from app.core.model import BlobId
-from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
+from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats, DiskPage, DiskPosition, GroupDigests, ScrubPage
 from app.runtime.tasks import ThreadPool
 
 
@@ -20,7 +20,7 @@ class OnlyDevice:
 
     def __init__(self, device: DeviceFiles, offload: ThreadPool) -> None:
         self._device = device
-        self._offload = offload
+        self._opener = StoreOpener(offload)
         self._store: SegmentStore | None = None
         self.problem = ""
         try:
@@ -44,11 +44,9 @@ class OnlyDevice:
     def _reopen(self) -> None:
         with suppress(Unavailable):  # until every process has closed the device, and one has rebuilt the index
             try:
-                self._store = SegmentStore(self._device, self._offload)
-            except Unavailable:
-                self._offload.call(recovery.recover, self._device)
-                self._store = SegmentStore(self._device, self._offload)
-            self.problem = ""
+                self._store, self.problem = self._opener.open(self._device), ""
+            except StillRecovering as progress:
+                self.problem = f"{self._device.root}: {progress}"
 
     def _open_store(self) -> SegmentStore:
         if self._store is None:
@@ -92,6 +90,18 @@ class OnlyDevice:
         """See ChunkStore."""
         return self._open_store().names()
 
+    def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
+        """See SegmentStore."""
+        return self._open_store().list_in_disk_order(start, limit)
+
+    def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
+        """See SegmentStore."""
+        return self._open_store().scrub(start, bytes_max)
+
+    def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
+        """See SegmentStore."""
+        return self._open_store().group_digests(ranges)
+
     def maintain(self) -> int:
         """See ChunkStore."""
         return self._open_store().maintain()
@@ -106,5 +116,6 @@ class OnlyDevice:
 
     def close(self) -> None:
         """See ChunkStore."""
+        self._opener.close()
         if self._store is not None:
             self._store.close()

@@ -1,9 +1,9 @@
 """Segment files: their format, checksums, locks, and writing with O_DIRECT.
 
 - A segment is a first page, then records. A record is a head page with the block table, then the payload, padded to
-  whole pages. One process appends to a segment; sealing it cuts the file and writes an end mark.
+  whole pages. One process appends to a segment; sealing it cuts the file and writes an end mark (contents.py).
 - What changes in place (a record marked dead, the end mark) is within one 512-byte sector: writing it is atomic.
-- Functions block and are called from native threads, except opening a segment for reading (two system calls).
+- Functions block and are called from native threads.
 
 Format: docs/internals/storage.md.
 """
@@ -14,10 +14,11 @@ import hashlib
 import os
 import struct
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import NamedTuple
 
 from app.core.checksums import block_checksums
 from app.core.errors import Corrupt, Full, StoreError
@@ -27,19 +28,22 @@ from app.core.limits import (
     COMPACT_SOURCES_MAX,
     DIRECT_BYTES_MIN,
     DISK_RESERVE_BYTES,
+    INDEX_SMALL_BYTES,
     RECORD_ALIGN_BYTES,
     RESCAN_FINDINGS_MAX,
     SEGMENT_BYTES_MAX,
     SEGMENT_STEP_BYTES,
     SLICE_BYTES,
 )
+from app.core.model import BlobId
 from app.ports.storage import BlobName, DiskError
 from app.runtime import disk_space
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, write_durably
 
 FORMAT = 1
 PAGE = RECORD_ALIGN_BYTES
 KEY_BYTES = 16
+OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 
 _SEAL_BYTES = 16
 _RECORD = struct.Struct(">4sHHII4x16s32s16s8s20x")
@@ -79,7 +83,8 @@ class DeviceFiles:
 
     `boot_id` changes with every boot of the machine: an index written before the last boot may have lost its last
     changes. `directory`: see `with_open_directory`. `locks`: a directory on another file system for what must be
-    written while the device hangs; None for the device itself.
+    written while the device hangs; None for the device itself. `indexes`: a directory on a faster disk for the index.
+    `crash_log`: see app.runtime.crash_log. `has_groups`: the blob ids belong to placement groups.
     """
 
     root: Path
@@ -92,6 +97,10 @@ class DeviceFiles:
     clock: Callable[[], float] = time.monotonic
     directory: int = -1
     locks: Path | None = None
+    indexes: Path | None = None
+    crash_log: Path | None = None
+    has_groups: bool = True
+    small_index_bytes: int = INDEX_SMALL_BYTES
 
     def with_open_directory(self) -> "DeviceFiles":
         """The same device, its files reached through a descriptor of the directory, until `close_directory`.
@@ -122,7 +131,7 @@ class DeviceFiles:
 
     @property
     def index(self) -> Path:
-        """The directory of the LMDB environment."""
+        """The directory of the index, or a link to it."""
         return self.files / "index"
 
     def path(self, segment_id: int, suffix: str = SEGMENT_SUFFIX) -> str:
@@ -135,19 +144,111 @@ class DeviceFiles:
 
     def segment_ids(self, suffix: str = SEGMENT_SUFFIX) -> list[int]:
         """The ids of the segments present, ascending. Files with other names are ignored."""
-        ids = []
-        for entry in os.scandir(self.segments):
-            stem, dot, rest = entry.name.partition(".")
-            if dot + rest == suffix and len(stem) == 16:
-                with suppress(ValueError):
-                    ids.append(int(stem, 16))
-        return sorted(ids)
+        return _ids_in(self.segments, suffix)
+
+    def has_segment(self, segment_id: int) -> bool:
+        """Whether the file exists, committed or still merging. Raises OSError."""
+        return any(Path(self.path(segment_id, suffix)).exists() for suffix in (MERGING_SUFFIX, SEGMENT_SUFFIX))
+
+    @contextmanager
+    def open_for_update(self, segment_id: int, suffix: str = SEGMENT_SUFFIX) -> Iterator[int]:
+        """A writable descriptor of a segment, without readahead. Raises OSError."""
+        fd = os.open(self.path(segment_id, suffix), os.O_RDWR | os.O_CLOEXEC)
+        try:
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
+            yield fd
+        finally:
+            os.close(fd)
+
+    def delete_segments(self, segment_ids: Collection[int]) -> None:
+        """Delete segment files durably. Raises OSError."""
+        sync_directory(self.segments)  # a merge that replaces them must be durable first
+        for segment_id in segment_ids:
+            with suppress(FileNotFoundError):
+                os.unlink(self.path(segment_id))
+            self.remove_pending(segment_id)
+        sync_directory(self.segments)
+
+    @property
+    def pending(self) -> Path:
+        """A directory with an empty file for each segment that is not sealed in the last checkpoint of the index."""
+        return self.files / "pending"
+
+    def pending_ids(self) -> list[int]:
+        """The segments that a recovery must examine. Raises OSError."""
+        return _ids_in(self.pending, "")
+
+    def is_pending(self, segment_id: int) -> bool:
+        return (self.pending / f"{segment_id:016x}").exists()
+
+    def add_pending(self, segment_id: int) -> None:
+        """Make a segment pending, durably. Raises OSError."""
+        (self.pending / f"{segment_id:016x}").touch(0o600)
+        sync_directory(self.pending)
+
+    def remove_pending(self, segment_id: int) -> None:
+        (self.pending / f"{segment_id:016x}").unlink(missing_ok=True)
+
+    def contents_salt(self) -> bytes:
+        """A value on which the checksums of all tables of contents depend. Raises OSError."""
+        try:
+            return (self.files / "salt").read_bytes()
+        except FileNotFoundError:
+            return b""
+
+    def renew_contents_salt(self) -> None:
+        """Invalidate all tables of contents. Raises OSError."""
+        write_durably(self.files / "salt", self.entropy(KEY_BYTES))
+
+    def is_index_disk_full(self) -> bool:
+        """Whether the file system of the index is known to have almost no space."""
+        with suppress(OSError):
+            space = os.statvfs(self.index)
+            return space.f_bavail * space.f_frsize < SLICE_BYTES
+        return False
 
     def free_bytes(self) -> int:
         """Bytes that may still be written before the reserve is touched; never negative."""
         # By descriptor: small uploads ask too, and a path would take ten times as long as the response.
         space = os.fstatvfs(self.directory) if self.directory >= 0 else os.statvfs(self.root)
         return max(0, space.f_bavail * space.f_frsize - self.reserve_bytes)
+
+
+def _ids_in(directory: Path, suffix: str) -> list[int]:
+    ids = []
+    for name in os.listdir(directory):
+        stem, dot, rest = name.partition(".")
+        if dot + rest == suffix and len(stem) == 16:
+            with suppress(ValueError):
+                ids.append(int(stem, 16))
+    return sorted(ids)
+
+
+class RecordLocation(NamedTuple):
+    """Where a record starts and how long its payload is, in bytes."""
+
+    segment_id: int
+    offset: int
+    length: int
+
+    @property
+    def end(self) -> int:
+        """The offset of the next record."""
+        return self.offset + record_size(self.length)
+
+
+class IndexEntry(NamedTuple):
+    """A blob and its location."""
+
+    name: BlobName
+    place: RecordLocation
+
+
+class SegmentSize(NamedTuple):
+    """Where the records of a segment end, and the bytes that its file occupies."""
+
+    end: int
+    bytes_allocated: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,11 +297,15 @@ class OpenSegment:
         self.end = PAGE
         self.batch = 0
         self._allocated = PAGE
+        self._holes = 0
         self._direct: DirectFile | None = None
         temporary = device.path(self.head.segment_id, CREATING_SUFFIX)
         try:
+            device.add_pending(self.head.segment_id)
             self.fd = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         except OSError as error:
+            with suppress(OSError):
+                device.remove_pending(self.head.segment_id)
             raise store_error(error, "creating a segment") from error
         try:
             try_lock_file(self.fd)
@@ -223,6 +328,7 @@ class OpenSegment:
         reported by the next write."""
         with suppress(OSError):
             found = os.fstat(self.fd)
+            self._holes = self._allocated - found.st_blocks * 512
             return not found.st_nlink or found.st_size < self.end or os.pread(self.fd, PAGE, 0) != self._first_page
         return False
 
@@ -260,12 +366,9 @@ class OpenSegment:
         """Make everything appended durable. Raises OSError; the segment must be abandoned then."""
         self._device.sync(self.fd)
 
-    def seal(self) -> None:
-        """Cut off unused space, write the end mark durably and close the file. Raises OSError."""
-        try:
-            seal_file(self.fd, self.head, self.end)
-        finally:
-            self.close()
+    def size(self) -> SegmentSize:
+        """The size, counting the holes that `is_lost` last saw."""
+        return SegmentSize(self.end, max(0, self._allocated - self._holes))
 
     def abandon(self, good_end: int) -> None:
         """Close a segment after a failed write or sync. Tries to cut it at `good_end`, the last durable byte."""
@@ -276,7 +379,8 @@ class OpenSegment:
     def discard(self) -> None:
         """Delete a segment that no index entry refers to."""
         with suppress(OSError):
-            os.unlink(self.path)
+            Path(self.path).unlink(missing_ok=True)
+            self._device.remove_pending(self.head.segment_id)
         self.close()
 
     def close(self) -> None:
@@ -385,17 +489,26 @@ def read_end(fd: int, head: SegmentHead) -> int | None:
     return decode_end(head, os.pread(fd, PAGE, 0))
 
 
-def seal_file(fd: int, head: SegmentHead, end: int) -> None:
-    """Cut the file at `end` and write the end mark durably. Raises OSError."""
-    os.ftruncate(fd, end)
-    write_all(fd, [encode_end(head, end)], END_OFFSET)
-    os.fsync(fd)
+def allocated_bytes(fd: int) -> int:
+    """The space that a file occupies. Raises OSError."""
+    return os.fstat(fd).st_blocks * 512
 
 
-def sealed_contents(fd: int, segment: SegmentHead, end: int) -> SegmentContents:
+def entry_of(head: SegmentHead, found: tuple[int, RecordHead]) -> IndexEntry:
+    """The index entry for a record that a scan of the segment found."""
+    offset, record = found
+    return IndexEntry(record.name, RecordLocation(head.segment_id, offset, record.length))
+
+
+def id_and_location(head: SegmentHead, found: tuple[int, RecordHead]) -> tuple[BlobId, RecordLocation]:
+    """Blob id and location of such a record."""
+    return found[1].name.blob_id, entry_of(head, found).place
+
+
+def sealed_contents(fd: int, segment: SegmentHead, end: int, start: int = PAGE) -> SegmentContents:
     """Scan a sealed segment of `end` bytes. Reads only heads: payloads are verified whenever they are read."""
     contents = SegmentContents(end=end)
-    for found in walk_records(fd, segment, end):
+    for found in walk_records(fd, segment, end, start):
         if isinstance(found, Damage):
             if len(contents.damage) < RESCAN_FINDINGS_MAX:
                 contents.damage.append(found)
@@ -404,7 +517,9 @@ def sealed_contents(fd: int, segment: SegmentHead, end: int) -> SegmentContents:
     return contents
 
 
-def open_contents(fd: int, segment: SegmentHead, acknowledged: Callable[[int, RecordHead], bool]) -> SegmentContents:
+def open_contents(
+    fd: int, segment: SegmentHead, acknowledged: Callable[[int, RecordHead], bool], start: int = PAGE
+) -> SegmentContents:
     """Scan an unsealed segment whose writer has died, perhaps in the middle of a batch.
 
     Only the last batch can be incomplete, so only its payloads are read. One that does not match its block table is
@@ -412,11 +527,13 @@ def open_contents(fd: int, segment: SegmentHead, acknowledged: Callable[[int, Re
     are no record are damage only before a record of an earlier batch: the others are remains of the last batch.
     """
     stop = os.fstat(fd).st_size
-    found = list(walk_records(fd, segment, stop))
+    found = list(walk_records(fd, segment, stop, start))
     records = [item for item in found if not isinstance(item, Damage)]
     last = max((head.batch for _, head in records), default=0)
     durable = max((offset for offset, head in records if not head.dead and head.batch < last), default=0)
-    contents = SegmentContents(damage=[item for item in found if isinstance(item, Damage) and item.offset < durable])
+    contents = SegmentContents(
+        damage=[item for item in found if isinstance(item, Damage) and item.offset < durable], end=start
+    )
     for offset, head in records:
         if head.dead:
             contents.dead.append((offset, head))
@@ -690,6 +807,11 @@ def try_lock_byte_shared(fd: int, offset: int) -> bool:
 def try_lock_byte(fd: int, offset: int) -> bool:
     """Take an exclusive lock on one byte. False when another descriptor holds any. The descriptor must be writable."""
     return _lock_byte(fd, offset, fcntl.F_WRLCK)
+
+
+def wait_for_byte(fd: int, offset: int) -> None:
+    """As `try_lock_byte`, but wait for the lock."""
+    fcntl.fcntl(fd, fcntl.F_OFD_SETLKW, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0))
 
 
 def unlock_byte(fd: int, offset: int) -> None:

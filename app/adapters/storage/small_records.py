@@ -11,8 +11,8 @@ from itertools import groupby
 from typing import NamedTuple
 
 from app.adapters.storage import segments
-from app.adapters.storage.index import Index, RecordLocation
-from app.adapters.storage.segments import PAGE, DeviceFiles, SegmentFile, record_size
+from app.adapters.storage.index import Index
+from app.adapters.storage.segments import PAGE, DeviceFiles, RecordLocation, SegmentFile, record_size
 from app.core import limits
 from app.core.errors import StoreError
 from app.core.model import BlobId

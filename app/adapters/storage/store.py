@@ -14,23 +14,33 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from math import inf
 from types import TracebackType
-from typing import Any
+from typing import Any, TypeVar
 
 import gevent
+from gevent.event import Event
 
-from app.adapters.storage import compaction, recovery, segments
-from app.adapters.storage.compaction import DeleteOutcome, SegmentMaintenance, delete_blobs
-from app.adapters.storage.index import Index, IndexEntry, RecordLocation
+from app.adapters.storage import disk_order, index_check, recovery, segments
+from app.adapters.storage.cold_index import IndexLookups
+from app.adapters.storage.compaction import SegmentMaintenance
+from app.adapters.storage.deletion import DeleteOutcome, delete_blobs
+from app.adapters.storage.index import Index
+from app.adapters.storage.index_checkpoints import IndexCheckpoints
 from app.adapters.storage.index_watch import IndexWatch, check_index
-from app.adapters.storage.segments import PAGE, DeviceFiles, OpenSegment, RecordHead, SegmentFile, head_page, padding
+from app.adapters.storage.segment_writer import BlobWrite, SegmentWriter
+from app.adapters.storage.segments import (
+    PAGE,
+    DeviceFiles,
+    RecordLocation,
+    SegmentFile,
+)
 from app.adapters.storage.small_records import SmallRead, read_small_records
 from app.core.blob_protocol import covering_blocks
 from app.core.checksums import block_checksums
-from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable, copy_error
+from app.core.errors import Corrupt, Missing, StoreError, Unavailable, copy_error
 from app.core.limits import (
     BATCH_BYTES_MAX,
     BLOCK_BYTES,
@@ -39,22 +49,33 @@ from app.core.limits import (
     COMMIT_BATCH_MAX,
     DELETION_WAIT_SECONDS_MAX,
     FAST_INLINE_BYTES_MAX,
+    INDEX_PAGE_NAMES,
     RECEIVE_IDLE_BYTES_MAX,
     SEGMENT_FDS_MAX,
     SLICE_BYTES,
     SMALL_RANGE_BYTES_MAX,
 )
 from app.core.model import BlobId, FileSpan
-from app.ports.storage import BlobFootprint, BlobName, BlobRange, ChunkStoreStats
+from app.ports.storage import (
+    BlobFootprint,
+    BlobName,
+    BlobRange,
+    ChunkStoreStats,
+    DiskPage,
+    DiskPosition,
+    GroupDigests,
+    ScrubPage,
+)
 from app.runtime.batches import BatchLimits, BatchQueue
 from app.runtime.page_cache import is_evicted, read_without_waiting
 from app.runtime.reused_memory import ReusedMemory
 from app.runtime.tasks import ThreadPool
 
+T = TypeVar("T")
+
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
 _VERIFIED_AT_ONCE = 4 * BLOCK_BYTES  # fits into a core's cache
 _EXACT_BYTES_MAX = _VERIFIED_AT_ONCE  # read in one call, without readahead
-_OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 _LEASE_RETRY_S = 0.002
 _CACHED_S = 10.0  # a block that was verified or sent is assumed to stay in the page cache for this long
 
@@ -67,12 +88,13 @@ class SegmentStore:
         self._device, self._lock = recovery.join_device(device)
         device = self._device
         try:
-            self._index = _open_index(device, offload)
+            self._index = offload.call(_open_index, device)
         except StoreError:
             recovery.close_device(device, self._lock)
             raise
         self.watch = IndexWatch(device, self._index, offload)
         self._writer = SegmentWriter(device, self._index)
+        self._checkpoints = IndexCheckpoints(self._index, offload)
         self._readers = BlobReaders(device, self._index, offload)
         self._maintenance = SegmentMaintenance(device, self._index)
         self._tasks: BatchQueue[Callable[[], Any], Any] = BatchQueue(
@@ -82,7 +104,7 @@ class SegmentStore:
             lambda batch: offload.call(_call_all, batch), lambda _: 1, BatchLimits(1, 1)
         )
         self._writes: BatchQueue[BlobWrite, StoreError | None] = BatchQueue(
-            lambda batch: offload.call(self._writer.commit, batch),
+            self._commit,
             lambda write: write.size,
             BatchLimits(COMMIT_BATCH_MAX, BATCH_BYTES_MAX),
         )
@@ -92,6 +114,27 @@ class SegmentStore:
             BatchLimits(COMMIT_BATCH_MAX, COMMIT_BATCH_MAX),
         )
         self._closed = False
+        self._reads = 0  # in native threads, outside the queues
+        self._reads_ended = Event()
+
+    def _commit(self, batch: list[BlobWrite]) -> list[StoreError | None]:
+        self._checkpoints.before_writes(len(batch))
+        return self._offload.call(self._writer.commit, batch)
+
+    def _read(self, work: Callable[[], T]) -> T:
+        """Read the index or segments in a native thread. Closing the store waits for it."""
+        if self._closed:
+            raise Unavailable("the chunk store is closing")
+        self._reads += 1
+        self._reads_ended.clear()
+        try:
+            return self._offload.call(work)
+        except OSError as error:
+            raise segments.store_error(error, f"reading {self._device.root}") from error
+        finally:
+            self._reads -= 1
+            if not self._reads:
+                self._reads_ended.set()
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See ChunkStore. Puts of many greenlets share one fdatasync."""
@@ -155,20 +198,41 @@ class SegmentStore:
 
     def names(self) -> Iterator[BlobName]:
         """See ChunkStore."""
-        return (entry.name for entry in self._index.entries())
+        after = b""
+        while page := self.names_within(b"", None, after, INDEX_PAGE_NAMES):
+            yield from page
+            after = page[-1].blob_id
 
     def names_within(self, first: bytes, end: bytes | None, after: BlobId, limit: int) -> list[BlobName]:
         """At most `limit` blobs with first <= id < end and id > `after`, by id."""
-        return self._index.names_within(first, end, after, limit)
+        return self._read(partial(self._index.names_within, first, end, after, limit))
+
+    def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
+        """The next fragments in disk order, without reading their payloads."""
+        return self._read(partial(disk_order.list_page, self._device, self._index, start, limit))
+
+    def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
+        """Verify about `bytes_max` bytes in disk order. Each pass also has the index verified in the background."""
+        page = self._read(partial(disk_order.scrub_page, self._device, self._index, start, bytes_max))
+        if start == DiskPosition() and (page.intact or page.next):
+            self.suspect_index()
+        for name in page.damaged:
+            self._readers.expire_head(name.blob_id)
+        return page
+
+    def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
+        """The digests of each range of whole placement groups; None while the index is being converted."""
+        return self._read(partial(self._index.group_digests, ranges))
 
     def has_many(self, blob_ids: Sequence[BlobId]) -> list[bool]:
         """Whether each blob is in the index, in order."""
-        places = self._index.locations(blob_ids)
+        places = self.stored_lengths(blob_ids)
         return [blob_id in places for blob_id in blob_ids]
 
     def stored_lengths(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
         """The length of each blob that is in the index."""
-        return {blob_id: place.length for blob_id, place in self._index.locations(blob_ids).items()}
+        places = self._read(partial(self._index.locations, blob_ids))
+        return {blob_id: place.length for blob_id, place in places.items()}
 
     def verify(self, blob_id: BlobId) -> int:
         """Read a whole blob from the device, past the page cache, and verify it; its length in bytes.
@@ -189,13 +253,13 @@ class SegmentStore:
     def maintain(self) -> int:
         """See ChunkStore."""
         self._readers.drop_unlinked()
-        self.watch.scrubs = True
         return int(self._tasks.submit(self._maintenance.step))
 
-    def stats(self) -> ChunkStoreStats:
-        """See ChunkStore. Reads the size of every segment file. Waits while `maintain` runs."""
-        stats: ChunkStoreStats = self._tasks.submit(self._stats)
-        return stats
+    def stats(self, bytes_free: int | None = None) -> ChunkStoreStats:
+        """See ChunkStore. Reads only counters. `bytes_free`: a recent value, to be used without a system call."""
+        totals = self._index.totals()
+        free = self.bytes_free() if bytes_free is None else bytes_free
+        return ChunkStoreStats(totals.blobs, totals.bytes_live, totals.bytes_allocated, free, totals.segments)
 
     def bytes_free(self) -> int:
         """See ChunkStore."""
@@ -210,7 +274,7 @@ class SegmentStore:
             self._finish_work()
         finally:
             self._readers.close()
-            recovery.leave_device(self._device, self._index, self._lock)
+            self._offload.call(recovery.leave_device, self._device, self._index, self._lock)
 
     def suspect_index(self) -> None:
         """Have the index verified in the background."""
@@ -231,6 +295,9 @@ class SegmentStore:
         for queue in (self._writes, self._deletes, self._tasks, self._small_reads):
             queue.close()
         self.watch.close()
+        self._checkpoints.close()
+        if self._reads:
+            self._reads_ended.wait()
         self._offload.call(self._writer.seal)
 
     def _delete_batches(self, batches: list[list[BlobId]]) -> list[list[DeleteOutcome]]:
@@ -239,30 +306,16 @@ class SegmentStore:
         )
         return [list(islice(outcomes, len(blob_ids))) for blob_ids in batches]
 
-    def _stats(self) -> ChunkStoreStats:
-        counts = self._index.counts().values()
-        allocated = count = 0
-        try:
-            with os.scandir(self._device.segments) as files:
-                for file in files:
-                    with suppress(FileNotFoundError):
-                        allocated += file.stat().st_blocks * 512
-                        count += 1
-        except OSError as error:
-            raise segments.store_error(error, f"reading {self._device.root}") from error
-        return ChunkStoreStats(
-            blobs=sum(each.blobs for each in counts),
-            bytes_live=sum(each.bytes_live for each in counts),
-            bytes_allocated=allocated,
-            bytes_free=self._device.free_bytes(),
-            segments=count,
-        )
 
-
-def _open_index(device: DeviceFiles, offload: ThreadPool) -> Index:
-    """The index of a joined device. If a process died while it used the index, that is verified first, so that damage
-    does not kill one process after another. Raises Unavailable."""
-    index = Index(device.index, lambda: offload.call(check_index, device, None))
+def _open_index(device: DeviceFiles) -> Index:
+    """The index of a joined device. After a crash it is verified first, so that damage does not kill one process after
+    another. Raises Unavailable."""
+    try:
+        if index_check.unchecked_crash(device):
+            check_index(device, None)
+    except OSError as error:
+        raise segments.store_error(error, f"verifying the index of {device.root}") from error
+    index = Index(device)
     try:
         if not index.is_complete:
             raise Unavailable(f"{device.root} needs recovery: its index is incomplete")
@@ -270,129 +323,6 @@ def _open_index(device: DeviceFiles, offload: ThreadPool) -> Index:
         index.close()
         raise
     return index
-
-
-# Group commit: the blobs waiting in one process become durable together.
-
-
-@dataclass(slots=True)
-class BlobWrite:
-    """A blob to be stored. `data` stays the caller's buffer; `table` is its block table."""
-
-    name: BlobName
-    data: memoryview
-    table: bytes
-
-    @property
-    def size(self) -> int:
-        """Bytes of the blob's record."""
-        return segments.record_size(len(self.data))
-
-
-class SegmentWriter:
-    """Writes to the one open segment this process has on the device, created at the first write."""
-
-    def __init__(self, device: DeviceFiles, index: Index) -> None:
-        self._device = device
-        self._index = index
-        self._segment: OpenSegment | None = None
-
-    def commit(self, writes: list[BlobWrite]) -> list[StoreError | None]:
-        """Store a batch durably. One outcome per write, in order: None, or the error. Raises no StoreError."""
-        outcomes: list[StoreError | None] = []
-        at = 0
-        while at < len(writes):
-            group = self._next_group(writes, at)
-            try:
-                outcomes += self._commit(group)
-            except StoreError as error:
-                outcomes += [error] * len(group)
-            at += len(group)
-        return outcomes
-
-    def seal(self) -> None:
-        """Seal the open segment; the next write creates another. Raises Unavailable."""
-        segment, self._segment = self._segment, None
-        if segment is None:
-            return
-        try:
-            segment.seal()
-        except OSError as error:
-            raise segments.store_error(error, "sealing a segment") from error
-
-    def _next_group(self, writes: list[BlobWrite], at: int) -> list[BlobWrite]:
-        """The writes from `at` on that fit into one segment. Seals the open one when not even the first fits. One
-        that another program has changed is left as it is: what is appended to it might never be found again."""
-        if self._segment is not None and self._segment.is_lost():
-            self._segment.close()
-            self._segment = None
-        if self._segment is not None and not self._segment.has_room(writes[at].size):
-            with suppress(StoreError):  # every record is durable: maintenance seals the segment later
-                self.seal()
-        limit = self._device.segment_bytes_max - (self._segment.end if self._segment else segments.PAGE)
-        group = [writes[at]]
-        size = writes[at].size
-        for write in writes[at + 1 : at + COMMIT_BATCH_MAX]:
-            size += write.size
-            if size > min(limit, BATCH_BYTES_MAX):
-                break
-            group.append(write)
-        return group
-
-    def _commit(self, writes: list[BlobWrite]) -> list[StoreError | None]:
-        size = sum(write.size for write in writes)
-        if self._device.free_bytes() < size:
-            raise Full("not enough free space on the device (disk_reserve_bytes)")
-        if self._segment is None:
-            self._segment = OpenSegment(self._device)
-        segment = self._segment
-        segment.reserve(size)
-        segment.batch += 1
-        entries, pieces = _layout_records(segment, writes)
-        start = segment.end
-        try:
-            segment.append(pieces, size)
-            segment.sync()
-        except OSError as error:
-            self._segment = None
-            segment.abandon(start)
-            raise segments.store_error(error, "writing a segment") from error
-        return self._add_to_index(segment, entries, start)
-
-    def _add_to_index(self, segment: OpenSegment, entries: list[IndexEntry], start: int) -> list[StoreError | None]:
-        """Add durable records to the index. Those it refuses are marked dead, durably."""
-        failure: StoreError | None = None
-        try:
-            refused = self._index.add(entries)
-            outcome: StoreError = Conflict("a blob with this id is already stored")
-        except StoreError as error:
-            refused, outcome, failure = entries, error, error
-        if refused:
-            try:
-                compaction.mark_dead(segment.fd, segment.head, [(entry.name.blob_id, entry.place) for entry in refused])
-                segment.sync()
-            except OSError as error:
-                self._segment = None
-                segment.abandon(start if failure else segment.end)
-                raise segments.store_error(error, "undoing a write") from error
-        return [outcome if entry in refused else None for entry in entries]
-
-
-def _layout_records(segment: OpenSegment, writes: list[BlobWrite]) -> tuple[list[IndexEntry], list[bytes | memoryview]]:
-    """The index entries of the new records, and the pieces to write one after another."""
-    offset = segment.end
-    entries: list[IndexEntry] = []
-    pieces: list[bytes | memoryview] = []
-    for write in writes:
-        length = len(write.data)
-        head = RecordHead(write.name, length, segment.batch, False, segments.table_digest(write.table))
-        pieces.append(head_page(segments.encode_record_head(segment.head, offset, head), write.table))
-        pieces.append(write.data)
-        if length % segments.PAGE:
-            pieces.append(padding(length))
-        entries.append(IndexEntry(write.name, RecordLocation(segment.head.segment_id, offset, length)))
-        offset += write.size
-    return entries, pieces
 
 
 # Reading: leases that keep records in place, descriptors, block tables, and verification.
@@ -444,6 +374,7 @@ class BlobReaders:
     def __init__(self, device: DeviceFiles, index: Index, offload: ThreadPool) -> None:
         self._device = device
         self._index = index
+        self._lookups = IndexLookups(index, offload, device.clock)
         self.offload = offload
         self.clock = device.clock
         self._memory = ReusedMemory(RECEIVE_IDLE_BYTES_MAX)
@@ -454,10 +385,10 @@ class BlobReaders:
     def open(self, blob_id: BlobId) -> "SegmentReader":
         """Open a blob and take a lease on its record. Raises Missing, Corrupt, Unavailable."""
         for _ in range(int(DELETION_WAIT_SECONDS_MAX / _LEASE_RETRY_S)):
-            place = self._index.get(blob_id)
+            place = self._lookups.get(blob_id)
             if place is None:
                 raise Missing("no such blob")
-            file = self._file(place.segment_id) if place.offset < _OFFSET_MAX else None
+            file = self._file(place.segment_id) if place.offset < segments.OFFSET_MAX else None
             if file is not None and self._take_lease(file, place.offset):
                 if self._index.get(blob_id) == place:
                     return self._make_reader(blob_id, file, place)
@@ -500,8 +431,8 @@ class BlobReaders:
 
     def _find_cached(self, wanted: BlobRange) -> tuple[SegmentFile, RecordLocation, _KnownBlocks] | None:
         """The record, if its segment is open and its header is in memory and intact. Raises Unavailable."""
-        place = self._index.get(wanted.blob_id)
-        if place is None or place.length != wanted.size or place.offset >= _OFFSET_MAX:
+        place = self._lookups.get_cached(wanted.blob_id)
+        if place is None or place.length != wanted.size or place.offset >= segments.OFFSET_MAX:
             return None
         file = self._files.get(place.segment_id)
         if file is None:
@@ -554,9 +485,14 @@ class BlobReaders:
             self._files.move_to_end(segment_id)
             return file
         try:
-            file = self._files[segment_id] = SegmentFile(self._device, segment_id)
+            opened = self.offload.call(SegmentFile, self._device, segment_id)
         except FileNotFoundError:
             return None
+        if self._closing:
+            opened.close()
+            raise Unavailable("the chunk store is closing")
+        if (file := self._files.setdefault(segment_id, opened)) is not opened:  # another greenlet was faster
+            opened.close()
         if len(self._files) > SEGMENT_FDS_MAX:
             idle = next((key for key, other in self._files.items() if not other.users and other is not file), None)
             if idle is not None:

@@ -12,6 +12,7 @@ from app.core.blob_protocol import TLS_OFF
 from app.core.errors import Missing
 from app.operations.node.data_dir import DataDir, InvalidSetting
 from app.operations.storage import local_devices
+from app.runtime.crash_log import record_crashes
 from roles.node import inherited_config
 
 
@@ -30,7 +31,8 @@ def _prepare_host(settings: Settings) -> None:
         )
     if settings.node_tls != TLS_OFF and settings.worker_class != "lean":
         raise InvalidSetting("node_tls requires worker_class = lean on a file host: remove the setting worker_class")
-    for line in local_devices.prepare_devices(settings, _cluster_id(settings)).down:
+    record_crashes(settings.data_dir)
+    for line in local_devices.prepare_devices(settings, _cluster_id(settings), print_error).down:
         print_error(f"starting without a device: {line}")
     disk_checks.warn_about_disks(map(Path, settings.devices), settings.disk_reserve_bytes)
 

@@ -40,6 +40,7 @@ from app.operations.node.server_places import Survey
 from app.operations.storage import stores
 from app.operations.storage.disk_preparation import abandon_disk_locks, prepare_storage
 from app.runtime import service_manager
+from app.runtime.crash_log import record_crashes
 from app.runtime.process import descendants
 from app.services.context import ClockAndIds
 from migrations.run import MigrationError
@@ -196,6 +197,7 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
             database_run.begin_run(start, print_error)
         if is_failover and descendants():
             abandon_disk_locks(settings)
+        record_crashes(directory.root)
         prepare_storage(settings, sources, print_error)
         if not settings.metadata_url:
             database_run.write_witnesses(directory.root)

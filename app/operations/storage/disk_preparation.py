@@ -7,13 +7,15 @@ from pathlib import Path
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.storage.recovery import abandon_locks, recover
-from app.core.errors import CommandRefused, Conflict, StoreError, Unavailable
+from app.core.callbacks import do_nothing
+from app.core.errors import CommandRefused, Conflict, Unavailable
 from app.core.limits import PLACE_SECONDS_MAX
 from app.core.placement.cluster_map import STANDARD, ZSTD, Placement
 from app.operations.node.credentials import command_submitter
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.operations.storage import local_devices, stores
+from app.operations.storage.parallel_recovery import progress_lines, recover_all
 from app.operations.storage.server_disks import ServerDisks, uses_disks
 from app.ports.storage import PreparedDisk
 from app.runtime.mounts import shared_file_systems
@@ -28,11 +30,11 @@ def prepare_storage(settings: StorageOptions, sources: ClockAndIds, warn: PrintL
     """Make the disks ready, or the one device in the data directory. `warn` gets a line for each disk that is missing.
     Raises StoreError, OSError."""
     if not uses_disks(settings):
-        recover(stores.server_device(settings), warn)
+        recover(stores.server_device(settings), warn, progress_lines(settings.data_dir, warn))
         return
     directory = DataDir(settings.data_dir)
     if directory.device.exists():
-        _recover_former_device(settings, directory)
+        _recover_former_device(settings, directory, warn)
     with closing(StateFileWriter(directory.cluster)) as cluster:
         disks = ServerDisks(settings, lambda: cluster.state().placement)
         changes = DiskChanges(command_submitter(cluster, sources), disks, compression=settings.compression)
@@ -48,9 +50,9 @@ def prepare_storage(settings: StorageOptions, sources: ClockAndIds, warn: PrintL
             )
 
 
-def _recover_former_device(settings: StorageOptions, directory: DataDir) -> None:
+def _recover_former_device(settings: StorageOptions, directory: DataDir, warn: PrintLine) -> None:
     """The chunks from before there were disks; the directory is removed once all of them were moved."""
-    recover(stores.server_device(settings))
+    recover(stores.server_device(settings), warn, progress_lines(settings.data_dir, warn))
     if not any((directory.device / "segments").iterdir()):
         shutil.rmtree(directory.device)
 
@@ -68,9 +70,8 @@ def recover_storage(settings: StorageOptions) -> None:
     StoreError, OSError."""
     if DataDir(settings.data_dir).device.exists() or not uses_disks(settings):
         recover(stores.server_device(settings))
-    for path in ServerDisks(settings, Placement).known():
-        with suppress(OSError, StoreError):  # the check reports what is missing
-            recover(local_devices.disk_files(settings, path))
+    paths = ServerDisks(settings, Placement).known()  # the caller's check reports those that are missing
+    recover_all(paths, lambda path, _: recover(local_devices.disk_files(settings, path)), len(paths), do_nothing)
 
 
 def _prepare_known(disks: ServerDisks, cluster_id: str, warn: PrintLine) -> tuple[dict[str, PreparedDisk], list[str]]:
@@ -80,13 +81,17 @@ def _prepare_known(disks: ServerDisks, cluster_id: str, warn: PrintLine) -> tupl
     control state."""
     prepared: dict[str, PreparedDisk] = {}
     errors: dict[str, Exception] = {}
-    for path, device_id in disks.known().items():
-        try:
-            prepared[path] = disks.prepare_known(path, cluster_id)
-        except (OSError, StoreError) as error:
-            if isinstance(error, Conflict) and disks.identify(path) != device_id:
-                raise
-            errors[path] = error
+    known = disks.known()
+    outcomes = recover_all(
+        known, lambda path, progress: disks.prepare_known(path, cluster_id, progress), disks.count_needed(), warn
+    )
+    for path, outcome in outcomes.items():
+        if isinstance(outcome, PreparedDisk):
+            prepared[path] = outcome
+        elif isinstance(outcome, Conflict) and disks.identify(path) != known[path]:
+            raise outcome
+        else:
+            errors[path] = outcome
     for failure in errors.values():
         if isinstance(failure, Conflict) and not prepared:
             raise failure

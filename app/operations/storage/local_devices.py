@@ -4,23 +4,33 @@ The devices of a file host are prepared once before its processes start, then op
 metadata store, which a file host does not need.
 """
 
-from collections.abc import Mapping
+import os
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from app.adapters.storage import recovery
+from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.repair_queue import FileRepairQueue
 from app.adapters.storage.segments import DeviceFiles
+from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, StoreError, Unavailable
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.operations.storage.known_devices import KnownDevices, relocated
+from app.operations.storage.parallel_recovery import recover_all
+from app.runtime import crash_log
 
 
 def disk_files(settings: StorageOptions, path: str) -> DeviceFiles:
     """A device on a disk of its own."""
-    locks = DataDir(settings.data_dir).run.resolve() / "indexes"
-    return DeviceFiles(Path(path), reserve_bytes=settings.disk_reserve_bytes, locks=locks)
+    return DeviceFiles(
+        Path(path),
+        reserve_bytes=settings.disk_reserve_bytes,
+        locks=DataDir(settings.data_dir).run.resolve() / "indexes",
+        indexes=settings.index_dir and settings.index_dir.absolute(),
+        crash_log=settings.data_dir / crash_log.FILE,
+    )
 
 
 def host_devices(settings: StorageOptions) -> list[DeviceFiles]:
@@ -39,7 +49,9 @@ class PreparedDevices:
     down: tuple[str, ...]
 
 
-def prepare_devices(settings: StorageOptions, cluster_id: str = "") -> PreparedDevices:
+def prepare_devices(
+    settings: StorageOptions, cluster_id: str = "", warn: Callable[[str], object] = do_nothing
+) -> PreparedDevices:
     """Recover and mark every device before any process opens one. `cluster_id`: "" while this node knows none.
 
     A device that this host used before and that cannot be prepared is left out, and the others serve. Raises Conflict
@@ -48,25 +60,39 @@ def prepare_devices(settings: StorageOptions, cluster_id: str = "") -> PreparedD
     stored = KnownDevices(DataDir(settings.data_dir).root)
     known = stored.read()
     known = relocated(known, {str(device.root): _device_id(device) for device in host_devices(settings)})
-    down = []
-    prepared: dict[str, Path] = {}
-    for device in host_devices(settings):
-        try:
-            if recovery.check_marker(device, cluster_id) is None and str(device.root) in known:
-                raise Unavailable(f"{device.root} is empty: device {known[str(device.root)]} is not mounted there")
-            device_id = recovery.prepare_device(device, cluster_id, settings.node_id).device_id
-            if device_id in prepared:
-                raise Conflict(f"{prepared[device_id]} and {device.root} are the same device")
-            prepared[device_id], known[str(device.root)] = device.root, device_id
-        except Conflict:
-            raise
-        except (OSError, StoreError) as error:
-            if str(device.root) not in known:
-                raise
-            down.append(str(error))
-    stored.write(known)
     paths = [str(device.root) for device in host_devices(settings)]
+    _refuse_aliases(paths)
+
+    def prepare(path: str, progress: Progress) -> str:
+        device = disk_files(settings, path)
+        if recovery.check_marker(device, cluster_id) is None and path in known:
+            raise Unavailable(f"{path} is empty: device {known[path]} is not mounted there")
+        return recovery.prepare_device(device, cluster_id, settings.node_id, warn, progress).device_id
+
+    down = []
+    prepared: dict[str, str] = {}
+    # A host needs no device to send heartbeats, which keep its recovering devices from being marked out.
+    for path, outcome in recover_all(paths, prepare, 0, warn).items():
+        if isinstance(outcome, str):
+            if outcome in prepared:
+                raise Conflict(f"{prepared[outcome]} and {path} are the same device")
+            prepared[outcome], known[path] = path, outcome
+        elif isinstance(outcome, Conflict) or path not in known:
+            raise outcome
+        else:
+            down.append(str(outcome))
+    stored.write(known)
     return PreparedDevices({path: known[path] for path in paths}, tuple(down))
+
+
+def _refuse_aliases(paths: list[str]) -> None:
+    """Two recoveries of one device, or of a device and its copy, must not run at the same time."""
+    seen: dict[str, str] = {}
+    for path in paths:
+        identity = _device_id(DeviceFiles(Path(path))) or os.path.realpath(path)
+        if identity in seen:
+            raise Conflict(f"{seen[identity]} and {path} are the same device")
+        seen[identity] = path
 
 
 def _device_id(device: DeviceFiles) -> str:

@@ -11,6 +11,7 @@ import gevent
 from app.adapters.storage import codecs, recovery
 from app.adapters.storage.codecs import Zstd
 from app.adapters.storage.device import IsolatedDevice
+from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.segments import DeviceFiles
 from app.core import limits
 from app.core.callbacks import do_nothing
@@ -106,12 +107,12 @@ class ServerDisks:
             found.append({"path": str(path), **sizes, "why_not": why_not})
         return found
 
-    def prepare(self, path: str, cluster_id: str) -> PreparedDisk:
+    def prepare(self, path: str, cluster_id: str, progress: Progress = do_nothing) -> PreparedDisk:
         """See DiskDirectories."""
-        marker = recovery.prepare_device(self._files(path), cluster_id, NODE_ID, self.warn)
+        marker = recovery.prepare_device(self._files(path), cluster_id, NODE_ID, self.warn, progress)
         return PreparedDisk(marker.device_id, self.size(path))
 
-    def prepare_known(self, path: str, cluster_id: str) -> PreparedDisk:
+    def prepare_known(self, path: str, cluster_id: str, progress: Progress = do_nothing) -> PreparedDisk:
         """As `prepare`, for a disk that was in use. Raises Unavailable when another one is there, or none, and OSError
         for one that hangs."""
         device_id = self.known()[path]
@@ -122,7 +123,13 @@ class ServerDisks:
                 f"{path} {there}: mount the original disk, or run `zapfs admin disk replace {path}` to use a new one"
             )
         require_writable(limits.COPY_SECONDS_MAX, Path(path))
-        return self.prepare(path, cluster_id)
+        return self.prepare(path, cluster_id, progress)
+
+    def count_needed(self) -> int:
+        """How many of the known disks must work so that every object is readable."""
+        placement = self._placement()
+        spare = min((one.width - one.needed for one in placement.profiles.values()), default=0)
+        return max(1, len(self.known()) - spare)
 
     def use(self, disks: Mapping[str, str]) -> None:
         """See DiskDirectories. A disk that was mounted at another path before leaves that one."""

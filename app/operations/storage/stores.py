@@ -1,6 +1,7 @@
 """Opens the metadata database and the device in the data directory."""
 
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -12,6 +13,7 @@ from app.adapters.storage.store import SegmentStore
 from app.core.placement.cluster_map import ZSTD
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
+from app.operations.storage.local_devices import disk_files
 from app.ports.storage import Compressor
 from app.runtime.tasks import ThreadPool
 from app.services.placement.compressed_disk import CompressedDisk, IndexedChunks
@@ -21,7 +23,7 @@ from migrations.run import migrate_sqlite
 
 def server_device(settings: StorageOptions) -> DeviceFiles:
     """The device of `zapfs server`."""
-    return DeviceFiles(DataDir(settings.data_dir).device, reserve_bytes=settings.disk_reserve_bytes)
+    return replace(disk_files(settings, str(DataDir(settings.data_dir).device)), locks=None, has_groups=False)
 
 
 def migrate_metadata(settings: StorageOptions) -> None:

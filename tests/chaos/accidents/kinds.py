@@ -25,16 +25,16 @@ _DATA_DIRECTORY = {
     "raft journal": r"raft/(journal|snapshot)",
     "raft vote": r"raft/(vote|incarnation)",
     "progress": r"scrub|suspects(/.+)?|redundancy\.json",
-    "statistics": r"key-use\.json|traces/\d+|history/(activity-\d+|buckets/[\w-]+|changes\.log)",
+    "statistics": r"crashes\.log|key-use\.json|traces/\d+|history/(activity-\d+|buckets/[\w-]+|changes\.log)",
     "runtime file": r"run/.+",
 }
 _DEVICE = {
     "segment": r"segments/[0-9a-f]{16}\.seg",
-    "index": r"index/data\.mdb",
+    "index": r"index/(data|recent)\.mdb",
     "device marker": r"device\.json",
-    "device state": r"state",
+    "device state": r"state|journal|pending/[0-9a-f]{16}",
     "position": r"position",
-    "lock": r"lock|upkeep|index/lock\.mdb",
+    "lock": r"lock|upkeep|journal\.lock|index/(lock\.mdb|recent\.mdb-lock|crashes-checked)",
 }
 _CHECKPOINT = r"(server/)?checkpoints/.+"
 _FOLDERS = {
@@ -42,7 +42,7 @@ _FOLDERS = {
     "control folder": r"cluster|raft",
     "secrets folder": r"secrets",
     "standby folder": r"server",
-    "device folder": r"(chunks/device-0/)?(segments|index)",
+    "device folder": r"(chunks/device-0/)?(segments|index|pending)",
 }
 _PATTERNS = [
     *_SERVER.items(),

@@ -4,19 +4,18 @@ Knows the devices' indices and two columns of the database. Must not change eith
 """
 
 import sqlite3
+import sys
 from collections import Counter
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import lmdb
-
 from app.adapters.metadata import mysql
+from app.adapters.storage.index import Index
 from app.adapters.storage.segments import DeviceFiles
 from app.cli.serve.local_cluster import FILE_HOST, GATEWAY
 from app.core.errors import Corrupt, Missing
-from app.core.limits import INDEX_MAP_BYTES
 from app.core.placement.cluster_map import blob_id_of
 from tests.chaos.cluster.under_test import ClusterUnderTest
 from tests.support.chunk_stores import opened
@@ -66,13 +65,8 @@ def sound(device: Path) -> set[bytes]:
 
 def on_device(device: Path) -> list[bytes]:
     """Ids of the fragments a device has."""
-    environment = lmdb.open(str(device / "index"), map_size=INDEX_MAP_BYTES, max_dbs=2, readonly=True, max_spare_txns=0)
-    try:
-        blobs = environment.open_db(b"blobs", create=False)
-        with environment.begin(db=blobs) as txn:
-            return [bytes(key) for key in txn.cursor().iternext(keys=True, values=False)]
-    finally:
-        environment.close()
+    with closing(Index(DeviceFiles(device))) as index:
+        return [name.blob_id for name in index.names_within(b"", None, b"", sys.maxsize)]
 
 
 def rows(cluster: ClusterUnderTest) -> tuple[frozenset[bytes], Mapping[bytes, int]]:

@@ -13,21 +13,22 @@ import pytest
 from app.adapters.backup.chunk_map import finish_database
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.adapters.storage.index import Index
-from app.adapters.storage.recovery import recover
 from app.core.cluster.commands import FoundCluster, RegisterNode
 from app.core.errors import Unavailable
 from app.operations.database import database_run
 from migrations.run import migrate_sqlite
-from tests.support.chunk_stores import device_at
+from tests.support.chunk_stores import device_at, name_of, opened, recovered_blobs
 
 
-def test_chunk_index_is_rebuilt_after_its_sync_failed(tmp_path, monkeypatch):
-    recover(device_at(tmp_path))
+def test_recent_index_changes_are_not_trusted_after_their_sync_failed(tmp_path, monkeypatch):
+    device = device_at(tmp_path)
     with monkeypatch.context() as patched:
         patched.setattr(Index, "sync", Mock(side_effect=Unavailable("injected")))
-        with pytest.raises(Unavailable, match="injected"):
-            recover(device_at(tmp_path))
-    assert recover(device_at(tmp_path)).rebuilt
+        with pytest.raises(Unavailable, match="injected"), opened(device) as store:
+            store.put(name_of(1), memoryview(b"data"))
+    (device.index / "recent.mdb").write_bytes(b"pages that were never written")
+    report, blobs = recovered_blobs(device)
+    assert (report.rebuilt, blobs) == (False, {name_of(1).blob_id: b"data"})
 
 
 def test_control_change_is_stored_after_a_compaction_failed_to_sync_the_directory(tmp_path, monkeypatch):

@@ -144,11 +144,8 @@ def test_a_device_prepared_before_its_cluster_was_known_is_claimed_later(tmp_pat
     assert recovery.read_marker(device) == recovery.claim_device(device, CLUSTER, "n1")
 
 
-def test_slow_statistics_neither_block_callers_nor_mark_device_down(
-    env: StallingDevice, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_slow_statistics_neither_block_callers_nor_mark_device_down(env: StallingDevice) -> None:
     assert env.guarded.stats().blobs == 0
-    monkeypatch.setattr(limits, "DEVICE_STATS_SECONDS_MAX", 0.05)
     env.guarded.put(name_of(1), DATA)
     env.guarded.delete_many([name_of(1).blob_id])
     env.gate.clear()

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from app.adapters.storage.index import Index
+from app.adapters.storage.index_layers import LOCK_FILES
 from app.adapters.storage.recovery import recover
 from app.adapters.storage.segments import DeviceFiles
 
@@ -16,7 +17,7 @@ def device(tmp_path):
 
 
 def open_index(device):
-    index = Index(device.index)
+    index = Index(device)
     assert index.is_complete
     index.close()
 
@@ -24,8 +25,7 @@ def open_index(device):
 def test_index_lock_file_links_to_lock_directory(device):
     recover(device)
     open_index(device)
-    [lock] = device.locks.iterdir()
-    assert (device.index / "lock.mdb").readlink() == lock
+    assert {(device.index / name).readlink() for name in LOCK_FILES} == set(device.locks.iterdir())
 
 
 def test_a_device_comes_from_another_directory_or_from_an_earlier_release(device, tmp_path):
@@ -36,7 +36,7 @@ def test_a_device_comes_from_another_directory_or_from_an_earlier_release(device
     elsewhere = DeviceFiles(device.root, reserve_bytes=0, locks=tmp_path / "other")
     recover(elsewhere)
     open_index(elsewhere)
-    assert len(list(elsewhere.locks.iterdir())) == 1
+    assert len(list(elsewhere.locks.iterdir())) == len(LOCK_FILES)
 
 
 def test_a_rebuilt_index_has_its_lock_outside_too(device):

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from app.adapters.raft.log import DirectoryDisk
+from app.adapters.storage.index_layers import LOCK_FILES
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import StoreError, Unavailable
 from tests.support.chunk_stores import device_at, name_of, opened, payload_of, read_all
@@ -32,7 +33,7 @@ def files_of(root: Path) -> dict[str, tuple[int, int]]:
     return {
         str(path.relative_to(root)): (path.stat().st_ino, path.stat().st_mtime_ns)
         for path in root.rglob("*")
-        if path.is_file() and path.name != "lock.mdb"
+        if path.is_file() and path.name not in LOCK_FILES
     }
 
 

@@ -1,0 +1,135 @@
+"""The table of contents that follows the records of a sealed segment.
+
+It lists the live records without a read of each header. It is optional: if it is missing or damaged, the headers are
+read instead. A record is marked deleted in the table only after its header is durably marked dead.
+
+Functions block and raise OSError. Format: docs/internals/device-index.md.
+"""
+
+import os
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+import xxhash
+
+from app.adapters.storage import segments
+from app.adapters.storage.index import decode_entry, encode_entry
+from app.adapters.storage.index_walk import ENTRY
+from app.adapters.storage.segments import PAGE, DeviceFiles, IndexEntry, SegmentHead
+
+ID_BYTES: Final = 16
+ROW_BYTES: Final = ID_BYTES + ENTRY.size
+
+_LOCK_BYTE: Final = 1
+_SECTOR: Final = 512  # written atomically, so each sector of the bitmap has its own checksum
+_CHECKSUM_BYTES: Final = 8
+_SECTOR_BITS: Final = 8 * (_SECTOR - _CHECKSUM_BYTES)
+_OFFSET_AT: Final = ID_BYTES + 8
+
+
+def encode_row(entry: IndexEntry) -> bytes:
+    """A row of the table. Rows sort by blob id."""
+    return entry.name.blob_id + encode_entry(entry)
+
+
+def decode_row(row: bytes) -> IndexEntry:
+    """The inverse of `encode_row`."""
+    return decode_entry(row[:ID_BYTES], row[ID_BYTES:])
+
+
+def exclude_deletions(fd: int) -> None:
+    """Wait until no other descriptor deletes records of the segment or writes its table. Closing `fd` unlocks."""
+    segments.wait_for_byte(fd, _LOCK_BYTE)
+
+
+class ContentsTable:
+    """A verified table."""
+
+    def __init__(self, bitmap: bytes, rows: bytes) -> None:
+        self._bitmap = bitmap
+        self._rows = rows
+        self.live = int.from_bytes(bitmap).bit_count()
+
+    def rows(self, start: int = 0) -> Iterator[bytes]:
+        """The rows of the live records from the offset `start` on, in disk order."""
+        positions = range(0, len(self._rows), ROW_BYTES)
+        for at in positions[bisect_left(positions, start, key=self._offset) :]:
+            byte, bit = divmod(self._offset(at) // PAGE, 8)
+            if self._bitmap[byte] >> bit & 1:
+                yield self._rows[at : at + ROW_BYTES]
+
+    def _offset(self, at: int) -> int:
+        return int.from_bytes(self._rows[at + _OFFSET_AT : at + _OFFSET_AT + 8])
+
+
+class ContentsFile:
+    """The location of the table in an open segment whose records end at `end`. Writers must `exclude_deletions`."""
+
+    def __init__(self, device: DeviceFiles, fd: int, head: SegmentHead, end: int) -> None:
+        self._fd = fd
+        self._end = end
+        self._sectors = -(-end // (PAGE * _SECTOR_BITS))
+        self._seed = xxhash.xxh3_64_intdigest(head.key + end.to_bytes(8) + device.contents_salt())
+
+    def read(self) -> ContentsTable | None:
+        """The table, with one read. None if it is missing or damaged."""
+        size, rows_at = os.fstat(self._fd).st_size - self._end, self._sectors * _SECTOR
+        if not rows_at < size <= rows_at + self._end // PAGE * ROW_BYTES:
+            return None
+        data = os.pread(self._fd, size, self._end)
+        parts = [*(data[at : at + _SECTOR] for at in range(0, rows_at, _SECTOR)), data[rows_at:]]
+        bodies = [part[:-_CHECKSUM_BYTES] for part in parts]
+        if parts != [self._with_checksum(number, body) for number, body in enumerate(bodies)]:
+            return None
+        return ContentsTable(b"".join(bodies[:-1]), bodies[-1])
+
+    def write(self, rows: Sequence[bytes]) -> None:
+        """Replace the table; not durable yet. `rows`: in disk order. Without free space, the segment gets none."""
+        sectors = [bytearray(_SECTOR_BITS // 8) for _ in range(self._sectors)]
+        for row in rows:
+            sector, bit = divmod(int.from_bytes(row[_OFFSET_AT : _OFFSET_AT + 8]) // PAGE, _SECTOR_BITS)
+            sectors[sector][bit // 8] |= 1 << bit % 8
+        parts = [self._with_checksum(*part) for part in enumerate([*map(bytes, sectors), b"".join(rows)])]
+        os.ftruncate(self._fd, self._end)
+        try:
+            segments.write_all(self._fd, [b"".join(parts)], self._end)
+        except OSError as error:
+            if not segments.is_full(error):
+                raise
+            os.ftruncate(self._fd, self._end)
+
+    def remove(self, offsets: Iterable[int]) -> bool:
+        """Mark records as deleted; not durable yet. Returns whether the file must be synced."""
+        is_written = False
+        for offset in offsets:
+            number, bit = divmod(offset // PAGE, _SECTOR_BITS)
+            at = self._end + number * _SECTOR
+            stored = os.pread(self._fd, _SECTOR, at) if offset < self._end else b""
+            bits = bytearray(stored[:-_CHECKSUM_BYTES])
+            if stored == self._with_checksum(number, bytes(bits)):
+                bits[bit // 8] &= ~(1 << bit % 8)
+                segments.write_all(self._fd, [self._with_checksum(number, bytes(bits))], at)
+                is_written = True
+        return is_written
+
+    def discard(self) -> None:
+        """Remove the table durably."""
+        if os.fstat(self._fd).st_size > self._end:
+            os.ftruncate(self._fd, self._end)
+            os.fsync(self._fd)
+
+    def _with_checksum(self, number: int, body: bytes) -> bytes:
+        return body + xxhash.xxh3_64_digest(body, seed=self._seed ^ number)
+
+
+def seal_file(device: DeviceFiles, fd: int, head: SegmentHead, end: int, rows: Sequence[bytes] | None) -> int:
+    """Cut the file at `end`, and write the table (unless `rows` is None) and the end mark durably. Returns the bytes
+    that the file occupies."""
+    if rows is None:
+        os.ftruncate(fd, end)
+    else:
+        ContentsFile(device, fd, head, end).write(rows)
+    segments.write_all(fd, [segments.encode_end(head, end)], segments.END_OFFSET)
+    os.fsync(fd)
+    return segments.allocated_bytes(fd)

@@ -1,0 +1,122 @@
+"""The counters of a device index, for each segment and for the device. They change together with the entries."""
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from app.adapters.storage.index_layers import CurrentTables, SavedTables
+from app.adapters.storage.index_walk import (
+    BLOBS,
+    COUNTS,
+    DELETED,
+    ENTRY,
+    META,
+    SEGMENTS,
+    SPARSE,
+    TOTALS,
+    TOTALS_KEY,
+    entry_digest,
+)
+from app.adapters.storage.segments import record_size
+from app.core.limits import COMPACT_LIVE_PERCENT
+from app.core.model import BlobId
+
+_RELEASED_COUNTS_BYTES: Final = 24  # 0.3.0 and earlier stored the first three fields
+
+
+@dataclass(slots=True)
+class SegmentCounts:
+    """Live blobs of a segment: their number, the bytes of their payloads, the bytes of their records.
+
+    `bytes_allocated`: of the file. `end`: every live record before this offset is indexed. `is_sealed`: no record
+    follows `end`, and no recovery needs to examine the segment.
+    """
+
+    blobs: int = 0
+    bytes_live: int = 0
+    bytes_taken: int = 0
+    bytes_allocated: int = 0
+    end: int = 0
+    is_sealed: bool = False
+
+    @property
+    def is_sparse(self) -> bool:
+        """Whether compaction should merge or delete the segment."""
+        return self.is_sealed and self.bytes_taken * 100 < self.end * COMPACT_LIVE_PERCENT
+
+    def encode(self) -> bytes:
+        return COUNTS.pack(
+            self.blobs, self.bytes_live, self.bytes_taken, self.bytes_allocated, self.end, self.is_sealed
+        )
+
+
+def decode_counts(value: bytes) -> SegmentCounts:
+    """Decode a row of the table of segments; zeros for an absent one."""
+    if len(value) == _RELEASED_COUNTS_BYTES:
+        value += value[-8:]
+    return SegmentCounts(*COUNTS.unpack(value.ljust(COUNTS.size, b"\0")))
+
+
+class DeviceTotals(NamedTuple):
+    """Sums over all segments. `digest`: the XOR of `entry_digest` over all entries."""
+
+    blobs: int = 0
+    bytes_live: int = 0
+    bytes_allocated: int = 0
+    segments: int = 0
+    digest: int = 0
+
+
+def decode_totals(value: bytes) -> DeviceTotals:
+    """Decode the totals; zeros if they are absent."""
+    return DeviceTotals(*TOTALS.unpack(value)) if value else DeviceTotals()
+
+
+class IndexChange:
+    """The changes of one transaction. `finish` writes each affected counter once."""
+
+    def __init__(self, tables: CurrentTables | SavedTables) -> None:
+        self.tables = tables
+        self._segments: dict[int, tuple[bytes, SegmentCounts]] = {}
+        self._digest = 0
+
+    def segment(self, segment_id: int) -> SegmentCounts:
+        """The counts of a segment, to be changed in place. A segment whose counts are all zero is removed."""
+        if segment_id not in self._segments:
+            stored = self.tables.get(SEGMENTS, segment_id.to_bytes(8))
+            self._segments[segment_id] = stored, decode_counts(stored)
+        return self._segments[segment_id][1]
+
+    def replace(self, blob_id: BlobId, old: bytes, new: bytes) -> None:
+        """Change an entry. Either value may be DELETED."""
+        self.tables.put(BLOBS, blob_id, new)
+        if old:
+            self.count(blob_id, old, -1)
+        if new:
+            self.count(blob_id, new, 1)
+
+    def count(self, blob_id: BlobId, value: bytes, sign: int) -> None:
+        """Count an entry that was added (`sign` 1) or removed (-1)."""
+        segment_id, _, length, _, _ = ENTRY.unpack(value)
+        counts = self.segment(segment_id)
+        counts.blobs += sign
+        counts.bytes_live += sign * length
+        counts.bytes_taken += sign * record_size(length)
+        self._digest ^= entry_digest(blob_id, value)
+
+    def finish(self) -> None:
+        tables, stored_totals = self.tables, self.tables.get(META, TOTALS_KEY)
+        blobs, live, allocated, segments, digest = decode_totals(stored_totals)
+        for segment_id, (stored, new) in self._segments.items():
+            key, old = segment_id.to_bytes(8), decode_counts(stored)
+            if new == old:
+                continue
+            value = new.encode() if new.blobs or new.end or new.bytes_allocated else DELETED
+            tables.put(SEGMENTS, key, value)
+            if new.is_sparse != old.is_sparse:
+                tables.put(SPARSE, key, b"1" if new.is_sparse else DELETED)
+            blobs += new.blobs - old.blobs
+            live += new.bytes_live - old.bytes_live
+            allocated += new.bytes_allocated - old.bytes_allocated
+            segments += bool(value) - bool(stored)
+        if (totals := TOTALS.pack(blobs, live, allocated, segments, digest ^ self._digest)) != stored_totals:
+            tables.put(META, TOTALS_KEY, totals)

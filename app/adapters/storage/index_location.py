@@ -1,0 +1,131 @@
+"""Places the index of a device, and its lock files, on other disks. No process may have the index open.
+
+`index` in the device directory is then a symbolic link, so that commands find it without the setting. Functions block
+and raise OSError.
+"""
+
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import xxhash
+
+from app.adapters.storage.index_layers import FILES, LOCK_FILES
+from app.adapters.storage.index_rebuild import Progress
+from app.adapters.storage.segments import DeviceFiles
+from app.core.limits import MIB, PLACE_SECONDS_MAX
+from app.runtime.durable_files import sync_directory
+from app.runtime.side_thread import call_within
+
+
+def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], object], progress: Progress) -> None:
+    """Move the index to `device.indexes`. If that fails, it stays where it is, or is rebuilt on the device.
+
+    The name of an index elsewhere depends on the device's path, so that a copy of a device never uses the original's.
+    """
+    name, link = _own_name(device, device_id), device.index
+    if link.is_symlink() and (problem := _problem(link.readlink())):
+        warn(f"the index of {device.root} in {link.readlink()} is unavailable and is rebuilt: {problem}")
+        link.unlink()
+    current = link.readlink() if link.is_symlink() else None
+    if device.indexes is not None and not _is_same(current, device.indexes / name):
+        try:
+            call_within(PLACE_SECONDS_MAX, os.utime, device.indexes)
+            _copy_index(device, device.indexes / name, progress)
+        except OSError as error:
+            warn(f"the index of {device.root} is not placed in index_dir: {error}")
+        else:
+            _remove_index(link, name)
+            link.symlink_to(device.indexes / name)
+    if link.is_symlink() and not is_own_link(device, device_id):
+        link.unlink()
+    link.mkdir(mode=0o700, exist_ok=True)
+    sync_directory(device.files)
+
+
+def is_own_link(device: DeviceFiles, device_id: str) -> bool:
+    """Whether the link `index` was created for the device at its present path."""
+    return device.index.readlink().name == _own_name(device, device_id)
+
+
+def _own_name(device: DeviceFiles, device_id: str) -> str:
+    return f"{device_id}-{xxhash.xxh3_64_hexdigest(os.fsencode(device.root.resolve()))}"
+
+
+def _is_same(current: Path | None, wanted: Path) -> bool:
+    """Different paths can lead to one directory."""
+    with suppress(OSError):
+        return current is not None and call_within(PLACE_SECONDS_MAX, current.samefile, wanted)
+    return False
+
+
+def _problem(directory: Path) -> str:
+    try:
+        call_within(PLACE_SECONDS_MAX, os.utime, directory)
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""
+
+
+def _copy_index(device: DeviceFiles, target: Path, progress: Progress) -> None:
+    """Recovery decides afterwards whether the copy is current. Without a source, an earlier copy is kept for it."""
+    target.mkdir(mode=0o700, exist_ok=True)
+    sources = [device.index / name for name in FILES if (device.index / name).exists()]
+    if sources:
+        empty_directory(target)
+    try:
+        for source in sources:
+            with source.open("rb") as old, (target / source.name).open("wb") as new:
+                while block := old.read(16 * MIB):
+                    new.write(block)
+                    progress(f"moving the index: {new.tell() // MIB} MiB copied")
+                new.flush()
+                shutil.copystat(source, target / source.name)
+                os.fsync(new.fileno())
+    except BaseException:
+        shutil.rmtree(target, ignore_errors=True)
+        raise
+    sync_directory(target)
+    sync_directory(target.parent)
+
+
+def _remove_index(link: Path, own_name: str) -> None:
+    if link.is_symlink():
+        if link.readlink().name == own_name:
+            shutil.rmtree(link.readlink())
+        link.unlink()
+    elif link.exists():
+        shutil.rmtree(link)
+
+
+def empty_directory(directory: Path) -> None:
+    """Delete the contents of an index directory durably."""
+    for path in directory.iterdir():
+        if not path.is_symlink() and path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+    sync_directory(directory)
+
+
+def place_locks(device: DeviceFiles, device_id: str) -> None:
+    """Keep the lock files outside the device. Every read of the index writes to them through memory, and on a device
+    that hangs, that would halt the whole process."""
+    for link, outside in _lock_links(device, device_id).items():
+        outside.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not link.is_symlink() or link.readlink() != outside:
+            link.unlink(missing_ok=True)
+            link.symlink_to(outside)
+
+
+def has_misplaced_locks(device: DeviceFiles, device_id: str) -> bool:
+    """Whether a lock file is in a former data directory, whose disk may hang."""
+    return any(link.is_symlink() and link.readlink() != path for link, path in _lock_links(device, device_id).items())
+
+
+def _lock_links(device: DeviceFiles, device_id: str) -> dict[Path, Path]:
+    locks = device.locks
+    names = zip(LOCK_FILES, (f"{device_id}.lock", f"{device_id}-recent.lock"), strict=True)
+    return {} if locks is None else {device.index / link: locks / target for link, target in names}

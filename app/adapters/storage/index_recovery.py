@@ -1,0 +1,188 @@
+"""Brings the index of a locked device up to date: by replaying recent changes if possible, otherwise by a rebuild.
+
+The cost of a replay does not depend on how much the device stores. Manual: docs/internals/device-index.md.
+"""
+
+import os
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+
+from app.adapters.storage import compaction, deletion, device_state, index_check, index_location, index_rebuild, replay
+from app.adapters.storage.device_state import CLOSED, INDEXING, OPEN, UNVERIFIED, DeviceState, write_state
+from app.adapters.storage.index import Index
+from app.adapters.storage.index_check import IndexSummary
+from app.adapters.storage.index_rebuild import Progress
+from app.adapters.storage.index_walk import RECENT_FILE, SAVED_FILE
+from app.adapters.storage.journal import locked_journal
+from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, Damage, DeviceFiles, SegmentContents
+from app.core.errors import Corrupt, Full, Unavailable
+from app.core.limits import RESCAN_FINDINGS_MAX
+from app.ports.storage import DiskError
+from app.runtime.durable_files import sync_directory
+
+
+@dataclass(slots=True)
+class RecoveryReport:
+    """The result of a recovery. `rebuilt`: the index was. `index_damage`: why, if it was damaged.
+
+    `sealed`: segments whose writer had died. `torn`: incomplete records of their last batches, which were never
+    acknowledged. `damage`: unreadable ranges, at most RESCAN_FINDINGS_MAX.
+    """
+
+    rebuilt: bool = False
+    index_damage: str = ""
+    sealed: int = 0
+    torn: int = 0
+    damage: list[Damage] = field(default_factory=list)
+
+    def add(self, contents: SegmentContents) -> None:
+        """Add the findings of one segment."""
+        self.torn += len(contents.torn)
+        self.damage += contents.damage[: RESCAN_FINDINGS_MAX - len(self.damage)]
+
+
+class IndexRecovery:
+    """One recovery. It may be killed or lose power at any point."""
+
+    def __init__(self, device: DeviceFiles, device_id: str, progress: Progress) -> None:
+        self._device = device
+        self._device_id = device_id
+        self._progress = progress
+        self._report = RecoveryReport()
+
+    def run(self) -> RecoveryReport:
+        """Raises StoreError, OSError, and the exceptions of `progress`."""
+        device, state = self._device, device_state.read_state(self._device)
+        index_location.place_locks(device, self._device_id)
+        if state.is_released and (device.files / "journal").exists():
+            device.renew_contents_salt()  # after a rollback: that release did not record deletions in the tables
+        try:
+            is_recovered = (device.index / SAVED_FILE).exists() and self._reuse(state)
+        except DiskError:
+            raise
+        except (Corrupt, Unavailable) as error:
+            is_recovered, self._report.index_damage = False, str(error)
+        if not is_recovered:
+            self._discard_index()
+            self._rebuild()
+        write_state(device, OPEN, device.boot())
+        return self._report
+
+    def _reuse(self, state: DeviceState) -> bool:
+        """False if the index must be rebuilt. Raises Corrupt or Unavailable if it is damaged."""
+        if state.word == INDEXING and not index_check.unchecked_crash(self._device):
+            self._rebuild()
+        elif state.word in (OPEN, CLOSED, UNVERIFIED):
+            self._update(state)
+        elif state.word in (device_state.RELEASED_CLEAN, self._device.boot()):
+            self._adopt()
+        else:
+            self._report.index_damage = state.damage
+            return False
+        return True
+
+    def _update(self, state: DeviceState) -> None:
+        device = self._device
+        is_unchanged = state == (CLOSED, device_state.stamp(device)) if state.word == CLOSED else False
+        if state.word == CLOSED and not is_unchanged and device_state.is_small(device):
+            raise Corrupt("it or the segments changed while the device was closed")
+        is_current = (is_unchanged or state == (OPEN, device.boot())) and (device.index / RECENT_FILE).exists()
+        is_trusted = is_unchanged or (state.word == OPEN and not device_state.is_small(device))
+        if not device.pending.is_dir():
+            raise Corrupt("the list of pending segments is missing")
+        # Without a boot id, the state keeps stores from opening the device if this recovery is interrupted.
+        write_state(device, OPEN if is_trusted or is_current else UNVERIFIED, device.boot() if is_current else "")
+        if not is_current:
+            (device.index / RECENT_FILE).unlink(missing_ok=True)
+        must_verify = not is_trusted or index_check.unchecked_crash(device)
+        summary = index_check.walk_index(device, self._progress) if must_verify else None
+        with closing(Index(device)) as index:
+            with locked_journal(device) as journal:
+                if not index.is_complete or not index.belongs_to(journal):
+                    raise Corrupt("it does not match the journal of the device")
+                if journal.has_overflowed and not is_current:
+                    raise Corrupt("it lacks deletions that were made while the disk was full")
+                if journal.is_unfinished or not is_current:
+                    deletion.finish_deletions(device, index, journal)
+            self._replay(index, summary)
+
+    def _adopt(self) -> None:
+        """Take over the index of an earlier release. It has every acknowledged write, so nothing is replayed."""
+        device = self._device
+        (device.index / RECENT_FILE).unlink(missing_ok=True)
+        self._list_temporary_files()
+        must_verify = device_state.is_small(device) or index_check.unchecked_crash(device)
+        summary = index_check.walk_index(device, self._progress) if must_verify else None
+        with closing(Index(device)) as index:
+            if not index.is_complete:
+                raise Corrupt("it is incomplete")
+            digest = index.released_digest() if summary is None else summary.digest
+            index.sync()
+            index.adopt(index_check.walk_index(device, self._progress).digest if digest is None else digest)
+            with locked_journal(device) as journal:
+                index.checkpoint_with(journal)
+            sync_directory(device.index)
+            sync_directory(device.files)
+            write_state(device, OPEN, device.boot())
+            self._replay(index, summary)
+            index.extend_digests()
+
+    def _discard_index(self) -> None:
+        device = self._device
+        device_state.mark_damaged(device, self._report.index_damage)
+        index_location.empty_directory(device.index)
+        index_location.place_locks(device, self._device_id)
+        index_check.note_checked(device, index_check.unchecked_crash(device))
+        self._list_temporary_files()
+        with locked_journal(device) as journal:
+            deletion.finish_deletions(device, None, journal)
+        sync_directory(device.files)
+        write_state(device, INDEXING)
+
+    def _rebuild(self) -> None:
+        self._report.rebuilt = True
+        (self._device.index / RECENT_FILE).unlink(missing_ok=True)
+        with closing(Index(self._device)) as index:
+            index_rebuild.rebuild(self._device, index, self._progress, self._report.add)
+            self._replay(index, None)
+
+    def _list_temporary_files(self) -> None:
+        device = self._device
+        device.pending.mkdir(mode=0o700, exist_ok=True)
+        for segment_id in (*device.segment_ids(CREATING_SUFFIX), *device.segment_ids(MERGING_SUFFIX)):
+            device.add_pending(segment_id)
+
+    def _replay(self, index: Index, summary: IndexSummary | None) -> None:
+        """Settle the pending segments, or all of them if the whole index was verified."""
+        device = self._device
+        if summary is not None:
+            self._list_temporary_files()
+        pending = device.pending_ids()
+        for segment_id in pending:
+            with suppress(FileNotFoundError):
+                os.unlink(device.path(segment_id, CREATING_SUFFIX))
+            with suppress(Full):  # readers find both the copy and the sources
+                compaction.finish_merge(device, index, segment_id)
+            if not device.has_segment(segment_id):
+                with suppress(Full):
+                    index.forget_segments([segment_id])
+                device.remove_pending(segment_id)
+        for segment_id in pending if summary is None else device.segment_ids():
+            if summary is not None:
+                self._progress("verifying the index: reading segments")
+            self._settle(index, segment_id)
+        if summary is not None:
+            index_check.compare_with_segments(device, index, summary, self._progress)
+        with suppress(Full):  # the server must start, so that objects can be deleted
+            index.checkpoint()
+
+    def _settle(self, index: Index, segment_id: int) -> None:
+        try:
+            contents = replay.settle_segment(self._device, index, segment_id)
+        except Full:
+            if device_state.read_state(self._device) != (OPEN, self._device.boot()):
+                raise
+            return  # the index has every acknowledged write, and maintenance seals the segment later
+        if contents is not None:
+            self._report.add(contents)
+            self._report.sealed += 1

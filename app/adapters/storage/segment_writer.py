@@ -1,0 +1,163 @@
+"""Group commit: the blobs that wait in one process become durable together. Methods block."""
+
+from contextlib import closing, suppress
+from dataclasses import dataclass
+
+from app.adapters.storage import contents, deletion, segments
+from app.adapters.storage.index import Index
+from app.adapters.storage.segments import (
+    DeviceFiles,
+    IndexEntry,
+    OpenSegment,
+    RecordHead,
+    RecordLocation,
+    SegmentSize,
+    head_page,
+    padding,
+)
+from app.core.errors import Conflict, Full, StoreError
+from app.core.limits import BATCH_BYTES_MAX, COMMIT_BATCH_MAX
+from app.ports.storage import BlobName
+
+
+@dataclass(slots=True)
+class BlobWrite:
+    """A blob to be stored. `data` stays the caller's buffer; `table` is its block table."""
+
+    name: BlobName
+    data: memoryview
+    table: bytes
+
+    @property
+    def size(self) -> int:
+        """Bytes of the blob's record."""
+        return segments.record_size(len(self.data))
+
+
+class SegmentWriter:
+    """Writes to the one open segment this process has on the device, created at the first write."""
+
+    def __init__(self, device: DeviceFiles, index: Index) -> None:
+        self._device = device
+        self._index = index
+        self._segment: OpenSegment | None = None
+        self._rows: list[bytes] = []  # for its table of contents
+
+    def commit(self, writes: list[BlobWrite]) -> list[StoreError | None]:
+        """Store a batch durably. One outcome per write, in order: None, or the error. Raises no StoreError."""
+        outcomes: list[StoreError | None] = []
+        at = 0
+        while at < len(writes):
+            group = self._next_group(writes, at)
+            try:
+                outcomes += self._commit(group)
+            except StoreError as error:
+                outcomes += [error] * len(group)
+            at += len(group)
+        return outcomes
+
+    def seal(self) -> None:
+        """Seal the open segment; the next write creates another. Raises Unavailable."""
+        segment, self._segment = self._segment, None
+        if segment is None:
+            return
+        try:
+            with closing(segment), suppress(Full):  # maintenance then records it
+                if segment.is_lost():
+                    return
+                contents.exclude_deletions(segment.fd)
+                allocated = contents.seal_file(
+                    self._device, segment.fd, segment.head, segment.end, self._live_rows(segment)
+                )
+                self._index.set_sealed({segment.head.segment_id: SegmentSize(segment.end, allocated)})
+        except OSError as error:
+            raise segments.store_error(error, "sealing a segment") from error
+
+    def _live_rows(self, segment: OpenSegment) -> list[bytes]:
+        """The rows of the records that were not deleted. The header decides for those that the index lacks."""
+        if self._index.count(segment.head.segment_id).blobs == len(self._rows):
+            return self._rows
+        places = self._index.locations(row[: contents.ID_BYTES] for row in self._rows)
+
+        def is_live(entry: IndexEntry) -> bool:
+            if places.get(entry.name.blob_id) == entry.place:
+                return True
+            found = segments.read_record_head(segment.fd, segment.head, entry.place.offset)
+            return found is not None and not found.dead
+
+        return [row for row in self._rows if is_live(contents.decode_row(row))]
+
+    def _next_group(self, writes: list[BlobWrite], at: int) -> list[BlobWrite]:
+        """The writes from `at` on that fit into one segment. Seals the open one when not even the first fits. One
+        that another program has changed is left as it is: what is appended to it might never be found again."""
+        if self._segment is not None and self._segment.is_lost():
+            self._segment.close()
+            self._segment = None
+        if self._segment is not None and not self._segment.has_room(writes[at].size):
+            with suppress(StoreError):  # every record is durable: maintenance seals the segment later
+                self.seal()
+        limit = self._device.segment_bytes_max - (self._segment.end if self._segment else segments.PAGE)
+        group = [writes[at]]
+        size = writes[at].size
+        for write in writes[at + 1 : at + COMMIT_BATCH_MAX]:
+            size += write.size
+            if size > min(limit, BATCH_BYTES_MAX):
+                break
+            group.append(write)
+        return group
+
+    def _commit(self, writes: list[BlobWrite]) -> list[StoreError | None]:
+        size = sum(write.size for write in writes)
+        if self._device.free_bytes() < size:
+            raise Full("not enough free space on the device (disk_reserve_bytes)")
+        if self._segment is None:
+            self._segment, self._rows = OpenSegment(self._device), []
+        segment = self._segment
+        segment.reserve(size)
+        segment.batch += 1
+        entries, pieces = _layout_records(segment, writes)
+        start = segment.end
+        try:
+            segment.append(pieces, size)
+            segment.sync()
+        except OSError as error:
+            self._segment = None
+            segment.abandon(start)
+            raise segments.store_error(error, "writing a segment") from error
+        self._rows += map(contents.encode_row, entries)
+        return self._add_to_index(segment, entries, start)
+
+    def _add_to_index(self, segment: OpenSegment, entries: list[IndexEntry], start: int) -> list[StoreError | None]:
+        """Add durable records to the index. Those it refuses are marked dead, durably."""
+        failure: StoreError | None = None
+        try:
+            refused = self._index.add(entries, segment.size())
+            outcome: StoreError = Conflict("a blob with this id is already stored")
+        except StoreError as error:
+            refused, outcome, failure = entries, error, error
+        if refused:
+            try:
+                deletion.mark_dead(segment.fd, segment.head, [(entry.name.blob_id, entry.place) for entry in refused])
+                segment.sync()
+            except OSError as error:
+                self._segment = None
+                segment.abandon(start if failure else segment.end)
+                raise segments.store_error(error, "undoing a write") from error
+        return [outcome if entry in refused else None for entry in entries]
+
+
+def _layout_records(segment: OpenSegment, writes: list[BlobWrite]) -> tuple[list[IndexEntry], list[bytes | memoryview]]:
+    """The index entries of the new records, and the pieces to write one after another."""
+    offset = segment.end
+    entries: list[IndexEntry] = []
+    pieces: list[bytes | memoryview] = []
+    for write in writes:
+        length = len(write.data)
+        head = RecordHead(write.name, length, segment.batch, False, segments.table_digest(write.table))
+        pieces.append(head_page(segments.encode_record_head(segment.head, offset, head), write.table))
+        pieces.append(write.data)
+        if length % segments.PAGE:
+            pieces.append(padding(length))
+        entries.append(IndexEntry(write.name, RecordLocation(segment.head.segment_id, offset, length)))
+        offset += write.size
+    return entries, pieces

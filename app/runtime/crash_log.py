@@ -1,0 +1,26 @@
+"""Records fatal signals such as SIGSEGV and SIGBUS, with the traceback of the thread that caused them.
+
+A damaged index can cause them. The log distinguishes such a crash from a process that was only killed.
+"""
+
+import faulthandler
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from app.runtime import disk_space
+
+FILE: Final = "crashes.log"
+_BYTES_MAX: Final = 1 << 20  # a longer log is cut by the next process that starts
+_RESERVED_BYTES: Final = 16 << 10
+
+
+def record_crashes(data_dir: Path) -> None:
+    """Append the traceback of a crash of this process to the log."""
+    with suppress(OSError):  # a node must start on a full disk
+        fd = os.open(data_dir / FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        if os.fstat(fd).st_size > _BYTES_MAX:
+            os.ftruncate(fd, _BYTES_MAX // 2)
+        disk_space.reserve(fd, os.fstat(fd).st_size, _RESERVED_BYTES)
+        faulthandler.enable(fd, all_threads=False)

@@ -1,0 +1,89 @@
+"""An ext4 file system in a sparse file, with the kernel's I/O counters and real power failures. Needs root."""
+
+import ctypes
+import fcntl
+import os
+import random
+import struct
+import subprocess
+from pathlib import Path
+from typing import NamedTuple
+
+_SHUTDOWN, _WITHOUT_FLUSH = 0x8004587D, 2  # EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
+_WRITE_AND_WAIT = 7
+_PAGE = 4096
+_libc = ctypes.CDLL(None, use_errno=True)
+_libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
+
+
+class DiskCounts(NamedTuple):
+    """Requests to the block device. On a hard disk, each read or write costs at most one seek."""
+
+    reads: int
+    bytes_read: int
+    writes: int
+    bytes_written: int
+    syncs: int
+
+    def since(self, earlier):
+        return DiskCounts(*(now - then for now, then in zip(self, earlier, strict=True)))
+
+
+class LoopDisk:
+    """A new file system at `path`, mounted until `close`."""
+
+    def __init__(self, path: Path, size: int):
+        self.path, self._image = path, path.with_name(f"{path.name}.image")
+        path.mkdir(parents=True, exist_ok=True)
+        with self._image.open("wb") as file:
+            file.truncate(size)
+        _run("mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=1,lazy_journal_init=1", self._image)
+        self._mount()
+
+    def counts(self) -> DiskCounts:
+        device = self.path.stat().st_dev
+        fields = [
+            int(one) for one in Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
+        ]
+        return DiskCounts(fields[0], fields[2] * 512, fields[4], fields[6] * 512, fields[15])
+
+    def remount(self):
+        """Empty the caches of pages, directories and inodes. No file may be open."""
+        _run("umount", self.path)
+        self._mount()
+
+    def flush_some_pages(self, dice: random.Random):
+        """Write a random share of the unsynced pages, as the kernel may at any time."""
+        for path in sorted(path for path in self.path.rglob("*") if path.is_file()):
+            share = dice.choice((0, 0.3, 0.7, 1))
+            with path.open("rb") as file:
+                for offset in range(0, path.stat().st_size, _PAGE):
+                    if dice.random() < share:
+                        assert not _libc.sync_file_range(file.fileno(), offset, _PAGE, _WRITE_AND_WAIT)
+        if dice.random() < 0.5:  # commits the file system's journal
+            with (self.path / "unrelated").open("ab", buffering=0) as file:
+                file.write(b".")
+                os.fsync(file.fileno())
+
+    def fail_power(self):
+        """Drop all data and metadata that has not reached the device, and mount it again. No file may be open."""
+        fd = os.open(self.path, os.O_RDONLY)
+        try:
+            if os.fstat(fd).st_dev != self._device or not self.path.is_mount():
+                raise RuntimeError(f"{self.path} is no longer the file system of this test")
+            fcntl.ioctl(fd, _SHUTDOWN, struct.pack("I", _WITHOUT_FLUSH))
+        finally:
+            os.close(fd)
+        self.remount()
+
+    def close(self):
+        _run("umount", "--lazy", self.path)
+        self._image.unlink()
+
+    def _mount(self):
+        _run("mount", "-o", "loop,noatime,noinit_itable,no_prefetch_block_bitmaps", self._image, self.path)
+        self._device = self.path.stat().st_dev
+
+
+def _run(*command):
+    subprocess.run(command, check=True)
