@@ -5,7 +5,7 @@ from functools import partial
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.metadata.store import SqlStore
+from app.adapters.metadata.store import ServerAgentStore, SqlStore
 from app.adapters.shared_counters import FileReadTracker
 from app.adapters.standby.files import CONTROL_STATE
 from app.api.admin import permissions, system
@@ -21,7 +21,7 @@ from app.operations.database import gateway_database
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import copied_files
-from app.operations.storage import last_check, stores
+from app.operations.storage import last_check
 from app.ports.metadata import MetadataStore
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
@@ -137,7 +137,7 @@ def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[Sq
     """MySQL or MariaDB is bound and verified as in a cluster. The front process has verified an SQLite database."""
     settings = running.config.settings
     if not settings.metadata_url:
-        store = stores.open_metadata(settings)
+        store: SqlStore = ServerAgentStore(DataDir(settings.data_dir).database)
         running.at_end(store.close)
         return store, None
     store, verified = gateway_database.open_verified(settings, cluster.state)

@@ -252,6 +252,9 @@ class MetadataStore(SnapshotStore, Protocol):
         """The number of buckets of an account (canonical id). Counts index entries: about 4 ms for 10,000."""
         ...
 
+    def buckets_configured(self, kind: str, after: str, limit: int) -> list[Bucket]:
+        """The buckets that have a configuration of this kind, named or not, by name > `after`."""
+
     def buckets_scan(self, owner: str, prefix: str, after: str, limit: int) -> list[Bucket]:
         """Buckets of `owner` (canonical id; "" = of all accounts) by name > `after` that start with `prefix`."""
 
@@ -539,6 +542,9 @@ class MetadataStore(SnapshotStore, Protocol):
     def tasks_scan(self, queue: str, after: bytes, limit: int) -> list[Task]:
         """Queued tasks by id > `after`, due or not."""
 
+    def has_tasks(self, prefix: str) -> bool:
+        """Whether any queue whose name starts with `prefix` has a task."""
+
     def tasks_done(self, queue: str, task_ids: Sequence[bytes]) -> None: ...
 
     def tasks_finish(self, queue: str, tasks: Sequence[Task]) -> None:
@@ -552,6 +558,10 @@ class MetadataStore(SnapshotStore, Protocol):
     def tasks_count(self, queue: str, most: int = EVERY_ROW) -> int:
         """Queued tasks, due or not, counted up to `most`."""
         ...
+
+    def change_stamp(self) -> int | None:
+        """A value that differs after any process has changed buckets, objects or snapshots; None if unknown. Changes of
+        notes, queues and garbage may or may not affect it. Comparable only within this process."""
 
     def note_get(self, name: str) -> bytes:
         """The saved state of a sweep (cursor, status). Raises Missing."""

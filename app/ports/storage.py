@@ -111,8 +111,8 @@ class ChunkStore(Protocol):
         """What is stored of each blob, in order. No bytes are read."""
         ...
 
-    def names(self) -> Iterator[BlobName]:
-        """Every stored blob, in no order. Blobs put or deleted during the walk may or may not appear."""
+    def names(self, after: BlobId = b"") -> Iterator[BlobName]:
+        """Every stored blob with an id > `after`, by id. Blobs put or deleted during the walk may or may not appear."""
 
     def maintain(self) -> int:
         """One bounded step of maintenance: seal segments of dead writers, compact, unlink, checkpoint the index.

@@ -1,5 +1,6 @@
 """Reads of the metadata database that many background services share. All raise StoreError."""
 
+import math
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
@@ -18,6 +19,36 @@ def all_buckets(store: MetadataStore, owner: str = "", prefix: str = "", after: 
         take_turn(len(page))
         yield from page
         after = page[-1].name
+
+
+def configured_buckets(store: MetadataStore, kind: str, after: str = "") -> Iterator[Bucket]:
+    """Iterate over the buckets that have a configuration of this kind, in order of name."""
+    while page := store.buckets_configured(kind, after, limits.BUCKETS_PAGE):
+        take_turn(len(page))
+        yield from page
+        after = page[-1].name
+
+
+class IdleGate:
+    """Lets a periodic job skip its runs until buckets or objects change, or until its next work is due."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+        self._stamp: int | None = None
+        self._since_ms = 0
+        self._until_ms: float = 0
+
+    def is_idle(self, now_ms: int = 0) -> bool:
+        """Whether this run can be skipped. Call it before the run reads anything."""
+        stamp = self._store.change_stamp()
+        if stamp is not None and stamp == self._stamp and self._since_ms <= now_ms < self._until_ms:
+            return True
+        self._stamp, self._since_ms, self._until_ms = stamp, now_ms, 0
+        return False
+
+    def rest(self, until_ms: float = math.inf) -> None:
+        """Record that the run was complete, and that nothing is due before `until_ms`."""
+        self._until_ms = until_ms
 
 
 def read_note(store: MetadataStore, name: str, parse: Callable[[bytes], T], absent: T) -> T:

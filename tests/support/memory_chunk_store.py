@@ -62,9 +62,9 @@ class MemoryStore:
         """See ChunkStore."""
         return [BlobFootprint(len(self._blobs[blob_id][1]) if blob_id in self._blobs else 0) for blob_id in blob_ids]
 
-    def names(self) -> Iterator[BlobName]:
+    def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""
-        return iter([name for name, _ in self._blobs.values()])
+        return iter([self._blobs[blob_id][0] for blob_id in sorted(self._blobs) if blob_id > after])
 
     def verify(self, blob_id: BlobId) -> None:
         """Memory does not decay. Raises Missing."""

@@ -274,6 +274,12 @@ def tasks_scan(db: SqlSession, queue: str, after: bytes, limit: int) -> list[Tas
     return [Task(*row) for row in rows]
 
 
+def has_tasks(db: SqlSession, prefix: str) -> bool:
+    """See MetadataStore.has_tasks."""
+    rows = db.execute("SELECT queue FROM task WHERE queue >= ? ORDER BY queue LIMIT 1", (prefix,)).fetchall()
+    return any(queue.startswith(prefix) for (queue,) in rows)
+
+
 def tasks_done(db: SqlSession, queue: str, task_ids: Sequence[bytes]) -> None:
     """Remove tasks from a queue. Ids that it does not have are ignored."""
     db.executemany("DELETE FROM task WHERE queue = ? AND task_id = ?", [(queue, task_id) for task_id in task_ids])

@@ -112,6 +112,16 @@ def scan(db: SqlSession, owner: str, prefix: str, after: str, limit: int) -> lis
     return [_bucket(list(bucket_rows)) for _, bucket_rows in groupby(joined, key=itemgetter(0))]
 
 
+def scan_configured(db: SqlSession, kind: str, after: str, limit: int) -> list[Bucket]:
+    """Buckets that have a configuration of this kind, by name: names greater than `after`."""
+    rows = (
+        "(SELECT * FROM bucket o WHERE o.name > ? AND EXISTS "
+        "(SELECT 1 FROM bucket_config k WHERE k.bucket_id = o.bucket_id AND k.kind = ?) ORDER BY o.name LIMIT ?)"
+    )
+    joined = db.execute(_READ.format(rows=rows) + " ORDER BY b.name", (after, kind, limit)).fetchall()
+    return [_bucket(list(bucket_rows)) for _, bucket_rows in groupby(joined, key=itemgetter(0))]
+
+
 def _read_one(db: SqlSession, where: str, value: object) -> Bucket:
     rows = db.execute(f"{_READ.format(rows='bucket')} WHERE {where}", (value,)).fetchall()
     if not rows:

@@ -107,6 +107,9 @@ class Database(Protocol):
     def read_aside(self, query: Callable[Concatenate[SqlSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """As `read`, for a query that reads many thousand rows. Other greenlets run meanwhile."""
 
+    def change_stamp(self) -> int | None:
+        """See MetadataStore.change_stamp."""
+
     def shrink_step(self) -> int:
         """See MetadataStore.shrink_step."""
 

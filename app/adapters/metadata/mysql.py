@@ -223,6 +223,10 @@ class MysqlDatabase:
 
     read_aside = read
 
+    def change_stamp(self) -> int | None:
+        """Unknown: only a VerifiedDatabase counts changes."""
+        return None
+
     def shrink_step(self) -> int:
         """Does nothing: the server manages its own files."""
         return 0

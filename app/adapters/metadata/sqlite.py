@@ -165,6 +165,11 @@ class SqliteDatabase:
         self._writer = GroupCommit(connect(path), commit_lock, self._checkpointer.on_commit, self._copy)
         self.change = self._writer.run
         self.change_aside = self._writer.run_aside
+        self.is_failing = self._writer.failure.is_raised
+
+    def change_stamp(self) -> int | None:
+        """See MetadataStore.change_stamp."""
+        return self.read(lambda db: int(db.execute("PRAGMA data_version").fetchall()[0][0]))
 
     def read(self, query: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Database.read. Runs in the calling greenlet: reading a page takes microseconds."""
@@ -272,6 +277,10 @@ class ReadOnlyDatabase:
     read_aside = read
     change_aside = change
 
+    def change_stamp(self) -> int | None:
+        """Unknown."""
+        return None
+
     def shrink_step(self) -> int:
         """Does nothing."""
         return 0
@@ -326,6 +335,34 @@ class _QueuedOperation:
         self.done: Any = Waiter()
 
 
+class _FailureFlag:
+    """Shows all processes that the last commit of one has failed. It is a lock, which works on a failed disk too."""
+
+    def __init__(self, directory: Path) -> None:
+        self._fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._is_own = False
+
+    def set(self, *, has_failed: bool) -> None:
+        if has_failed != self._is_own:
+            with suppress(OSError):  # another process is testing it; the next failure tries again
+                fcntl.flock(self._fd, fcntl.LOCK_SH | fcntl.LOCK_NB if has_failed else fcntl.LOCK_UN)
+                self._is_own = has_failed
+
+    def is_raised(self) -> bool:
+        if self._is_own:
+            return True
+        try:
+            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self._fd, fcntl.LOCK_UN)
+            space = os.fstatvfs(self._fd)
+        except OSError:
+            return True
+        return bool(space.f_flag & os.ST_RDONLY) or not space.f_bavail
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+
 class GroupCommit:
     """Runs the changes of many greenlets in one transaction with one sync. The only writer of its process.
 
@@ -349,6 +386,7 @@ class GroupCommit:
             connection.execute("PRAGMA synchronous=NORMAL")  # `copy` syncs the log, on all disks at the same time
         self._lock_fd = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._committed = committed
+        self.failure = _FailureFlag(Path(lock_path).parent)
         self._native = ThreadPool(1)
         self._queue: deque[_QueuedOperation] = deque()
         self._wake = Event()
@@ -377,6 +415,7 @@ class GroupCommit:
         self._native.close()
         self._db.close()
         os.close(self._lock_fd)
+        self.failure.close()
 
     def _run_queued(self, queued: _QueuedOperation) -> Any:
         if self._closing:
@@ -412,12 +451,14 @@ class GroupCommit:
             batch = batch or self._next_batch()  # without the lock: retrying at once would block every greenlet
             _report_fault(self._copy, error)
             self._fail(batch, error)
+            self.failure.set(has_failed=True)
         finally:
             fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
         resume = gevent.get_hub().loop.run_callback
         for queued in batch:
             resume(queued.done.switch, None)
         if changed:
+            self.failure.set(has_failed=False)
             self._committed(len(batch))
 
     def _next_batch(self) -> list[_QueuedOperation]:

@@ -86,6 +86,9 @@ class SqlStore:
     def scans(self) -> SqlScans:
         return SqlScans(self._database)
 
+    def change_stamp(self) -> int | None:
+        return self._database.change_stamp()
+
     # --- buckets
     def bucket_create(self, bucket: Bucket) -> None:
         try:
@@ -131,6 +134,9 @@ class SqlStore:
 
     def buckets_scan(self, owner: str, prefix: str, after: str, limit: int) -> list[Bucket]:
         return self._database.read(buckets.scan, owner, prefix, after, limit)
+
+    def buckets_configured(self, kind: str, after: str, limit: int) -> list[Bucket]:
+        return self._database.read_aside(buckets.scan_configured, kind, after, limit)
 
     def bucket_usage(self, bucket_id: BucketId) -> Usage:
         return self._database.read(buckets.bucket_usage, bucket_id)
@@ -393,7 +399,7 @@ class SqlStore:
     def references_scrub_step(
         self, after: tuple[ChunkId, RefId] | None, limit: int
     ) -> tuple[int, tuple[ChunkId, RefId] | None]:
-        return self._database.read(background.references_scrub_step, after, limit)
+        return self._database.read_aside(background.references_scrub_step, after, limit)
 
     def gc_counts(self, most: int = EVERY_ROW) -> GcCounts:
         return self._database.read(background.gc_counts, most)
@@ -430,6 +436,9 @@ class SqlStore:
     def tasks_scan(self, queue: str, after: bytes, limit: int) -> list[Task]:
         return self._database.read(background.tasks_scan, queue, after, limit)
 
+    def has_tasks(self, prefix: str) -> bool:
+        return self._database.read(background.has_tasks, prefix)
+
     def tasks_done(self, queue: str, task_ids: Sequence[bytes]) -> None:
         self._database.change(background.tasks_done, queue, task_ids)
 
@@ -464,3 +473,23 @@ class SqliteStore(SqlStore):
     def __init__(self, path: str | os.PathLike[str]) -> None:
         path = os.fspath(path)
         super().__init__(SqliteDatabase(path), BucketCache(f"{path}.namespace"))
+
+
+class ServerAgentStore(SqlStore):
+    """The SQLite store of a server's manager process, which is the only process that takes leases."""
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        self._sqlite = SqliteDatabase(os.fspath(path))
+        super().__init__(self._sqlite, BucketCache(f"{os.fspath(path)}.namespace"))
+
+    def lease_take(self, name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:
+        """Grant the lease without a commit, which would wake the disks of the standbys.
+
+        It still raises if the database cannot be written, which the readiness check relies on. An empty transaction
+        finds recorded faults, and the lease is really written while the commits of any process fail.
+        """
+        if self._sqlite.is_failing():
+            super().lease_take(name, holder, now_ms, ttl_ms)
+        else:
+            self._sqlite.change(lambda _: None)
+        return True

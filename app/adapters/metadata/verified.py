@@ -78,6 +78,10 @@ class VerifiedDatabase:
         """See Database.read_aside."""
         return self._run(self._database.read_aside, lambda db: query(db, *args, **kwargs))
 
+    def change_stamp(self) -> int | None:
+        """See Database.change_stamp."""
+        return self.read(_find).position
+
     def shrink_step(self) -> int:
         """See Database.shrink_step."""
         return self._database.shrink_step()

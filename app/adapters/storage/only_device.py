@@ -86,9 +86,9 @@ class OnlyDevice:
         """See ChunkStore."""
         return self._open_store().delete_many(blob_ids)
 
-    def names(self) -> Iterator[BlobName]:
+    def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""
-        return self._open_store().names()
+        return self._open_store().names(after)
 
     def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
         """See SegmentStore."""

@@ -196,9 +196,8 @@ class SegmentStore:
         except Corrupt:
             return 1  # the size is unknown, and 0 would mean absent
 
-    def names(self) -> Iterator[BlobName]:
+    def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""
-        after = b""
         while page := self.names_within(b"", None, after, INDEX_PAGE_NAMES):
             yield from page
             after = page[-1].blob_id

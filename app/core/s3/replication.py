@@ -166,13 +166,13 @@ def deciding_rules(bucket: Bucket, version: Version, *, replicas: bool = False) 
 
 # Tasks: one for each version and destination. A version is replicated in the state that it has when it is sent.
 
-_QUEUES: Final = "replicate "
+QUEUE_PREFIX: Final = "replicate "
 _BODY: Final = struct.Struct(">Q16sQ8s?")
 
 
 def queue_name(bucket_id: BucketId, destination: Destination) -> str:
     """The queue of what a bucket has for a destination."""
-    return f"{_QUEUES}{bucket_id.hex()} {destination.token}"
+    return f"{QUEUE_PREFIX}{bucket_id.hex()} {destination.token}"
 
 
 class Errand(NamedTuple):
@@ -267,7 +267,7 @@ def is_unreplicated(bucket: Bucket, version: Version) -> bool:
 def with_tasks(version: Version, tasks: Tasks, before: Attributes | None = None) -> Version:
     """The version as it is stored when these tasks are queued with it: pending. `before`: what a change of its
     attributes began with; what is different now was changed at the time of the tasks."""
-    queued = {queue[-16:]: found[0] for queue, found in tasks.items() if queue.startswith(_QUEUES) and found}
+    queued = {queue[-16:]: found[0] for queue, found in tasks.items() if queue.startswith(QUEUE_PREFIX) and found}
     if not queued:
         return version
     state, now = version.attributes.replication, version.attributes

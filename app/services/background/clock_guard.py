@@ -11,6 +11,7 @@ from typing import Final
 from app.core import limits
 from app.core.errors import Missing
 from app.core.garbage_collection import ClockReading
+from app.core.s3.lifecycle import DAY_MS
 from app.ports.metadata import MetadataStore
 
 _NOTE: Final = "gc/clock"
@@ -43,7 +44,7 @@ class ClockGuard:
         if bool(jump_ms) != (recorded is not None):
             self._store.note_put(self._jump_note, json.dumps([now.date_ms, jump_ms]).encode() if jump_ms else None)
         if not jump_ms:
-            self._trust(now, trusted)
+            self._trust(now, trusted, saved)
         return jump_ms
 
     def confirm(self) -> None:
@@ -54,12 +55,15 @@ class ClockGuard:
             for name, _ in page:
                 self._store.note_put(name, None)
 
-    def _trust(self, now: ClockReading, trusted: ClockReading | None) -> None:
+    def _trust(self, now: ClockReading, trusted: ClockReading | None, saved: ClockReading | None) -> None:
         if trusted is not None:
             if not now.is_same_boot(trusted) and now.uptime_ms < limits.CLOCK_SETTLE_MS:
                 return  # a machine without a hardware clock gets the date soon after its boot: that is downtime
             now = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(trusted)))
         self._trusted = now
+        is_of_today = saved is not None and saved.date_ms // DAY_MS == now.date_ms // DAY_MS
+        if saved is not None and is_of_today and (now.is_same_boot(saved) or self._saved_uptime_ms is not None):
+            return  # the tolerances are days, and a commit would wake idle disks
         if self._saved_uptime_ms is None or abs(now.uptime_ms - self._saved_uptime_ms) >= limits.CLOCK_SAVE_MS:
             self._store.note_put(_NOTE, json.dumps([*now, self.confirmed_ms]).encode())
             self._saved_uptime_ms = now.uptime_ms

@@ -8,9 +8,10 @@ interrupted and repeated. See docs/internals/storage.md.
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from itertools import islice
 from time import monotonic
 from typing import Final
+
+from gevent.lock import Semaphore
 
 from app.core import limits
 from app.core.cluster.state import FORMATS
@@ -19,11 +20,12 @@ from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX, 
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
-from app.core.model import BlobId, ChunkId, FoundBlob, GcCounts, RefId, id_time_ms
+from app.core.model import BlobId, FoundBlob, GcCounts
 from app.ports.metadata import MetadataStore
-from app.ports.storage import BlobName, ChunkStore, ChunkStoreStats, ReadTracker
+from app.ports.storage import ChunkStore, ChunkStoreStats, ReadTracker
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.counting import RowCounter
+from app.services.background.orphan_scan import OrphanScan, is_first_hour
 from app.services.background.pauses import add_pause, end_pause, read_pause
 from app.services.background.quarantine import Quarantine, Warn
 from app.services.context import ClockAndIds
@@ -37,7 +39,7 @@ class GcSettings:
     """The options of garbage collection.
 
     `holder`: the name of this process in the lease. `grace_ms`: how long unreferenced blobs are kept.
-    `quarantine_ms`: the same for blobs that only look orphaned.
+    `quarantine_ms`: the same for blobs that only look orphaned. `is_window(now_ms)`: idle disks may be woken.
     """
 
     holder: str
@@ -45,6 +47,7 @@ class GcSettings:
     quarantine_ms: int
     clock: ClockGuard
     warn: Warn
+    is_window: Callable[[int], bool] = is_first_hour
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,17 +118,6 @@ class GcStatus:
     warnings: list[str]
 
 
-@dataclass(slots=True)
-class _Scrub:
-    """The positions of the slow walks over all blobs and over all references. Both start again when they end."""
-
-    names: Iterator[BlobName] | None = None
-    after: tuple[ChunkId, RefId] | None = None
-    ended_ms: int | None = None  # of the last walk over the blobs
-    ownerless: int = 0  # references, in this walk
-    ownerless_before: int = 0  # in the last complete one
-
-
 class GarbageCollector:
     """Collects the garbage of one metadata store and its chunk store. `reads`: knows the oldest read in progress,
     which may need blobs released since it began."""
@@ -143,7 +135,8 @@ class GarbageCollector:
         self.counting = RowCounter(store)
         self._quarantine = Quarantine(store, chunks, lambda: self.counting.rows().chunks, settings.warn)
         self._warned: list[str] = []
-        self._scrub = _Scrub()
+        self._scan = OrphanScan(store, chunks, settings.warn, settings.is_window)
+        self._scanning = Semaphore()  # an operator's run may overlap the periodic one
         self._last = GcReport()
         self._has_more = False
 
@@ -165,7 +158,7 @@ class GarbageCollector:
             report, failure = self._remove_blobs(self._release(report, steps_max, now_ms), steps_max, hurry)
         if not safety.clock_jump_s:
             try:
-                report = self._collect_orphans(report, steps_max, now_ms)
+                report = self._collect_orphans(report, steps_max, now_ms, hurry)
             except StoreError as error:  # a quarantine that cannot grow on a full disk must not keep it full
                 failure = failure or error
         report = replace(
@@ -200,7 +193,7 @@ class GarbageCollector:
             clock_jump_s=jump_ms // 1000,
             quarantined_blobs=held.blobs,
             quarantined_bytes=held.stored_bytes,
-            references_without_owner=max(self._scrub.ownerless, self._scrub.ownerless_before),
+            references_without_owner=self._scan.references_without_owner,
         )
 
     def conditions(self) -> Iterator[Condition]:
@@ -291,11 +284,20 @@ class GarbageCollector:
         released_before = min(self._reads.oldest_ms(), now_ms) - limits.READ_TRACKER_LAG_MS
         return min(now_ms + (self._grace_ms if hurry else 0), released_before + self._grace_ms)
 
-    def _collect_orphans(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
-        """Continue the slow walks, and queue the blobs whose quarantine is over."""
-        blobs = self._next_blobs(now_ms)
-        quarantined, incomplete = self._quarantine.admit(blobs, now_ms) if blobs else (0, [])
-        report = replace(report, orphans_quarantined=quarantined)
+    def _collect_orphans(self, report: GcReport, steps_max: int, now_ms: int, hurry: bool) -> GcReport:
+        """Continue the orphan scan, and queue the blobs whose quarantine is over."""
+        pages: list[tuple[int, list[FoundBlob]]] = []
+
+        def admit(blobs: list[FoundBlob]) -> int:
+            pages.append(self._quarantine.admit(blobs, now_ms))
+            return pages[-1][0]
+
+        with self._scanning:
+            has_advanced = self._scan.run(now_ms, admit, hurry=hurry)
+        if not (has_advanced or hurry or self._quarantine.is_due(now_ms, self._settings.quarantine_ms)):
+            return report
+        incomplete = [blob for _, blobs in pages for blob in blobs]
+        report = replace(report, orphans_quarantined=sum(count for count, _ in pages))
         if self._quarantine.assess().too_many or report.paused:
             return report
         queued = self._queue_orphans(incomplete, now_ms) + self._run_until_done(
@@ -316,29 +318,6 @@ class GarbageCollector:
         queued = self._store.blobs_queue_orphans(blobs, now_ms + self._grace_ms + limits.ATTEMPT_SECONDS_MAX * 1000)
         self._store.quarantine_remove([blob.blob_id for blob in blobs])
         return queued
-
-    def _next_blobs(self, now_ms: int) -> list[FoundBlob]:
-        """The next stored blobs that are too old for a write in progress. The walk over references keeps pace."""
-        scrub, age_ms = self._scrub, limits.ORPHAN_SECONDS_MIN * 1000
-        if scrub.names is None:
-            if scrub.ended_ms is not None and 0 <= now_ms - scrub.ended_ms < age_ms:
-                return []
-            scrub.names = self._chunks.names()
-        page = list(islice(scrub.names, limits.SWEEP_ROWS * 8))
-        if len(page) < limits.SWEEP_ROWS * 8:
-            scrub.names, scrub.ended_ms = None, now_ms
-        self._check_references()
-        return [FoundBlob(n.blob_id, n.chunk_id, n.ref_id) for n in page if id_time_ms(n.ref_id) < now_ms - age_ms]
-
-    def _check_references(self) -> None:
-        scrub = self._scrub
-        found, scrub.after = self._store.references_scrub_step(scrub.after, limits.SWEEP_ROWS * 8)
-        scrub.ownerless += found
-        if found:
-            reason = "the database is damaged; their chunks are kept. Run zapfs fsck"
-            self._settings.warn("chunk references without an owner", found, reason)
-        if scrub.after is None:
-            scrub.ownerless_before, scrub.ownerless = scrub.ownerless, 0
 
     def _run_until_done(self, steps_max: int, step: Callable[[], int]) -> int:
         total = 0

@@ -6,6 +6,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/storage-inventory.html
 
 import gzip
 import json
+import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from hashlib import md5
@@ -25,7 +26,7 @@ from app.services.background.access_logs import BytesBody, same_bucket
 from app.services.backoff import Backoff
 from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
 from app.services.leases import Lease
-from app.services.lookups import all_buckets
+from app.services.lookups import IdleGate, configured_buckets
 from app.services.s3.objects import Objects
 
 CONFIG_KIND: Final = "inventory"
@@ -64,33 +65,46 @@ class InventoryWriter:
         self._sources = sources
         self._lease = Lease(store, LEASE, holder, sources.now_ms, LEASE_MS)
         self._clock = clock
+        self._gate = IdleGate(store)
+        self._due_ms = math.inf  # the earliest work that the current run has found
         self._failed = failed
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
 
     def run(self) -> int:
         """Take one step of each inventory that is due; returns the number of steps."""
-        return sum(map(self._run_bucket, all_buckets(self._store)))
+        if self._gate.is_idle(self._sources.now_ms()):
+            return 0
+        steps, self._due_ms = 0, math.inf
+        for bucket in configured_buckets(self._store, CONFIG_KIND):
+            if not self._lease.hold():
+                return steps
+            steps += self._run_bucket(bucket)
+        self._gate.rest(self._due_ms)
+        return steps
 
     def _run_bucket(self, bucket: Bucket) -> int:
         steps = 0
         for name, document in self._store.configs_scan(bucket.bucket_id, CONFIG_KIND, "", limits.NAMED_CONFIGS_MAX):
-            if not self._lease.take():
-                return steps
             item = bucket.bucket_id, name, document
-            if self._backoff.is_waiting(item):
+            if self._backoff.is_waiting(item) or not self._lease.hold():
+                self._due_ms = 0
                 continue
             try:
                 steps += self._step(bucket, inventory.parse_inventory_config(document))
                 self._backoff.succeed(item)
             except Exception as error:  # noqa: BLE001 -- the other inventories continue
                 self._backoff.fail(item)
+                self._due_ms = 0
                 self._failed(f"inventory {name} of {bucket.name}: {describe_error(error)}")
         return steps
 
     def _step(self, bucket: Bucket, config: InventoryConfig) -> bool:
         note, now_ms = f"{NOTE_PREFIX}{bucket.bucket_id.hex()}/{config.inventory_id}", self._sources.now_ms()
         run = self._read(note)
-        if not config.enabled or config.file_format != inventory.CSV or (not run.begun_ms and now_ms < run.next_ms):
+        if not config.enabled or config.file_format != inventory.CSV:
+            return False
+        self._due_ms = min(self._due_ms, run.next_ms)
+        if not run.begun_ms and now_ms < run.next_ms:
             return False
         if not run.begun_ms:
             run = _Run(begun_ms=now_ms)

@@ -51,7 +51,7 @@ from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
-from app.services.lookups import all_buckets
+from app.services.lookups import IdleGate, configured_buckets
 from app.services.replication.resync import awaits_replication
 from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
 
@@ -417,6 +417,8 @@ class LifecycleSweeper:
         self._actions = actions
         self._settings = settings
         self._after = ""
+        self._gate = IdleGate(store)
+        self._not_due = 0  # buckets of this turn that wait for the next day
         self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, LEASE_MS)
         self.outcomes: dict[str, int] = {}
         self._has_more = False
@@ -432,8 +434,8 @@ class LifecycleSweeper:
         """Take at most `steps_max` steps, from the bucket where the last turn ended; returns their number. 0 also when
         another process has the lease, or rules are paused."""
         steps, seen, started_at = 0, set[str](), self._after
-        self._has_more = False
-        if self._is_paused():
+        self._has_more, self._not_due, now_ms = False, 0, self._sources.now_ms()
+        if self._is_paused() or self._gate.is_idle(now_ms):
             return 0
         for ruled in self._buckets_with_rules(self._after):
             seen.add(note_name(ruled))
@@ -445,11 +447,13 @@ class LifecycleSweeper:
                     return steps
                 more = self._try_step(bucket)
                 steps += more is not None
-                bucket = self._reload(ruled)
+                bucket = self._reload(ruled) if more else None
             self._after = ruled.name
         self._after = ""
         if not started_at and self._lease.hold():
             self._forget_stale_notes(seen)
+            if self._not_due == len(seen):
+                self._gate.rest(self._next_ms(now_ms))
         return steps
 
     def dry_run(self, bucket: Bucket, limit: int) -> Iterator[PlannedAction]:
@@ -518,7 +522,7 @@ class LifecycleSweeper:
 
     def _buckets_with_rules(self, after: str) -> Iterator[Bucket]:
         """Buckets with lifecycle rules, ordered by name, from the first after `after`."""
-        return filter(_is_ruled, all_buckets(self._store, after=after))
+        return filter(_is_ruled, configured_buckets(self._store, CONFIG_KIND, after))
 
     def _reload(self, ruled: Bucket) -> Bucket | None:
         """The newest state of a bucket; None when it or its rules were deleted, which ends its pass."""
@@ -559,6 +563,7 @@ class LifecycleSweeper:
         state = LifecyclePass.read(self._store, bucket)
         evaluator = self._evaluator(bucket)  # raises Corrupt: nothing is deleted by rules that cannot be read
         if not state.under_way and not state.begin(bucket.configs[CONFIG_KIND], begun_ms):
+            self._not_due += 1
             return None
         if self._is_paused():  # after the clock was read: `begun_ms` alone decides what is due
             return None

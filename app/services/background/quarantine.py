@@ -89,6 +89,10 @@ class Quarantine:
             self._warn("too many orphaned blobs", new.blobs, "no blobs are deleted; see zapfs admin gc status")
         return summary
 
+    def is_due(self, now_ms: int, duration_ms: int) -> bool:
+        """Whether a blob may be ready to leave. Unlike `assess`, it does not count the quarantine."""
+        return not self.summary().too_many and bool(self._store.quarantine_expired(now_ms - duration_ms, 1))
+
     def expired(self, now_ms: int, duration_ms: int) -> list[FoundBlob]:
         """The next blobs whose quarantine is over. One that may be the only copy of a referenced chunk stays."""
         if self._time_of(_RESTARTED_NOTE) > now_ms - duration_ms:

@@ -15,7 +15,7 @@ from app.core.model import BucketId
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.history import History, Step
-from app.services.lookups import all_buckets
+from app.services.lookups import IdleGate, all_buckets
 
 _NAMES: Final = ("objects", "bytes")
 ALL_BUCKETS: Final = BucketId(b"")
@@ -47,15 +47,23 @@ class UsageHistory:
         self._offload = offload
         self._now_s = now_s
         self._pause = pause
+        self._gate = IdleGate(store)
+        self._last: Sequence[_BucketSize] = ()
 
     def run(self) -> None:
         """Note the usage of the USAGE_BUCKETS_MAX largest buckets, and of all together. Raises StoreError."""
+        if not self._gate.is_idle():
+            self._last = self._measure()
+            self._gate.rest()
+        self._offload.call(self._write, self._last)
+
+    def _measure(self) -> Sequence[_BucketSize]:
         total = _BucketSize(0, 0, ALL_BUCKETS)
         largest: list[_BucketSize] = []
         for size in self._sizes():
             total = total._replace(bytes=total.bytes + size.bytes, objects=total.objects + size.objects)
             (heapq.heappush if len(largest) < USAGE_BUCKETS_MAX else heapq.heappushpop)(largest, size)
-        self._offload.call(self._write, (total, *largest))
+        return total, *largest
 
     def read(self, bucket_id: BucketId, seconds: float) -> tuple[int, list[Step]]:
         """The length of a step, and the steps of the last `seconds`, each with the objects and bytes at its end.

@@ -83,9 +83,9 @@ class CompressedDisk:
         """See ChunkStore."""
         return self._disk.footprints(blob_ids)
 
-    def names(self) -> Iterator[BlobName]:
+    def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""
-        return self._disk.names()
+        return self._disk.names(after)
 
     def maintain(self) -> int:
         """See ChunkStore."""

@@ -5,7 +5,7 @@ New chunks are placed on the disks. Older ones are read from where they are unti
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import chain
+from heapq import merge
 from typing import Protocol
 
 from app.core.model import BlobId
@@ -56,9 +56,9 @@ class GrownChunkStore:
         both = zip(self.former.footprints(blob_ids), self.placed.footprints(blob_ids), strict=True)
         return [former if former.stored_bytes else placed for former, placed in both]
 
-    def names(self) -> Iterator[BlobName]:
+    def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""
-        return chain(self.former.names(), self.placed.names())
+        return merge(self.former.names(after), self.placed.names(after), key=lambda name: name.blob_id)
 
     def maintain(self) -> int:
         """See ChunkStore."""

@@ -88,9 +88,9 @@ class ClusterChunkStore:
         """See ChunkStore."""
         return footprints_on_devices(self.deps, blob_ids)
 
-    def names(self) -> Iterator[BlobName]:
+    def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""
-        return names_on_devices(self.deps)
+        return names_on_devices(self.deps, after)
 
     def maintain(self) -> int:
         """0: each file host maintains its own devices."""
@@ -134,13 +134,13 @@ def delete_from_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> list
     return deleted
 
 
-def names_on_devices(deps: PlacementDeps) -> Iterator[BlobName]:
+def names_on_devices(deps: PlacementDeps, after: BlobId = b"") -> Iterator[BlobName]:
     """See ChunkStore.names: one name per blob, in the order of ids. Memory holds at most a page of names per device.
 
     A device that fails is skipped: other devices hold fragments of the same blobs, and a later call lists the rest.
     """
-    last = b""
-    pages = [_names_on(deps, number) for number in member_devices(deps.placement())]
+    last = after
+    pages = [_names_on(deps, number, after) for number in member_devices(deps.placement())]
     for name in merge(*pages, key=lambda each: each.blob_id):
         blob_id = blob_id_of(name.blob_id)
         if blob_id != last:
@@ -214,8 +214,7 @@ def _delete_on(deps: PlacementDeps, number: int, fragments: Sequence[BlobId]) ->
         return [False] * len(fragments)
 
 
-def _names_on(deps: PlacementDeps, number: int) -> Iterator[BlobName]:
-    after = b""
+def _names_on(deps: PlacementDeps, number: int, after: BlobId) -> Iterator[BlobName]:
     while True:
         try:
             page = deps.device(number).list_fragments(b"", None, after, limits.INDEX_PAGE_NAMES)

@@ -1,5 +1,6 @@
 """Replication status and resynchronization, for operators."""
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
@@ -8,10 +9,11 @@ from app.core import limits
 from app.core.errors import CommandRefused, Missing, S3Error, Unavailable
 from app.core.model import Bucket
 from app.core.s3.buckets import REPLICATION
-from app.core.s3.replication import ACTIVE_CONFIG, active_rules, queue_name, rules_of
+from app.core.s3.replication import ACTIVE_CONFIG, QUEUE_PREFIX, active_rules, queue_name, rules_of
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.context import ClockAndIds
+from app.services.lookups import IdleGate
 from app.services.replication.config import RESYNCS, ROUTES, Resync, Route, start_resync
 from app.services.replication.owners import stop_reason
 from app.services.replication.routes import RETRIED, STANDINGS, RouteStatistics, failed_since_resync, routes
@@ -51,10 +53,14 @@ class ReplicationStatus:
         self._store = store
         self._sources = sources
         self._own_store = own_store
+        self._gate = IdleGate(store)
         self.backlog = Backlog()
 
     def measure(self) -> None:
         """Find out the backlog, for the metrics, and forget the routes of deleted buckets."""
+        is_unchanged, has_tasks = self._gate.is_idle(), self._store.has_tasks(QUEUE_PREFIX)
+        if is_unchanged and not has_tasks:
+            return
         now_ms, versions, oldest_ms = self._sources.now_ms(), 0, self._sources.now_ms()
         for route in list(routes(self._store)):
             queue = queue_name(route.bucket_id, route.destination)
@@ -65,6 +71,7 @@ class ReplicationStatus:
                 versions += self._store.tasks_count(queue, limits.REPLICATION_COUNT_MAX)
                 oldest_ms = min(oldest_ms, oldest.due_ms)
         self.backlog = Backlog(versions, (now_ms - oldest_ms) / 1000)
+        self._gate.rest(0 if has_tasks or versions else math.inf)
 
     def _source(self, route: Route) -> Bucket | None:
         """The bucket that a route begins at, None once it was deleted."""

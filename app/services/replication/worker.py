@@ -19,12 +19,13 @@ from gevent.pool import Pool
 from app.core import limits
 from app.core.errors import Corrupt, Missing, StoreError, Unavailable, describe_error
 from app.core.model import Task
-from app.core.s3.replication import Errand, queue_name
+from app.core.s3.replication import QUEUE_PREFIX, Errand, queue_name
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteStore
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
+from app.services.lookups import IdleGate
 from app.services.replication.config import Route
 from app.services.replication.owners import AccountIdOf, bind_owners
 from app.services.replication.resync import Resyncing
@@ -71,6 +72,7 @@ class Replicator:
     def __init__(self, deps: ReplicationDeps) -> None:
         self._deps = deps
         self._lanes: dict[str, _Lane] = {}
+        self._gate = IdleGate(deps.store)
         self._resyncing = Resyncing(deps.store, deps.sources, deps.holder, deps.log)
 
     @property
@@ -82,14 +84,18 @@ class Replicator:
     def bind_earlier_rules(self) -> None:
         """Bind the local destinations that an earlier release saved, including idle ones, to their owners."""
         store = self._deps.store
+        if self._gate.is_idle():
+            return
         for name in {route.bucket for route in routes(store) if not route.destination.remote}:
             with suppress(Missing):  # the source was deleted
                 bind_owners(store, store.bucket_get(name), self._deps.account_id)
+        self._gate.rest()
 
     def turn(self) -> None:
         """Start the lane of every remote that has due tasks."""
         by_remote: dict[str, list[Route]] = {}
-        for route in routes(self._deps.store):
+        store = self._deps.store
+        for route in routes(store) if store.has_tasks(QUEUE_PREFIX) else ():
             by_remote.setdefault(route.destination.remote, []).append(route)
         for remote, own in by_remote.items():
             lane = self._lanes.get(remote)

@@ -4,6 +4,7 @@ Every node with the database checks the schedules, so each can report an overdue
 Names derive from the due time, so it is harmless if two nodes do.
 """
 
+import math
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
@@ -16,7 +17,7 @@ from app.core.snapshot_model import ORIGIN_SCHEDULE, Snapshot, SnapshotLocked
 from app.core.snapshot_rules import OVERDUE_MS, SCHEDULES_CONFIG, Schedule
 from app.ports.metadata import MetadataStore
 from app.services.leases import Lease
-from app.services.lookups import all_buckets
+from app.services.lookups import IdleGate, configured_buckets
 from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.schedules import schedules_of
 
@@ -61,6 +62,7 @@ class SnapshotWorker:
         self._settings = settings
         self._lease = Lease(store, LEASE, settings.holder, settings.now_ms, LEASE_MS)
         self._next: list[_Next] = []
+        self._gate = IdleGate(store)
         self.taken = 0
         self.expired = 0
 
@@ -87,7 +89,11 @@ class SnapshotWorker:
 
     def take_due(self) -> None:
         """Check every schedule. The failure of one does not stop the others. Raises StoreError."""
-        self._next = [each for bucket in self._scheduled_buckets() for each in self._run_bucket(bucket)]
+        if self._gate.is_idle(self._settings.now_ms()):
+            return
+        scheduled = configured_buckets(self._store, SCHEDULES_CONFIG)
+        self._next = [each for bucket in scheduled for each in self._run_bucket(bucket)]
+        self._gate.rest(min((0 if each.error else each.due_ms for each in self._next), default=math.inf))
 
     def expire(self) -> bool:
         """Delete some expired snapshots; returns whether more may be waiting. Raises StoreError."""
@@ -103,9 +109,6 @@ class SnapshotWorker:
             self.expired += 1
             settings.done("snapshot expired", snapshot)
         return len(found) == _EXPIRED_PER_STEP
-
-    def _scheduled_buckets(self) -> Iterator[Bucket]:
-        return (bucket for bucket in all_buckets(self._store) if SCHEDULES_CONFIG in bucket.configs)
 
     def _run_bucket(self, bucket: Bucket) -> list[_Next]:
         try:

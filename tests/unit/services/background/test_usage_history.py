@@ -23,6 +23,9 @@ class Buckets:
         names = sorted(name for name in self.held if name > after)[:limit]
         return [SimpleNamespace(name=name, bucket_id=name.encode()) for name in names]
 
+    def change_stamp(self):
+        return hash(tuple(self.held.items()))
+
     def bucket_usage(self, bucket_id):
         return Usage(1, self.held[bucket_id.decode()], 1)
 
