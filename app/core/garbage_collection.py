@@ -14,6 +14,8 @@ READS_NOTE_PREFIX: Final = "reads/"
 """Followed by a gateway's node id: its oldest read in progress. Gateways of every release write it."""
 FORMATS_NOTE_PREFIX: Final = "formats/"
 """Followed by a gateway's node id: the newest format level that it reads. Written from the level SNAPSHOTS on."""
+TOTALS_NOTE_PREFIX: Final = "totals/gateway/"
+"""Followed by a gateway's node id: when it last ran a release that updates the chunk totals."""
 
 
 class Pause(NamedTuple):

@@ -39,6 +39,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
+from app.core.placement.savings import ChunkTotals
 from app.ports.search import ObjectScans
 from app.ports.snapshots import SnapshotStore
 
@@ -505,10 +506,17 @@ class MetadataStore(SnapshotStore, Protocol):
         """Rows of each kind, counted up to `most`. Takes time proportional to their number."""
         ...
 
-    def content_bytes_step(self, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
-        """The bytes of the chunks that up to `limit` content pages behind `after` list, repetitions included, and the
-        next `after` (None = the end)."""
-        ...
+    def chunk_totals(self) -> ChunkTotals:
+        """The counters of chunks. Takes constant time."""
+
+    def totals_count_step(self, limit: int) -> bool:
+        """Add about `limit` existing rows to the totals, from a stored position. False when they are complete."""
+
+    def totals_reset(self) -> None:
+        """Discard the totals, so that all rows are counted again."""
+
+    def chunks_sample(self, limit: int) -> dict[BlobId, int]:
+        """The blobs and lengths of the first live chunks. Chunk ids are hashes, so this is a uniform sample."""
 
     def count_step(self, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
         """Count up to `limit` rows of one kind (a field of GcCounts, or "events") behind `after`. Returns the count

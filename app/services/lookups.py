@@ -63,3 +63,12 @@ def read_note(store: MetadataStore, name: str, parse: Callable[[bytes], T], abse
 def has_note(store: MetadataStore, name: str) -> bool:
     """Whether a note exists."""
     return read_note(store, name, lambda _: True, False)
+
+
+def notes_below(store: MetadataStore, prefix: str) -> dict[str, bytes]:
+    """All notes with a prefix, by the rest of their names."""
+    found, after = dict[str, bytes](), ""
+    while page := store.notes_scan(prefix, after, limits.SWEEP_ROWS):
+        found |= {name.removeprefix(prefix): document for name, document in page}
+        after = page[-1][0]
+    return found

@@ -8,16 +8,21 @@ from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.api.admin.savings import savings_endpoint
 from app.core import limits
+from app.operations.clock import now_ms
 from app.ports.storage import ReadTracker
+from app.services.background.counting import TotalsBuilder
 from app.services.background.garbage_collection import GcReport
 from app.services.background.savings import SavingsMeter
 from app.services.cluster.database_binding import DatabaseBinding
+from app.services.leases import Lease
 from roles.admin import admin_api
 from roles.jobs import background, snapshots
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 from roles.storage import savings
+
+_TOTALS_SECONDS = 2.0
 
 
 def start(
@@ -46,5 +51,7 @@ def start_collection(
 
     running.run_every_until_idle("gc", running.config.settings.gc_interval_s, lambda: collect().more)
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
+    lease = Lease(deps.store, "totals", background.lease_holder(running.config.settings), now_ms, ttl_ms=60_000)
+    running.run_job("totals", _TOTALS_SECONDS, TotalsBuilder(deps.store, lease).run).run_now()
     endpoints = [*garbage_collection_endpoints(gc, collect), *(cluster_database_endpoints(binding) if binding else ())]
     return Component("garbage collection", endpoints, partial(background.garbage_collection_gauges, gc), gc.conditions)

@@ -1,16 +1,19 @@
 """Counting rows: a part at a time, and never a whole table because somebody asks."""
 
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from app.adapters.metadata.store import SqliteStore
 from app.core import limits
 from app.core.model import GcCounts, Task
+from app.core.placement.savings import ChunkTotals
 from app.ports.metadata import EVENT_QUEUE, MetadataStore
-from app.services.background.counting import RowCounter
+from app.services.background.counting import RowCounter, TotalsBuilder, are_totals_provisional
+from app.services.leases import Lease
 from migrations.run import migrate_sqlite
-from tests.support.metadata_values import chunked, entry, new_id
+from tests.support.metadata_values import BUCKET, chunked, entry, new_id
 
 CHUNKS, SHARED = 7, 3
 
@@ -45,16 +48,53 @@ def test_counting_steps_of_any_size_give_correct_total(filled: MetadataStore) ->
             assert counted == rows, (kind, limit)
 
 
+def recount(store: MetadataStore, limit: int = 1_000) -> ChunkTotals:
+    store.totals_reset()
+    while store.totals_count_step(limit):
+        assert not store.chunk_totals().is_complete
+    return store.chunk_totals()
+
+
 @pytest.mark.parametrize("limit", [1, 2, 3, 1_000])
 def test_content_bytes_count_every_page_and_repetition(store: MetadataStore, limit: int) -> None:
-    repeated = [entry("repeated")] * (limits.MANIFEST_PAGE_ENTRIES + 1)
+    assert recount(store) == ChunkTotals(is_complete=True)
+    repeated = [entry("repeated", 10)] * (limits.MANIFEST_PAGE_ENTRIES + 1)
     store.commit(chunked(b"two pages", *repeated))
-    store.commit(chunked(b"one page", entry("other")))
-    total, after = store.content_bytes_step((), limit)
-    while after is not None:
-        found, after = store.content_bytes_step(after, limit)
-        total += found
-    assert total == sum(each.length for each in (*repeated, entry("other")))
+    store.commit(chunked(b"one page", entry("other", 7)))
+    assert store.chunk_totals() == ChunkTotals(2, 17, 2, 10 * len(repeated) + 7, True) == recount(store, limit)
+
+
+def test_totals_are_exact_with_writes_and_collection_between_counting_steps(filled: MetadataStore) -> None:
+    random = Random(1)
+    for _ in range(40):
+        chunks = [entry(f"n{number}", 10 + number) for number in random.sample(range(20), 3)]
+        filled.commit(chunked(b"%d" % random.randrange(4), *chunks[:2]))
+        filled.intent_open(attempt := new_id(), 10)
+        filled.pin(attempt, [each.chunk_id for each in chunks])
+        filled.publish(attempt, chunks[2:])
+        filled.intent_abort(attempt)
+        filled.outbox_step(0, 0, random.randrange(1, 14))
+        filled.totals_count_step(3)
+    assert filled.chunk_totals() == recount(filled)
+    assert filled.chunk_totals().references == filled.gc_counts().chunk_references
+
+
+def test_totals_are_counted_again_after_a_rolling_upgrade(filled: SqliteStore) -> None:
+    builder = TotalsBuilder(filled, Lease(filled, "totals", "new", int, 1_000))
+    filled.note_put("reads/old", b"0 0")
+    builder.run()
+    filled._database.change(lambda db: db.execute("INSERT INTO chunk VALUES (?, 'L', ?, 1)", (bytes(32), new_id())))
+    assert (filled.chunk_totals().chunks, are_totals_provisional(filled)) == (CHUNKS + 2, True)
+    filled.note_put("totals/gateway/old", b"0")
+    builder.run()
+    assert (filled.chunk_totals().chunks, are_totals_provisional(filled)) == (CHUNKS + 3, False)
+
+
+def test_buckets_and_tasks_are_found_by_kind_and_prefix(filled: MetadataStore) -> None:
+    filled.config_put(BUCKET, "inventory", "daily", b"", 1)
+    (found,) = filled.buckets_configured("inventory", "", 9)
+    assert filled.buckets_configured("inventory", found.name, 9) == filled.buckets_configured("lifecycle", "", 9) == []
+    assert [filled.has_tasks(prefix) for prefix in ("oth", "f", "z")] == [True, False, False]
 
 
 def test_count_stops_at_given_bound(filled: MetadataStore) -> None:
@@ -66,7 +106,7 @@ def test_count_stops_at_given_bound(filled: MetadataStore) -> None:
     )
 
 
-def test_small_counts_are_exact_and_large_counts_are_cached(
+def test_small_counts_are_exact_and_large_ones_come_from_counters_or_the_last_count(
     filled: MetadataStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "COUNT_EXACT_ROWS", 5)
@@ -74,11 +114,12 @@ def test_small_counts_are_exact_and_large_counts_are_cached(
     counting = RowCounter(filled, lambda _: None)
     assert counting.rows() == GcCounts(4, 2, 0, 5, 5)
     counting.run()
+    recount(filled)
     assert counting.rows() == GcCounts(4, 2, 0, CHUNKS + 2, CHUNKS + SHARED + 2)
     assert counting.events() == 6
     filled.commit(chunked(b"new", entry("new")))
     filled.intent_abort(new_id())
-    assert counting.rows().chunks == CHUNKS + 2
+    assert counting.rows().chunks == CHUNKS + 3
     while filled.tasks_due(EVENT_QUEUE, 0, 3):
         filled.tasks_done(EVENT_QUEUE, [task.task_id for task in filled.tasks_due(EVENT_QUEUE, 0, 3)])
     assert counting.events() == 0

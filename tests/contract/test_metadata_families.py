@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from app.adapters.metadata import totals
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import SqlSession, Values
 from app.adapters.metadata.sqlite import SqliteDatabase
@@ -57,7 +58,8 @@ class Noted:
         self._session, self._tables = session, tables
 
     def execute(self, statement: str, values: Values = (), /) -> Any:
-        self._tables.update(_TABLE.findall(statement))
+        if statement != totals.ADD:  # sums, of which each shard could keep its own
+            self._tables.update(_TABLE.findall(statement))
         return self._session.execute(statement, values)
 
     def executemany(self, statement: str, rows: Iterable[Sequence[Any]], /) -> None:

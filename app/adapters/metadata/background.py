@@ -17,12 +17,11 @@ from app.adapters.metadata.database import (
     RELEASED_PARTS,
     SKIP_LOCKED,
     STATE_LIVE,
-    Result,
-    Row,
     SqlSession,
     pack_entries,
     unpack_entries,
 )
+from app.adapters.metadata.totals import BACKGROUND_SLOT, Tally, listed_bytes
 from app.core.errors import Conflict, Missing
 from app.core.limits import BLOB_QUEUE_AHEAD_MS_MAX
 from app.core.model import BlobId, ChunkEntry, ChunkId, FoundBlob, GcCounts, ReferencedBlob, RefId, Task
@@ -129,26 +128,22 @@ def chunk_move(db: SqlSession, move: ChunkMove) -> None:
     before = unpack_entries(row[0] or b"")
     if move.old not in before:
         raise Conflict("the content no longer refers to this blob")
-    blob_id = references.add_reference(db, move.ref_id, move.new, move.uploaded)
+    tally = Tally()
+    blob_id = references.add_reference(db, move.ref_id, move.new, move.uploaded, tally)
     new = move.new._replace(blob_id=blob_id)
     after = tuple(new if entry == move.old else entry for entry in before)
     db.execute(
         "UPDATE content SET entries = ? WHERE ref_id = ? AND page = ?", (pack_entries(after), move.ref_id, move.page)
     )
     if not _refers(db, move.old, move):
-        release_chunk(db, move.old.chunk_id, move.ref_id, move.not_before_ms)
+        _release_chunks(db, [move.old.chunk_id], move.ref_id, move.not_before_ms, tally)
+    tally.write(db, db.usage_slot)
 
 
 def _refers(db: SqlSession, old: ChunkEntry, move: ChunkMove) -> bool:
     """Whether any page of the content still refers to the old chunk. Only contents over 8 GiB have several pages."""
     pages = db.execute("SELECT entries FROM content WHERE ref_id = ?", (move.ref_id,)).fetchall()
     return any(entry.chunk_id == old.chunk_id for (packed,) in pages for entry in unpack_entries(packed or b""))
-
-
-def release_chunk(db: SqlSession, chunk_id: ChunkId, ref_id: RefId, not_before_ms: int) -> None:
-    """Delete one reference, and the chunk with its last one."""
-    chunk, other = _drop_reference(db, chunk_id, ref_id)
-    _remove_unreferenced_chunk(db, chunk_id, chunk.fetchone(), other.fetchone(), not_before_ms)
 
 
 def chunks_walk(db: SqlSession, after: ChunkId, limit: int) -> list[ReferencedBlob]:
@@ -184,11 +179,16 @@ def _queue_orphan(db: SqlSession, claim: FoundBlob, not_before_ms: int) -> bool:
 
 def _release_content(db: SqlSession, ref_id: RefId, not_before_ms: int, limit: int) -> int:
     """Delete up to `limit` references of a content; after the last one its pages, intent and outbox row."""
+    pages = db.execute("SELECT page, entries FROM content WHERE ref_id = ?", (ref_id,))
     rows = db.execute(
         "SELECT chunk_id FROM chunk_ref WHERE ref_id = ? ORDER BY chunk_id LIMIT ?", (ref_id, limit)
     ).fetchall()
-    for chunk_id, chunk, other in [(chunk_id, *_drop_reference(db, chunk_id, ref_id)) for (chunk_id,) in rows]:
-        _remove_unreferenced_chunk(db, chunk_id, chunk.fetchone(), other.fetchone(), not_before_ms)
+    tally = Tally()
+    for page, entries in pages.fetchall():
+        if len(rows) < limit:
+            tally.page(ref_id, page, -listed_bytes(entries))
+    _release_chunks(db, [chunk_id for (chunk_id,) in rows], ref_id, not_before_ms, tally)
+    tally.write(db, BACKGROUND_SLOT)
     if len(rows) == limit:
         return limit
     db.execute("DELETE FROM content WHERE ref_id = ?", (ref_id,))
@@ -211,22 +211,27 @@ def _release_parts(db: SqlSession, upload_id: RefId, limit: int) -> int:
     return len(rows) + 1
 
 
-def _drop_reference(db: SqlSession, chunk_id: ChunkId, ref_id: RefId) -> tuple[Result, Result]:
-    """Delete a reference. The queries of the chunk's row, locked, and of another reference to it."""
-    db.execute("DELETE FROM chunk_ref WHERE chunk_id = ? AND ref_id = ?", (chunk_id, ref_id))
-    chunk = db.execute(f"SELECT blob_id FROM chunk WHERE chunk_id = ?{FOR_UPDATE}", (chunk_id,))
-    return chunk, db.execute(REFERENCED, (chunk_id, chunk_id))
-
-
-def _remove_unreferenced_chunk(
-    db: SqlSession, chunk_id: ChunkId, chunk: Row | None, other_reference: Row | None, not_before_ms: int
+def _release_chunks(
+    db: SqlSession, chunk_ids: Sequence[ChunkId], ref_id: RefId, not_before_ms: int, tally: Tally
 ) -> None:
-    """Delete a chunk without references, and queue its blob for removal after `not_before_ms`."""
-    if chunk is None or other_reference is not None:
-        return
-    db.execute("DELETE FROM chunk WHERE chunk_id = ?", (chunk_id,))
-    if chunk[0] is not None:
-        references.queue_blob(db, chunk_id, chunk[0], not_before_ms)
+    """Delete references. A chunk is deleted with its last one, and its blob is queued for `not_before_ms`."""
+    results = [
+        (
+            db.execute("DELETE FROM chunk_ref WHERE chunk_id = ? AND ref_id = ?", (chunk_id, ref_id)),
+            db.execute(f"SELECT blob_id, length FROM chunk WHERE chunk_id = ?{FOR_UPDATE}", (chunk_id,)),
+            db.execute(REFERENCED, (chunk_id, chunk_id)),
+        )
+        for chunk_id in chunk_ids
+    ]
+    for chunk_id, (deleted, locked, others) in zip(chunk_ids, results, strict=True):
+        tally.reference(chunk_id, ref_id, -deleted.rowcount)
+        chunk, other_reference = locked.fetchone(), others.fetchone()
+        if chunk is None or other_reference is not None:
+            continue
+        db.execute("DELETE FROM chunk WHERE chunk_id = ?", (chunk_id,))
+        if chunk[0] is not None:
+            tally.chunk(chunk_id, -chunk[1])
+            references.queue_blob(db, chunk_id, chunk[0], not_before_ms)
 
 
 # Durable queues, notes and leases.
@@ -377,16 +382,10 @@ def tasks_count(db: SqlSession, queue: str, most: int) -> int:
     return int(db.execute(statement, (queue,)).fetchone()[0])
 
 
-def content_bytes_step(db: SqlSession, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
-    """See MetadataStore.content_bytes_step."""
-    ref_id, page = after or (b"", 0)
-    rows = db.execute(
-        "SELECT ref_id, page, entries FROM content WHERE ref_id >= ? AND (ref_id > ? OR page > ?) "
-        "ORDER BY ref_id, page LIMIT ?",
-        (ref_id, ref_id, page, limit),
-    ).fetchall()
-    total = sum(entry.length for _, _, entries in rows for entry in unpack_entries(entries or b""))
-    return total, tuple(rows[-1][:2]) if len(rows) == limit else None
+def chunks_sample(db: SqlSession, limit: int) -> dict[BlobId, int]:
+    """See MetadataStore.chunks_sample."""
+    statement = "SELECT blob_id, length FROM chunk WHERE state = ? ORDER BY chunk_id LIMIT ?"
+    return dict(db.execute(statement, (STATE_LIVE, limit)).fetchall())
 
 
 def count_step(db: SqlSession, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:

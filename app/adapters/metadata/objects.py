@@ -574,8 +574,7 @@ def commit(db: SqlSession, commit: Commit) -> Version:
         commit.check(stack.head)
     insert = plan_insert(db, stack, version, commit.replaced_check, commit.placed)
     source_delete = None if commit.moved_from is None else _plan_source_delete(db, commit)
-    content = references.commit_references(db, commit.content, commit.uploaded, commit.pinned)
-    references.content_insert(db, content)
+    references.commit_content(db, commit.content, commit.uploaded, commit.pinned)
     stored = _insert_announced(db, insert, commit.announce)
     if source_delete is not None:
         apply_current_delete(db, source_delete, commit.announce)
@@ -761,8 +760,7 @@ def append(db: SqlSession, appending: Append) -> Version:
     if stack.versioning != Versioning.OFF.value:
         raise Conflict("objects cannot be appended to in a bucket that has or had versioning")
     grown = appending.grow(stack.head)._replace(bucket_id=appending.bucket_id, key=appending.key)
-    content = references.commit_references(db, appending.content, appending.uploaded, appending.pinned)
-    references.content_insert(db, content)
+    content = references.commit_content(db, appending.content, appending.uploaded, appending.pinned)
     if stack.head is None:
         first = grown._replace(ref_id=content.ref_id, part_count=0)
         version = insert_version(db, plan_insert(db, stack, first, None))
@@ -847,8 +845,7 @@ def part_commit(db: SqlSession, commit: PartCommit) -> None:
     """Write a part and release the one with the same number. Raises Missing without the upload."""
     part = commit.part
     bucket_id, _ = _lock_upload(db, part.upload_id)
-    content = references.commit_references(db, commit.content, commit.uploaded, commit.pinned)
-    references.content_insert(db, content)
+    references.commit_content(db, commit.content, commit.uploaded, commit.pinned)
     replaced = db.execute(
         "SELECT ref_id, size FROM part WHERE upload_id = ? AND number = ?", (part.upload_id, part.number)
     ).fetchone()

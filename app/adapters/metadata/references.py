@@ -22,6 +22,7 @@ from app.adapters.metadata.database import (
     SqlSession,
     pack_entries,
 )
+from app.adapters.metadata.totals import Tally
 from app.core.errors import Conflict
 from app.core.limits import MANIFEST_PAGE_ENTRIES
 from app.core.model import BlobId, ChunkEntry, ChunkId, Content, RefId
@@ -68,14 +69,17 @@ def pin(db: SqlSession, ref_id: RefId, chunk_ids: Sequence[ChunkId]) -> dict[Chu
     """Reference each chunk; the blobs of those that are live. Raises Conflict when the intent is not open."""
     if db.execute(_INTENT_HELD, (ref_id, INTENT_OPEN)).fetchone() is None:
         raise Conflict("the write was aborted: its intent expired or was closed")
-    results = {}
+    results, added, tally = {}, {}, Tally()
     for chunk_id in sorted(set(chunk_ids)):
         db.execute(
             "INSERT INTO chunk (chunk_id, state, blob_id, length) VALUES (?, ?, NULL, 0) ON CONFLICT DO NOTHING",
             (chunk_id, STATE_WANTED),
         )
-        _reference(db, chunk_id, ref_id)
+        added[chunk_id] = _reference(db, chunk_id, ref_id)
         results[chunk_id] = db.execute(_LIVE, (chunk_id, STATE_LIVE))
+    for chunk_id, result in added.items():
+        tally.reference(chunk_id, ref_id, result.rowcount)
+    tally.write(db, db.usage_slot)
     rows = {chunk_id: result.fetchone() for chunk_id, result in results.items()}
     return {chunk_id: row[0] for chunk_id, row in rows.items() if row is not None}
 
@@ -88,7 +92,7 @@ def publish(
     A chunk that the attempt no longer references is not published, and its blob is queued for removal. The caller
     commits that, then fails the attempt.
     """
-    published = {}
+    published, tally = {}, Tally()
     for chunk_id, blob_id, length in sorted(blobs):
         db.execute(_CHUNK_HELD, (chunk_id,))  # locks the row, which every referenced chunk has
         own = db.execute("SELECT 1 FROM chunk_ref WHERE chunk_id = ? AND ref_id = ?", (chunk_id, ref_id)).fetchone()
@@ -97,10 +101,24 @@ def publish(
         else:
             results = _publish(db, chunk_id, blob_id, length)
             published[chunk_id] = _published_blob(db, chunk_id, blob_id, results)
+            if results[0].rowcount > 0:
+                tally.chunk(chunk_id, length)
+    tally.write(db, db.usage_slot)
     return published, len(published) == len({chunk_id for chunk_id, _, _ in blobs})
 
 
-def commit_references(db: SqlSession, content: Content, uploaded: frozenset[ChunkId], pinned: bool) -> Content:
+def commit_content(db: SqlSession, content: Content, uploaded: frozenset[ChunkId], pinned: bool) -> Content:
+    """Insert a content with its references; the content with its final blobs. Raises as `commit_references`."""
+    tally = Tally()
+    content = commit_references(db, content, uploaded, pinned, tally)
+    _insert_content(db, content, tally)
+    tally.write(db, db.usage_slot)
+    return content
+
+
+def commit_references(
+    db: SqlSession, content: Content, uploaded: frozenset[ChunkId], pinned: bool, tally: Tally
+) -> Content:
     """Reference and publish the chunks of a content that is being committed; the content with their final blobs.
 
     A pinned attempt must still be open, and still reference what it publishes here. An unpinned one references and
@@ -114,10 +132,10 @@ def commit_references(db: SqlSession, content: Content, uploaded: frozenset[Chun
         return content
     if pinned:
         return _commit_pinned(db, content, uploaded)
-    return _with_blobs(content, _commit_unpinned(db, content, uploaded))
+    return _with_blobs(content, _commit_unpinned(db, content, uploaded, tally))
 
 
-def content_insert(db: SqlSession, content: Content) -> None:
+def _insert_content(db: SqlSession, content: Content, tally: Tally) -> None:
     """Insert the content: its inline bytes, or its chunk list in pages."""
     if content.inline is not None:
         db.execute(
@@ -133,7 +151,9 @@ def content_insert(db: SqlSession, content: Content) -> None:
             "INSERT INTO content (ref_id, page, shard, start, more, inline, entries) VALUES (?, ?, 0, ?, ?, NULL, ?)",
             (content.ref_id, first // MANIFEST_PAGE_ENTRIES, start, more, pack_entries(entries)),
         )
-        start += sum(entry.length for entry in entries)
+        size = sum(entry.length for entry in entries)
+        tally.page(content.ref_id, first // MANIFEST_PAGE_ENTRIES, size)
+        start += size
 
 
 def content_release(db: SqlSession, ref_id: RefId) -> None:
@@ -166,13 +186,13 @@ def queue_blob(db: SqlSession, chunk_id: ChunkId, blob_id: BlobId, not_before_ms
     return queued.rowcount == 1
 
 
-def add_reference(db: SqlSession, ref_id: RefId, entry: ChunkEntry, uploaded: bool) -> BlobId:
+def add_reference(db: SqlSession, ref_id: RefId, entry: ChunkEntry, uploaded: bool, tally: Tally) -> BlobId:
     """Reference one more chunk, and publish it when it was `uploaded`; the blob that it now has.
 
     Raises Conflict as an unpinned commit does.
     """
     blobs = _commit_unpinned(
-        db, Content(ref_id, entry.length, None, (entry,)), frozenset([entry.chunk_id] if uploaded else [])
+        db, Content(ref_id, entry.length, None, (entry,)), frozenset([entry.chunk_id] if uploaded else []), tally
     )
     return blobs[entry.chunk_id]
 
@@ -199,9 +219,12 @@ def live_blobs(db: SqlSession, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, Bl
     return {chunk_id: row[0] for chunk_id, row in rows.items() if row is not None}
 
 
-def _commit_unpinned(db: SqlSession, content: Content, uploaded: frozenset[ChunkId]) -> dict[ChunkId, BlobId]:
+def _commit_unpinned(
+    db: SqlSession, content: Content, uploaded: frozenset[ChunkId], tally: Tally
+) -> dict[ChunkId, BlobId]:
     """Reference every chunk, and publish the uploaded ones; their blobs. Raises Conflict when another is not live."""
     results: dict[ChunkId, tuple[BlobId, tuple[Result, Result] | None, Result | None]] = {}
+    added = []
     for entry in sorted(content.chunks, key=_chunk_id):
         if entry.chunk_id in results:
             continue
@@ -210,7 +233,11 @@ def _commit_unpinned(db: SqlSession, content: Content, uploaded: frozenset[Chunk
             results[entry.chunk_id] = entry.blob_id, published, None
         else:
             results[entry.chunk_id] = entry.blob_id, None, db.execute(_LIVE_HELD, (entry.chunk_id, STATE_LIVE))
-        _reference(db, entry.chunk_id, content.ref_id)
+        added.append((entry, _reference(db, entry.chunk_id, content.ref_id)))
+    for entry, reference in added:
+        tally.reference(entry.chunk_id, content.ref_id, reference.rowcount)
+        if (publishing := results[entry.chunk_id][1]) and publishing[0].rowcount > 0:
+            tally.chunk(entry.chunk_id, entry.length)
     return {
         chunk_id: _live_or_conflict(live) if published is None else _published_blob(db, chunk_id, blob_id, published)
         for chunk_id, (blob_id, published, live) in results.items()
@@ -271,8 +298,10 @@ def _with_blobs(content: Content, blobs: dict[ChunkId, BlobId]) -> Content:
     return Content(content.ref_id, content.size, None, chunks)
 
 
-def _reference(db: SqlSession, chunk_id: ChunkId, ref_id: RefId) -> None:
-    db.execute("INSERT INTO chunk_ref (chunk_id, ref_id) VALUES (?, ?) ON CONFLICT DO NOTHING", (chunk_id, ref_id))
+def _reference(db: SqlSession, chunk_id: ChunkId, ref_id: RefId) -> Result:
+    return db.execute(
+        "INSERT INTO chunk_ref (chunk_id, ref_id) VALUES (?, ?) ON CONFLICT DO NOTHING", (chunk_id, ref_id)
+    )
 
 
 def _chunk_id(entry: ChunkEntry) -> ChunkId:

@@ -18,6 +18,7 @@ from app.adapters.metadata import (
     snapshots,
     tier_moves,
     tiers,
+    totals,
 )
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import BucketResolver, Database
@@ -47,6 +48,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
+from app.core.placement.savings import ChunkTotals
 from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 from app.ports.metadata import (
     EVERY_ROW,
@@ -404,8 +406,18 @@ class SqlStore:
     def gc_counts(self, most: int = EVERY_ROW) -> GcCounts:
         return self._database.read(background.gc_counts, most)
 
-    def content_bytes_step(self, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
-        return self._database.read_aside(background.content_bytes_step, after, limit)
+    def chunk_totals(self) -> ChunkTotals:
+        return self._database.read(totals.read)
+
+    def totals_count_step(self, limit: int) -> bool:
+        self._database.read_aside(totals.read_ahead, limit)
+        return self._database.change(totals.count_step, limit)
+
+    def totals_reset(self) -> None:
+        self._database.change(totals.reset)
+
+    def chunks_sample(self, limit: int) -> dict[BlobId, int]:
+        return self._database.read_aside(background.chunks_sample, limit)
 
     def count_step(self, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
         return self._database.read_aside(background.count_step, kind, after, limit)

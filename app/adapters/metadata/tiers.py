@@ -5,6 +5,7 @@ The caller begins and commits the transaction, and has locked the version's key.
 
 from app.adapters.metadata import background, references
 from app.adapters.metadata.database import FOR_UPDATE, RELEASED_CONTENT, SqlSession
+from app.adapters.metadata.totals import Tally
 from app.core import limits
 from app.core.errors import Conflict
 from app.core.model import RefId, RemoteObject, Version
@@ -77,8 +78,9 @@ def insert_returned(db: SqlSession, returned: ReturnedContent) -> None:
         raise Conflict("the previous local content is still being released")
     if db.execute("SELECT 1 FROM content WHERE ref_id = ? AND page = 0", (ref_id,)).fetchone() is not None:
         raise Conflict("the content is already stored locally")
-    written = references.commit_references(db, returned.content, returned.uploaded, returned.pinned)
-    named = references.commit_references(db, written._replace(ref_id=ref_id), frozenset(), pinned=False)
-    references.content_insert(db, named)
+    tally = Tally()
+    written = references.commit_references(db, returned.content, returned.uploaded, returned.pinned, tally)
+    tally.write(db, db.usage_slot)
+    references.commit_content(db, written._replace(ref_id=ref_id), frozenset(), pinned=False)
     if written.chunks:
         references.queue_release(db, written.ref_id, RELEASED_CONTENT)

@@ -4,6 +4,19 @@ from dataclasses import asdict, dataclass
 
 
 @dataclass(frozen=True, slots=True)
+class ChunkTotals:
+    """The counters of the database. `content_bytes`: of the chunks that contents list, repetitions included.
+
+    Until the existing rows are counted (`is_complete`), the bytes are 0 and the numbers of rows are estimates."""
+
+    chunks: int = 0
+    chunk_bytes: int = 0
+    references: int = 0
+    content_bytes: int = 0
+    is_complete: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Savings:
     """Bytes before redundancy. `object_bytes`: of all contents that are stored as chunks. Deduplication saves the first
     part of them, and compression saves its part of the rest. `estimated`: `compression_bytes` is extrapolated from a

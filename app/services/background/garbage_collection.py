@@ -16,7 +16,7 @@ from gevent.lock import Semaphore
 from app.core import limits
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, StoreError
-from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX, Pause
+from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX, TOTALS_NOTE_PREFIX, Pause
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
@@ -345,7 +345,8 @@ class ClusterReadTracker:
         self._own = own
         self._note = READS_NOTE_PREFIX + node_id
         self._formats_note = FORMATS_NOTE_PREFIX + node_id
-        self._formats_ms: int | None = None  # when that note was written
+        self._totals_note = TOTALS_NOTE_PREFIX + node_id
+        self._formats_ms: int | None = None  # when these two were written
         self._sources = sources
         self._published = (0, 0)  # oldest read, and when it was published
 
@@ -361,6 +362,7 @@ class ClusterReadTracker:
         refresh_ms = limits.SHARED_READS_DEAD_MS // 4
         if self._formats_ms is None or abs(now_ms - self._formats_ms) > refresh_ms:
             self._store.note_put(self._formats_note, b"%d" % FORMATS)
+            self._store.note_put(self._totals_note, b"%d" % now_ms)
             self._formats_ms = now_ms
         if oldest != self._published[0] or now_ms - self._published[1] > refresh_ms:
             self._store.note_put(self._note, b"%d %d" % (oldest, now_ms))
@@ -381,5 +383,6 @@ class ClusterReadTracker:
                     oldest = min(oldest, read_ms)
                 elif silent_ms > _GONE_MS:
                     self._store.note_put(name, None)
-                    self._store.note_put(FORMATS_NOTE_PREFIX + name.removeprefix(READS_NOTE_PREFIX), None)
+                    for prefix in (FORMATS_NOTE_PREFIX, TOTALS_NOTE_PREFIX):
+                        self._store.note_put(prefix + name.removeprefix(READS_NOTE_PREFIX), None)
         return oldest

@@ -101,7 +101,7 @@ class ClusterChunkStore:
         return sum_device_stats(self.deps)
 
     def bytes_free(self) -> int:
-        """See ChunkStore. The sum over all devices, before redundancy, up to FREE_SPACE_POLL_SECONDS old."""
+        """See ChunkStore. The sum over all devices, before redundancy, as FreeSpace last saw them."""
         return self._free_space.bytes_free(self.deps.now_s())
 
     def close(self) -> None:
@@ -148,16 +148,16 @@ def names_on_devices(deps: PlacementDeps, after: BlobId = b"") -> Iterator[BlobN
             yield BlobName(blob_id, name.chunk_id, name.ref_id)
 
 
-def stats_of_devices(deps: PlacementDeps) -> dict[int, ChunkStoreStats]:
+def stats_of_devices(deps: PlacementDeps, numbers: Sequence[int]) -> dict[int, ChunkStoreStats]:
     """By number, of the devices that respond."""
-    pool, numbers = Pool(limits.LOCATE_DEVICES_AT_ONCE), member_devices(deps.placement())
+    pool = Pool(limits.LOCATE_DEVICES_AT_ONCE)
     responses = pool.map(lambda number: _stats_of(deps, number), numbers)
     return {number: stats for number, stats in zip(numbers, responses, strict=True) if stats is not None}
 
 
 def sum_device_stats(deps: PlacementDeps) -> ChunkStoreStats:
     """The sum over the devices that respond: fragments, and bytes as stored on the devices."""
-    stats = stats_of_devices(deps).values()
+    stats = stats_of_devices(deps, member_devices(deps.placement())).values()
     return ChunkStoreStats(
         sum(each.blobs for each in stats),
         sum(each.bytes_live for each in stats),
@@ -168,13 +168,16 @@ def sum_device_stats(deps: PlacementDeps) -> ChunkStoreStats:
 
 
 class FreeSpace:
-    """Bytes free on all devices together, refreshed in the background every FREE_SPACE_POLL_SECONDS. A device that does
-    not respond is not full: it counts with what it had."""
+    """Bytes free on all devices together. Every FREE_SPACE_POLL_SECONDS, the new devices and the next few in turn are
+    asked in the background. A device that does not respond is not full: it counts with what it had."""
+
+    _DEVICES_PER_POLL = 8  # every worker of every gateway polls, so this must not grow with the cluster
 
     def __init__(self, deps: PlacementDeps) -> None:
         self._deps = deps
         self._bytes = limits.FREE_SPACE_UNKNOWN_BYTES
         self._by_device: dict[int, int] = {}
+        self._turns: list[int] = []  # devices, the least recently asked first
         self._asked_s = float("-inf")
 
     def bytes_free(self, now_s: float) -> int:
@@ -185,8 +188,11 @@ class FreeSpace:
         return self._bytes
 
     def _ask(self) -> None:
-        responses = stats_of_devices(self._deps)
         members = member_devices(self._deps.placement())
+        waiting = [number for number in self._turns if number in members]
+        asked = [*set(members).difference(waiting), *waiting[: self._DEVICES_PER_POLL]]
+        self._turns = [*waiting[self._DEVICES_PER_POLL :], *asked]
+        responses = stats_of_devices(self._deps, asked)
         known = {**self._by_device, **{number: stats.bytes_free for number, stats in responses.items()}}
         self._by_device = {number: known[number] for number in members if number in known}
         if self._by_device:

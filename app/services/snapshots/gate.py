@@ -11,8 +11,8 @@ from app.core.cluster.state import SNAPSHOTS, ClusterState
 from app.core.errors import CommandRefused
 from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX
 from app.ports.metadata import MetadataStore
+from app.services.lookups import notes_below
 
-_NOTES_PER_PAGE: Final = 1_000
 _NAMES_SHOWN: Final = 10
 
 
@@ -34,8 +34,8 @@ def require_upgraded(store: MetadataStore, state: ClusterState) -> None:
 
 def older_gateways(store: MetadataStore) -> list[str]:
     """The gateways that have used the database within the last day, and are not known to support snapshots."""
-    gateways = _notes(store, READS_NOTE_PREFIX)  # read first, because a gateway writes it second
-    levels = _notes(store, FORMATS_NOTE_PREFIX) if gateways else {}
+    gateways = notes_below(store, READS_NOTE_PREFIX)  # read first, because a gateway writes it second
+    levels = notes_below(store, FORMATS_NOTE_PREFIX) if gateways else {}
     return [name for name in gateways if not levels.get(name, b"").isdigit() or int(levels[name]) < SNAPSHOTS]
 
 
@@ -44,11 +44,3 @@ def forget_gateway(store: MetadataStore, node_id: str) -> None:
     if node_id not in older_gateways(store):
         raise CommandRefused("NoSuchEntity", f"No gateway of an older release is named {node_id}.")
     store.note_put(READS_NOTE_PREFIX + node_id, None)
-
-
-def _notes(store: MetadataStore, prefix: str) -> dict[str, bytes]:
-    found, after = dict[str, bytes](), ""
-    while page := store.notes_scan(prefix, after, _NOTES_PER_PAGE):
-        found |= {name.removeprefix(prefix): document for name, document in page}
-        after = page[-1][0]
-    return found

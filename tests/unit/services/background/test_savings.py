@@ -28,6 +28,7 @@ def store(tmp_path: Path) -> Iterator[SqliteStore]:
     migrate_sqlite(tmp_path / "zapfs.db")
     opened = SqliteStore(tmp_path / "zapfs.db")
     chunks: list[ChunkEntry] = [entry(name, 1_000) for name in "abcd"]
+    opened.totals_count_step(1)
     opened.bucket_create(bucket())
     opened.commit(chunked(b"key", *chunks, chunks[0]))
     yield opened

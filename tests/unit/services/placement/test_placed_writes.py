@@ -1,15 +1,17 @@
 """Writing chunks to devices that fail: what is durable when, what stays when a put is refused, what goes."""
 
 from random import Random
+from unittest.mock import Mock
 
 import gevent
 import pytest
 
 from app.core import limits
 from app.core.errors import Conflict, Full, Missing, Unavailable
-from app.core.placement.cluster_map import DRAINING, fragment_id
+from app.core.placement.cluster_map import DRAINING, fragment_id, replicated_profile
+from app.services.placement.store import FreeSpace
 from tests.support.chunk_stores import payload_of
-from tests.support.memory_cluster import FULL, MemoryCluster, placed
+from tests.support.memory_cluster import FULL, MemoryCluster, placed, placement_of
 from tests.support.placement_fixtures import COPIES, coded, copied, env, set_state, short_waits
 from tests.support.waiting import until
 
@@ -209,3 +211,12 @@ def test_blob_is_incomplete_only_when_every_device_has_responded(coded: MemoryCl
     for index, number in list(enumerate(homes))[1:]:
         coded.devices[number].delete_many([fragment_id(blob_id, index)])
     assert coded.store.footprints([blob_id]) == [(whole.stored_bytes // len(homes), True)]
+
+
+def test_a_poll_of_free_space_asks_few_devices_of_a_large_cluster():
+    deps = Mock(placement=lambda: placement_of(replicated_profile(1, "STANDARD", 3), 40))
+    space = FreeSpace(deps)
+    for free, requests, total in ((1, 40, 40), *((0, 8, left) for left in (32, 24, 16, 8, 0))):
+        deps.device = Mock(return_value=Mock(stats=Mock(return_value=Mock(bytes_free=free))))
+        space._ask()
+        assert (deps.device.call_count, space._bytes) == (requests, total)
