@@ -17,6 +17,7 @@ from app.core.placement.cluster_map import OUT, Placement
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import local_devices
+from app.ports.storage import DEVICE_UP
 from app.runtime.buffers import BufferPool
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
@@ -35,6 +36,7 @@ def build(config: InheritedConfig) -> Application:
     state.step()
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
     gevent.wait([device.checked for device in opened.values()], limits.BLOB_STALL_SECONDS_MAX)
+    running.lacks_disks = lambda: all(device.health().status != DEVICE_UP for device in opened.values())
     running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step)
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)

@@ -114,8 +114,9 @@ class FileHost:
         self._healing = True
 
     def _beat(self) -> None:
-        """Heartbeats are accepted from registered hosts only."""
-        if self._registered:
+        """A host registers with its first working device. Until then, a recovery keeps it from being marked out."""
+        is_recovering = any(one.health().recovering for one in self._opened.values())
+        if self._registered or (is_recovering and self._settings.node_id in self._placement().nodes):
             self._cluster.send_heartbeat(self._report())
 
     def _report(self) -> NodeReport:

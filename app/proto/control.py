@@ -65,6 +65,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
                 device.bytes_free,
                 device.fragments,
                 device.errors,
+                device.recovery,
             )
             for device in message.devices
         ),

@@ -23,20 +23,22 @@ class Header(_message.Message):
     def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., release: _Optional[str] = ..., formats: _Optional[int] = ..., restored: _Optional[str] = ...) -> None: ...
 
 class DeviceReport(_message.Message):
-    __slots__ = ("number", "status", "bytes_total", "bytes_free", "fragments", "errors")
+    __slots__ = ("number", "status", "bytes_total", "bytes_free", "fragments", "errors", "recovery")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     BYTES_TOTAL_FIELD_NUMBER: _ClassVar[int]
     BYTES_FREE_FIELD_NUMBER: _ClassVar[int]
     FRAGMENTS_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
+    RECOVERY_FIELD_NUMBER: _ClassVar[int]
     number: int
     status: str
     bytes_total: int
     bytes_free: int
     fragments: int
     errors: int
-    def __init__(self, number: _Optional[int] = ..., status: _Optional[str] = ..., bytes_total: _Optional[int] = ..., bytes_free: _Optional[int] = ..., fragments: _Optional[int] = ..., errors: _Optional[int] = ...) -> None: ...
+    recovery: str
+    def __init__(self, number: _Optional[int] = ..., status: _Optional[str] = ..., bytes_total: _Optional[int] = ..., bytes_free: _Optional[int] = ..., fragments: _Optional[int] = ..., errors: _Optional[int] = ..., recovery: _Optional[str] = ...) -> None: ...
 
 class LedgerReport(_message.Message):
     __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms", "unreadable", "hosts_survived", "disks_survived")

@@ -58,7 +58,8 @@ USER 10001:10001
 WORKDIR /tmp
 VOLUME /data
 EXPOSE 8082
-HEALTHCHECK --interval=30s --timeout=10s --start-period=60s CMD ["zapfs", "health"]
+# The start period ends with the first success. It must cover the rebuild of an index on a full hard disk.
+HEALTHCHECK --interval=30s --timeout=10s --start-period=168h CMD ["zapfs", "health"]
 ENTRYPOINT ["zapfs"]
 CMD ["server"]
 
@@ -78,7 +79,7 @@ RUN chmod 0644 /opt/zapfs/start_database.py
 USER 999:999
 VOLUME /var/lib/mysql
 EXPOSE 3306
-HEALTHCHECK --interval=30s --timeout=15s --start-period=120s CMD ["zapfs", "database", "members", "--local"]
+HEALTHCHECK --interval=30s --timeout=15s --start-period=168h CMD ["zapfs", "database", "members", "--local"]
 ENTRYPOINT ["python3", "/opt/zapfs/start_database.py"]
 CMD ["/var/lib/mysql"]
 

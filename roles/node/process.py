@@ -40,6 +40,7 @@ class WorkerProcess:
         self.tasks: dict[str, TaskRecord] = {}
         self.readings: list[Callable[[], metrics.Readings]] = []  # further metrics of this process
         self.is_stopping: Callable[[], bool] = always_false  # true from the signal to stop, while requests still run
+        self.lacks_disks: Callable[[], bool] = always_false
         self._periodic: list[PeriodicTask] = []
         self._begun: dict[str, float] = {}  # task -> when it began the work that it has not finished
         self._at_end: list[Callable[[], object]] = []
@@ -163,6 +164,10 @@ class Application:
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[Any]:
         self._proxies.resolve(environ)
         return self._call(environ, start_response)
+
+    def is_impaired(self) -> bool:
+        """Whether new connections should be left to other workers."""
+        return self._running.lacks_disks()
 
     def follow_worker(self, is_stopping: Callable[[], bool]) -> None:
         """Called by gunicorn's worker, so that endless responses end when it stops."""

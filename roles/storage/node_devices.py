@@ -102,6 +102,8 @@ class NodeDevices:
         if status == DEVICE_UP and healing is not None and healing.is_failing(number):
             status = DEVICE_FAILING
         errors = health.errors + (0 if healing is None else healing.device_errors(number))
+        if health.recovering:
+            return DeviceReport(number, status, 0, 0, 0, errors, health.why[: limits.NODE_NAME_CHARS_MAX])
         try:
             stats = device.stats()
         except StoreError:

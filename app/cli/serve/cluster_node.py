@@ -19,6 +19,7 @@ from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.listeners import local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
+from app.cli.serve.starting import responding_to_probes
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core.errors import StoreError
@@ -112,8 +113,10 @@ def _prepare_start(settings: Settings, kind: NodeKind) -> PreparedNode:
     binds = {kind.serves: bind, "operations": settings.ops_bind}
     listeners = open_listeners(binds, settings.backlog, os.environ)
     data_dir.create_directories(directory)
+    write_health_url(directory.root, tls.scheme(settings, tls.OPERATIONS), local_address(listeners[1]))
     try:
-        kind.prepare(settings)
+        with responding_to_probes(settings, tls.OPERATIONS, lambda: listeners[1]):
+            kind.prepare(settings)
     except (StoreError, MigrationError) as error:
         raise cli_supervisor.refusal_for(error) from error
     except (OSError, sqlite3.Error) as error:
@@ -121,7 +124,6 @@ def _prepare_start(settings: Settings, kind: NodeKind) -> PreparedNode:
             f"{kind.name} {settings.node_id}: {error}{disk_checks.full_disk_hint(directory.root)}"
         ) from error
     server_address.write_server_address(directory, None, settings)
-    write_health_url(directory.root, tls.scheme(settings, tls.OPERATIONS), local_address(listeners[1]))
     disk_checks.warn_about_disks([directory.root])
     workers, agent = (listener.getsockname()[1] for listener in listeners)
     return PreparedNode(settings, directory, lock, listeners, (workers, agent))

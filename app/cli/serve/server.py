@@ -5,9 +5,11 @@ import os
 import socket
 import sqlite3
 import sys
+import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
@@ -24,6 +26,7 @@ from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.database_watch import DatabaseWatch
 from app.cli.serve.listeners import local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
+from app.cli.serve.starting import responding_to_probes
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
 from app.core.errors import StoreError, Unavailable
@@ -83,7 +86,7 @@ def _serve(settings: Settings) -> int:
     if settings.metadata_url:
         return _serve_with_sql_server(settings, sockets)
     while True:
-        with service_manager.long_step("checking the data directory"):
+        with _long_start(settings, sockets):
             start, prepared = _choose_and_prepare(settings, failed, sockets)
         code, watch = _serve_from(start, prepared, sockets)
         if not watch.restarts:
@@ -94,10 +97,19 @@ def _serve(settings: Settings) -> int:
         failed = watch.failed
 
 
+@contextmanager
+def _long_start(settings: Settings, sockets: "Sockets") -> Iterator[None]:
+    with (
+        service_manager.long_step("checking the data directory"),
+        responding_to_probes(settings, tls.ADMIN, lambda: sockets.kept(settings)[1]),
+    ):
+        yield
+
+
 def _serve_with_sql_server(settings: Settings, sockets: "Sockets") -> int:
     """The database is not in the data directory, and has no standbys there."""
     root = settings.data_dir
-    with service_manager.long_step("checking the data directory"):
+    with _long_start(settings, sockets):
         lock = data_dir.claim(root, os.urandom(16).hex(), _now_ms())
         prepared = _prepare_start(settings, Start(Survey((root,), None, {}, {}), root, lock, None), sockets)
     return _supervise(prepared, sockets, partial(data_dir.why_lost, root, lock))[0]
@@ -158,15 +170,19 @@ class Sockets:
 
     def __init__(self) -> None:
         self._kept: list[socket.socket] = []
+        self._opening = threading.Lock()
 
     def open(self, settings: Settings) -> list[socket.socket]:
         """The sockets of S3 and of the admin API, for one run. Raises CannotStart."""
-        if self._kept:
-            return [kept.dup() for kept in self._kept]
-        binds = {"S3": settings.s3_bind, "admin": settings.admin_bind}
-        opened = open_listeners(binds, settings.backlog, os.environ)
-        self._kept = [each.dup() for each in opened]
-        return opened
+        return [kept.dup() for kept in self.kept(settings)]
+
+    def kept(self, settings: Settings) -> list[socket.socket]:
+        """As `open`, but the caller must not close them. Thread-safe."""
+        with self._opening:
+            if not self._kept:
+                binds = {"S3": settings.s3_bind, "admin": settings.admin_bind}
+                self._kept = open_listeners(binds, settings.backlog, os.environ)
+            return self._kept
 
     def close(self) -> None:
         """Accept no more connections once the children do not."""
@@ -180,6 +196,7 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
     directory = DataDir(settings.data_dir)
     s3, admin = sockets.open(settings)
     data_dir.create_directories(directory)
+    write_health_url(directory.root, tls.scheme(settings, tls.ADMIN), local_address(admin))
     try:
         database_run.take_over(start, settings, print_line)
         sealed = (directory.cluster / STATE_FILE).exists() or (directory.secrets / credentials.ROOT_FILE).exists()
@@ -211,7 +228,6 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
             f"data directory {directory.root}: {error}{disk_checks.full_disk_hint(directory.root)}"
         ) from error
     server_address.write_server_address(directory, local_address(admin), settings)
-    write_health_url(directory.root, tls.scheme(settings, tls.ADMIN), local_address(admin))
     disk_checks.warn_about_disks([directory.root], settings.disk_reserve_bytes)
     ports = (s3.getsockname()[1], admin.getsockname()[1])
     return PreparedServer(settings, directory, start.lock, s3, admin, ports, keys, root)

@@ -21,6 +21,7 @@ from app.cli.output import print_error
 from app.cli.serve import prefork
 from app.cli.serve.prefork import ForkedProcess
 from app.cli.serve.probes import Probe, first_failure
+from app.cli.serve.starting import ChildProgress
 from app.cli.serve.watchdog import Watchdog
 from app.core.callbacks import do_nothing, empty_text
 from app.core.errors import Full, StoreError, Unavailable
@@ -100,7 +101,7 @@ class Supervisor:
     ) -> None:
         """Configure the supervision.
 
-        `ready_seconds`: how long the children may take until they serve; infinite if that depends on other machines.
+        `ready_seconds`: how long the children may be unready without progress; infinite if they wait for others.
         `lost` is called every second; it returns why the server's directories were lost, "" while they are there.
         """
         self._children = children
@@ -168,7 +169,8 @@ class Supervisor:
     def _wait_ready(self, probes: Sequence[Probe]) -> None:
         """Return when all probes succeed or a signal asks for a stop. Meanwhile the reason for waiting is printed
         from time to time. Raises ServerFailed."""
-        started = printed = time.monotonic()
+        advanced = printed = time.monotonic()
+        progress = ChildProgress()
         waiting = list(self._children)
         reason = "its processes are still starting"
         while not self._stops:
@@ -181,11 +183,12 @@ class Supervisor:
                 reason = trouble
                 service_manager.show_status(f"waiting: {reason}")
             now = time.monotonic()
-            if now - started > self._ready_seconds:
-                raise ServerFailed(f"not ready within {self._ready_seconds:.0f} seconds: {reason}")
             if now - printed > READY_SECONDS_MAX / 6:
                 print_error(f"waiting: {reason}")
+                advanced = now if progress.has_advanced(now - printed) else advanced
                 printed = now
+            if now - advanced > self._ready_seconds:
+                raise ServerFailed(f"not ready, and no progress for {self._ready_seconds:.0f} seconds: {reason}")
             self._pause(_PROBE_SECONDS)
 
     def _check_running(self, then: str) -> None:

@@ -262,6 +262,7 @@ class DeviceReport:
     """The status that a node reports for one device.
 
     `status`: up, failing (too many errors, not used for a while) or down. `errors`: since the process started.
+    `recovery`: the progress, while the device is down because its index is being rebuilt. 0.3.0 ignores it.
     """
 
     number: int
@@ -270,6 +271,7 @@ class DeviceReport:
     bytes_free: int
     fragments: int
     errors: int = 0
+    recovery: str = ""
 
 
 @dataclass(frozen=True, slots=True)

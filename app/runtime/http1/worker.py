@@ -6,6 +6,7 @@ docs/internals/architecture.md.
 """
 
 import os
+import select
 import socket
 import time
 from collections.abc import Callable, Iterable
@@ -22,6 +23,7 @@ from gunicorn.http.wsgi import base_environ
 from gunicorn.sock import ssl_context
 from gunicorn.workers.ggevent import GeventWorker
 
+from app.core.callbacks import always_false
 from app.core.errors import S3Error
 from app.core.limits import KIB
 from app.core.model import BodyPiece
@@ -53,6 +55,9 @@ ACCEPTS_PER_DELAY_STEP: Final = 2
 again."""
 ACCEPT_BACKOFF_SECONDS: Final = 0.5
 
+_IMPAIRED_CHECKS: Final = 25
+_IMPAIRED_CHECK_SECONDS: Final = 0.01
+
 
 class ListenerLog(Protocol):
     """The part of gunicorn's logger that Listener uses."""
@@ -65,7 +70,7 @@ class Listener:
     greenlet of its own.
 
     `slots`: the most connections at once; no more are accepted until one ends. `siblings`: other workers accept on the
-    same socket.
+    same socket. While `is_impaired()`, this worker takes only connections that the others leave waiting.
     """
 
     def __init__(
@@ -81,6 +86,7 @@ class Listener:
         self._serve = serve
         self._log = log
         self._siblings = siblings
+        self.is_impaired: Callable[[], bool] = always_false
         self._pool = Pool(slots)
         self._greenlet: Any = gevent.spawn(self._run)
 
@@ -105,6 +111,9 @@ class Listener:
             while True:
                 self._pool.wait_available()
                 hub.wait(watcher)
+                if self._siblings and self.is_impaired():
+                    self._accept_leftovers()
+                    continue
                 steps = (
                     min(len(self._pool) // CONNECTIONS_PER_DELAY_STEP, ACCEPT_DELAY_STEPS_MAX) if self._siblings else 0
                 )
@@ -114,6 +123,16 @@ class Listener:
         finally:
             watcher.stop()
             watcher.close()
+
+    def _accept_leftovers(self) -> None:
+        """If all workers are impaired, clients must still get their errors, listings and inline objects."""
+        for _ in range(_IMPAIRED_CHECKS):
+            gevent.sleep(_IMPAIRED_CHECK_SECONDS)
+            waiting = select.poll()
+            waiting.register(self._raw, select.POLLIN)
+            if not waiting.poll(0):
+                return
+        self._accept(self._pool.free_count())
 
     def _accept(self, count: int) -> None:
         for _ in range(count):
@@ -456,13 +475,15 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
             serve = partial(self._serve_tls, state, environ, ssl_context(self.cfg))
         elif (context := getattr(self.wsgi, "optional_tls", None)) is not None:
             serve = partial(self._serve_tls, state, environ, context)
-        return Listener(
+        accepting = Listener(
             raw,
             serve,
             self.log,
             slots=self.worker_connections,
             siblings=self.cfg.workers > 1,
         )
+        accepting.is_impaired = getattr(self.wsgi, "is_impaired", always_false)
+        return accepting
 
     def _serve(self, state: WorkerState, prepared: Environ, client: socket.socket, remote: object) -> None:
         """Serve one connection, in a greenlet of its own."""

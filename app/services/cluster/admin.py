@@ -271,7 +271,8 @@ class ClusterStatus:
         reports = _device_reports(placement, health)
         for device in _down_devices(placement, health, set()):
             if health[device.node_id].up:
-                yield disk_down(f"{device.node_id}/device-{device.number}", reports[device.number].status)
+                report = reports[device.number]
+                yield disk_down(f"{device.node_id}/device-{device.number}", report.status, report.recovery)
         for drive in drives_of(placement, health).values():
             yield from space_conditions(drive.name, drive.bytes_total, drive.bytes_free)
 

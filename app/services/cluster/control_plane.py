@@ -247,6 +247,7 @@ def _check_report_size(report: NodeReport) -> None:
     names = [report.node_id, report.role, report.address, report.s3_url, report.admin_url, *report.ledger]
     names += [report.unready, report.database, report.node_tls, report.snapshot_warning]
     names += [one.status for one in report.devices] + [one.kind for one in report.work]
+    names += [one.recovery for one in report.devices]
     database = report.database_report or DatabaseReport()
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
     names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail)]

@@ -260,6 +260,8 @@ class DiskWatch:
                 if device.state == OUT and device.silent and self._set_state(number, IN, silent=False):
                     lines.append(f"disk {path} is available again")
                 continue
+            if self._disks.health(device.device_id).recovering:
+                self._down_since[number] = now
             since = self._down_since.setdefault(number, now)
             others = any(one.number != number and self._is_up(one) for one in _in_use(placement))
             if (

@@ -20,7 +20,7 @@
     name: zapfs-{{ upgrade_service }}
     state: restarted
     daemon_reload: true
-  async: 900
+  async: "{{ 900 if upgrade_service in ['manager', 'metadata'] else 604800 }}" # the others may have to recover disks
   poll: 2
   register: upgrade_started
   failed_when: false

@@ -217,6 +217,17 @@ def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(tmp_path)
     assert machine.states()["/disks/a"] == IN
 
 
+def test_disk_is_not_marked_out_while_its_recovery_advances(tmp_path, monkeypatch):
+    machine = Machine(tmp_path, 3)
+    watch = DiskWatch(machine.commands, machine.bay, iter([0.0, 9_000.0, 9_899.0, 9_900.0]).__next__, 900)
+    machine.bay.broken.add(machine.bay.at["/disks/a"])
+    health = machine.bay.health
+    with monkeypatch.context() as patched:
+        patched.setattr(machine.bay, "health", lambda disk: DeviceHealth(health(disk).status, recovering=True))
+        assert watch.step() + watch.step() == []
+    assert [len(watch.step()), len(watch.step())] == [0, 1]
+
+
 def test_disk_that_was_marked_out_is_removed_only_with_lost(tmp_path):
     machine = Machine(tmp_path, 3)
     watch = DiskWatch(machine.commands, machine.bay, iter([0.0, 900.0, 901.0]).__next__, 900)
