@@ -11,13 +11,14 @@ import gevent
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.storage.device import IsolatedDevice
 from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
-from app.core import limits
+from app.core import limits, memory_budgets
 from app.core.errors import Missing
 from app.core.placement.cluster_map import OUT, Placement
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import local_devices
 from app.ports.storage import DEVICE_UP
+from app.runtime import processors
 from app.runtime.buffers import BufferPool
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
@@ -40,7 +41,7 @@ def build(config: InheritedConfig) -> Application:
     running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step)
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)
-    buffers = BufferPool(limits.HOST_BUFFER_BYTES, spill_directory=aside)
+    buffers = BufferPool(memory_budgets.worker_buffers(processors.usable_memory()), spill_directory=aside)
     handlers = BlobHandlers(opened, local_devices.repair_queue(settings), buffers, running.offload, state.is_out)
     application = BlobApplication(
         handlers.handlers(),

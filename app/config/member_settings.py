@@ -7,7 +7,9 @@ from typing import Final
 from app.config import values as form
 from app.config.backup_settings import BackupSettings
 from app.config.declaration import DATABASE_MEMBER, MEMBERS, setting
+from app.core import memory_budgets
 from app.core.limits import GIB, MIB
+from app.runtime import processors
 
 _OF_MEMBER: Final = (MEMBERS, (DATABASE_MEMBER,))
 
@@ -39,7 +41,12 @@ class MemberSettings(BackupSettings):
         secret=True,
     )
     database_memory: int = setting(
-        _OF_MEMBER, form.size(32 * MIB, 4096 * GIB), GIB, "bytes", "Size of MariaDB's buffer pool."
+        _OF_MEMBER,
+        form.size(32 * MIB, 4096 * GIB),
+        memory_budgets.database_buffer_pool(processors.usable_memory()),
+        "bytes",
+        "Size of MariaDB's buffer pool.",
+        shown_default="a quarter of the memory",
     )
     database_dir: Path | None = setting(
         _OF_MEMBER, form.path, None, "PATH", "MariaDB's data directory.", shown_default="`mysql` in the data directory"

@@ -38,7 +38,7 @@ from app.config.member_settings import MemberSettings
 from app.config.secret_files import FILE_SUFFIX, SettingsLayer, read_secret_files, read_systemd_credentials
 from app.config.sign_in_checks import ldap_mistakes, oidc_mistakes
 from app.config.values import Bind
-from app.core import limits
+from app.core import limits, memory_budgets
 from app.core.typed_text import parse_toml
 from app.runtime import processors
 
@@ -571,10 +571,11 @@ class Settings(MemberSettings):
     buffer_pool_bytes: int = _setting(
         (RESOURCES, _S3),
         form.size(32 * limits.MIB, limits.TIB),
-        limits.BUFFER_BUDGET_BYTES,
+        memory_budgets.worker_buffers(processors.usable_memory()),
         "bytes",
         "Memory that one worker uses to buffer uploads and downloads.",
         old="buffer_budget_bytes",
+        shown_default="1/16 of the memory, from 32MiB to 256MiB",
     )
     shutdown_timeout_s: int = _setting(
         (RESOURCES, ROLES),

@@ -600,7 +600,6 @@ SMALL_READ_SECONDS_MAX: Final = 2.0  # then a batch ends early, so that a slow d
 SMALL_WAIT_SECONDS_MAX: Final = 4.0  # for other batches; with DEVICE_CALL_SECONDS_MAX below BLOB_RESPONSE_SECONDS_MAX
 FRAGMENT_NAMES_MAX: Final = 4_096  # ids in one request, names in one page
 INTERNAL_SKEW_MS: Final = 300_000  # between the clocks of two nodes
-HOST_BUFFER_BYTES: Final = 256 * MIB  # fragments being received by one worker of a file host
 DEVICE_THREADS: Final = 4  # native threads per device and process: a hanging device blocks only its own
 DEVICE_CALL_SECONDS_MAX: Final = 10.0  # one call; a device that takes longer is down
 DEVICE_ERRORS_MAX: Final = 5  # within DEVICE_ERRORS_SECONDS; then the device is failing

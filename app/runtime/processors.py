@@ -1,4 +1,4 @@
-"""The number of processors this process may use, by its CPU affinity and the CPU quota of its control groups.
+"""The processors and the memory that this process may use, by the machine and the limits of its control groups.
 
 `os.cpu_count()` returns those of the machine, also in a container with a quota of one. See sched_setaffinity(2),
 https://docs.kernel.org/admin-guide/cgroup-v2.html (cpu.max) and, for version 1,
@@ -17,23 +17,38 @@ def usable(root: Path = Path("/")) -> int:
     return max(1, math.ceil(min(len(os.sched_getaffinity(0)), *_quotas(root))))
 
 
+def usable_memory(root: Path = Path("/")) -> int:
+    """The bytes of physical memory, or the lowest limit of a control group."""
+    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for group, is_v1 in _groups(root, "memory"):
+        for name in ("memory.limit_in_bytes",) if is_v1 else ("memory.max", "memory.high"):
+            with suppress(OSError, ValueError):  # "max" means no limit
+                found.append(int((group / name).read_text()))
+    return min(found)
+
+
 def _quotas(root: Path) -> Iterator[float]:
-    """The quota, in processors, of each control group of this process and of the groups above it. In a container the
-    topmost group is the container's, whatever path /proc/self/cgroup names."""
     yield math.inf
+    for group, is_v1 in _groups(root, "cpu"):
+        with suppress(OSError, ValueError):
+            yield _quota_v1(group) if is_v1 else _quota_v2(group)
+
+
+def _groups(root: Path, controller: str) -> Iterator[tuple[Path, bool]]:
+    """Each control group of this process and the groups above it, and whether it is of version 1. In a container the
+    topmost group is the container's, whatever path /proc/self/cgroup names."""
     try:
         groups = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:
         return
     for line in groups:
         _, controllers, path = line.split(":", 2)
-        if controllers and "cpu" not in controllers.split(","):
+        if controllers and controller not in controllers.split(","):
             continue
-        top = root / "sys/fs/cgroup" / ("cpu" if controllers else "")
+        top = root / "sys/fs/cgroup" / (controller if controllers else "")
         below = Path(path.lstrip("/"))
         for group in (below, *below.parents):
-            with suppress(OSError, ValueError):
-                yield _quota_v1(top / group) if controllers else _quota_v2(top / group)
+            yield top / group, bool(controllers)
 
 
 def _quota_v2(group: Path) -> float:

@@ -32,7 +32,7 @@ class ScanLimits(NamedTuple):
     """
 
     seconds: float = 1.0
-    rows: int = 10_000
+    rows: int = 4_000  # `_hits` asks for twice as many, and Vitess returns at most 10,000
     decoded_rows: int = 2_000
 
 

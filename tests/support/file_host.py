@@ -57,7 +57,7 @@ class InProcessFileHost:
         self.reports: list[BlobRequestRecord] = []
         self.bugs: list[BaseException] = []
         self.unready = ""
-        self.buffers = BufferPool(limits.HOST_BUFFER_BYTES)
+        self.buffers = BufferPool(limits.BUFFER_BUDGET_BYTES)
         fragments = BlobHandlers(self.devices, self.desk, self.buffers, offload)
         self.application = BlobApplication(
             fragments.handlers(),

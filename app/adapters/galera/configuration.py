@@ -1,5 +1,6 @@
 """The configuration of a member's MariaDB server, which is written again before every start."""
 
+import shutil
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -7,12 +8,13 @@ from typing import Final, NamedTuple
 from pymysql.converters import escape_string
 
 from app.core.limits import GIB, MEMBER_PORTS, MIB
+from app.core.memory_budgets import galera_cache
 
 ADMINISTRATOR: Final = "zapfs_supervisor"
 
 _READ_WRITE: Final = "SELECT, INSERT, UPDATE, DELETE"
 _MIGRATE: Final = f"{_READ_WRITE}, CREATE, ALTER, DROP, INDEX"
-_FILE_BYTES: Final = (16 * MIB, 2 * GIB)  # least and most, of the redo log and of Galera's cache
+_FILE_BYTES: Final = (16 * MIB, 2 * GIB)  # least and most, of the redo log
 
 
 class MemberAddress(NamedTuple):
@@ -77,7 +79,7 @@ def server_options(options: MemberOptions, local: LocalAccess, listen: str, clus
         "gmcast.listen_addr": f"ssl://{bind.at(1)}",
         "ist.recv_addr": own.at(2),
         "ist.recv_bind": bind.at(2),
-        "gcache.size": min(max(options.memory_bytes // 2, least), most),
+        "gcache.size": galera_cache(options.memory_bytes, _cache_room(local)),
         "socket.ssl_key": tls / "key.pem",
         "socket.ssl_cert": tls / "certificate.pem",
         "socket.ssl_ca": tls / "authority.pem",
@@ -107,6 +109,13 @@ def server_options(options: MemberOptions, local: LocalAccess, listen: str, clus
     include = f"!include {options.extra}\n" if options.extra else ""
     head = "# Written by `zapfs database serve` at every start. Put your own options into database_options.\n"
     return head + _group("mysqld", tuning) + include + _group("mysqld", required) + _group("sst", transfer)
+
+
+def _cache_room(local: LocalAccess) -> int:
+    """Galera allocates its cache at the start: allow 5 % of the disk, and a quarter of the space available to it."""
+    disk = shutil.disk_usage(next(path for path in (local.data, *local.data.parents) if path.exists()))
+    present = sum(file.stat().st_size for file in local.data.glob("galera.cache"))
+    return min(disk.total // 20, (disk.free + present) // 4)
 
 
 def client_options(local: LocalAccess) -> str:

@@ -7,10 +7,13 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from hashlib import sha256
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from app.core.backup.manifests import decode_document, encode_document
 from app.core.errors import Corrupt
+
+_DURATIONS_APART: Final = 3  # InnoDB cannot purge old rows during a dump, and needs time to catch up
+_POSTPONED_MS_MAX: Final = 7 * 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +56,7 @@ class BackupRecord(NamedTuple):
 
     `name`, `last_ms`: the newest verified backup and when it began; "" and 0 for none. `error`: why the last attempt
     failed. `node_id`: the gateway that can read the backup, "" if all can. `host`: the host name of that gateway.
+    `duration_ms`: of that backup, with its verification.
     """
 
     name: str = ""
@@ -60,6 +64,7 @@ class BackupRecord(NamedTuple):
     error: str = ""
     node_id: str = ""
     host: str = ""
+    duration_ms: int = 0
 
     def encode(self) -> bytes:
         """The document of the note."""
@@ -76,7 +81,8 @@ class BackupRecord(NamedTuple):
 
     def is_due(self, now_ms: int, interval_s: int) -> bool:
         """Whether the next backup is due. A time in the future, from a wrong clock, must not suspend the schedule."""
-        return not self.last_ms or abs(now_ms - self.last_ms) >= interval_s * 1000
+        rested_ms = min(_DURATIONS_APART * self.duration_ms, _POSTPONED_MS_MAX)
+        return not self.last_ms or abs(now_ms - self.last_ms) >= max(interval_s * 1000, rested_ms)
 
 
 def record_note(destination: str) -> str:

@@ -114,6 +114,7 @@ class DatabaseBackups:
                 self._save(destination, BackupRecord(error=f"`zapfs database verify` found damage at {destination}"))
 
     def _back_up(self, destination: BackupDestination) -> DatabaseManifest:
+        begun_s = time.monotonic()
         with self._open(destination, limits.BACKUP_LOCK_SECONDS, create=True) as repository:
             if repository is None:
                 raise Unavailable(f"{destination} cannot be created")
@@ -135,7 +136,8 @@ class DatabaseBackups:
                 lock.confirm()
                 archive.commit(manifest)
                 repository.clear_damage(damage_report)
-                self._save(destination, self._record_of(manifest, destination))
+                duration_ms = int((time.monotonic() - begun_s) * 1000)
+                self._save(destination, self._record_of(manifest, destination)._replace(duration_ms=duration_ms))
                 # After an empty or older database was accepted, the earlier backups may be the only complete ones.
                 if self._is_scheduled(destination) and read_pause(self._deps.store) is None:
                     retention = Retention(
@@ -219,7 +221,7 @@ class DatabaseBackupSchedule:
                 try:
                     manifest = self._backups.back_up(self._destination)
                 except Exception:
-                    self._next_attempt_s = time.monotonic() + pause_s
+                    self._next_attempt_s = time.monotonic() + max(pause_s, time.monotonic() - now_s)
                     raise
                 self._log.write("info", "database backup finished", reason=f"{manifest.name} at {self._destination}")
 

@@ -1,0 +1,19 @@
+"""Derives the sizes of buffers and caches from the usable memory. All values are bytes."""
+
+from app.core.limits import BUFFER_BUDGET_BYTES, GIB, MIB
+
+
+def worker_buffers(memory: int) -> int:
+    """The buffer pool of one worker. The default four workers use at most a quarter of the memory."""
+    return min(max(memory // 16 // MIB * MIB, 32 * MIB), BUFFER_BUDGET_BYTES)
+
+
+def database_buffer_pool(memory: int) -> int:
+    """A quarter of the memory, because members often share their hosts with other roles."""
+    return max(memory // 4 // (128 * MIB), 1) * 128 * MIB
+
+
+def galera_cache(buffer_pool: int, disk_room: int) -> int:
+    """The file of recent transactions. A member that has missed more than it holds needs a full copy."""
+    least = min(max(buffer_pool // 2, 16 * MIB), 2 * GIB)
+    return max(least, min(2 * buffer_pool, disk_room) // GIB * GIB) if buffer_pool > GIB else least
