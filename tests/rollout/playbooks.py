@@ -47,7 +47,7 @@ class Inventory:
             "ansible_control_path_dir": str(self.run.folder / "ssh"),
         }
         everything = {
-            "vars": connection | self.variables,
+            "vars": connection | {"zapfs_database_memory": "1G"} | self.variables,  # the hosts share the memory
             "hosts": hosts,
             "children": {name: {"hosts": {host.name: None for host in each}} for name, each in groups.items()},
         }

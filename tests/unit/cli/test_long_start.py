@@ -26,6 +26,7 @@ def test_a_long_start_is_alive_but_not_ready(monkeypatch, tmp_path, encrypted):
     settings = Settings()
     if encrypted:
         certificate(tmp_path / "own.pem")
+        (tmp_path / "own.pem").chmod(0o600)
         settings = Settings(tls_certificates=(str(tmp_path / "own.pem"),))
     with (
         socket.create_server(("127.0.0.1", 0)) as port,

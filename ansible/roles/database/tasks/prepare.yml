@@ -36,4 +36,4 @@
       cluster_secret: "{{ zapfs_cluster_secret }}"
       database_password: "{{ zapfs_database_password }}"
       database_migration_password: "{{ zapfs_database_migration_password }}"
-    service_settings: "{{ database_member_settings | combine(zapfs_database_settings) }}"
+    service_settings: "{{ database_member_settings | combine(database_memory_setting, zapfs_database_settings) }}"

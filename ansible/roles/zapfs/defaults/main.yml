@@ -43,8 +43,8 @@ zapfs_database_migration_password: "{{ zapfs_vault.zapfs_database_migration_pass
 zapfs_metadata_url: ""
 # URL of the same database for a user that can alter tables. Defaults to zapfs_metadata_url.
 zapfs_metadata_migration_url: ""
-# InnoDB buffer pool size of the bundled database.
-zapfs_database_memory: 1G
+# InnoDB buffer pool size of the bundled database. Empty: a quarter of the memory on members, 1G on a single host.
+zapfs_database_memory: ""
 # How long the playbooks wait for database members to be synced. A new member copies the entire database.
 zapfs_database_wait_minutes: 30
 # Destination of scheduled database backups (docs/database-backups.md): the URL of a bucket on another S3 server, or a
