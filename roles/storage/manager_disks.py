@@ -35,7 +35,7 @@ from app.core.placement.local_disks import NODE_ID
 from app.core.placement.savings import Savings, status_field
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import server_places
-from app.operations.node.data_dir import DataDir, tolerating_full_disk
+from app.operations.node.data_dir import DataDir
 from app.operations.storage import local_devices
 from app.operations.storage.database_status import metadata_copies
 from app.operations.storage.degraded_writes import DegradedWrites
@@ -108,7 +108,7 @@ def start(
         return cluster.state().placement
 
     census = _start_census(running, store, partial(_absent_from_disks, storage, placement))
-    degraded = DegradedWrites(running.config.settings.data_dir, monotonic)
+    degraded = DegradedWrites(store, monotonic)
     own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census, degraded)
     running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
     _start_healing(running, commands, disks, own)
@@ -152,8 +152,7 @@ def _start_healing(running: WorkerProcess, commands: CommandSubmitter, disks: Se
 def _record_degraded_writes(running: WorkerProcess, degraded: DegradedWrites, observe: Callable[[], None]) -> None:
     def step() -> None:
         observe()
-        with tolerating_full_disk():  # the next step writes it again
-            running.offload.call(degraded.save)
+        degraded.save()
 
     running.run_every("degraded writes", _WATCH_SECONDS, step).run_now()
 

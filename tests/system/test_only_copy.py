@@ -4,6 +4,8 @@ import os
 
 import pytest
 
+from app.adapters.standby.inspection import read_only
+from app.operations.storage.degraded_writes import NOTE
 from tests.support.console_user import Person
 from tests.support.disk_server import server_with
 from tests.support.server import ServerFailed
@@ -41,7 +43,9 @@ def test_disk_with_single_copies_is_replaced_only_with_lost(tmp_path):
 def test_disk_is_not_replaced_before_its_mirror_has_caught_up(tmp_path):
     with server_with(tmp_path, "a", "b") as server:
         (tmp_path / "b").rename(tmp_path / "old-b")
-        wait_until((tmp_path / "data/degraded-writes.json").exists)
+        with read_only(tmp_path / "data/metadata/zapfs.db", is_in_use=True) as db:
+            recorded = "SELECT 1 FROM note WHERE name = ? AND document <> ?"
+            wait_until(lambda: db.execute(recorded, (NOTE, b"[]")).fetchall())
         server.stop()
         (tmp_path / "old-b").rename(tmp_path / "b")
         (tmp_path / "a").rename(tmp_path / "old-a")

@@ -1,31 +1,36 @@
 """Remembers which disks were working while a server accepted writes below its usual write quorum.
 
 Until they are repaired, such chunks exist only on those disks. If the disks then fail, no sweep can find the chunks.
+The record is in the database, so that it fails over and is restored together with the objects that it describes.
 """
 
 import json
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from app.core import limits
 from app.core.placement.cluster_map import IN, REPAIR, Placement
-from app.runtime.durable_files import write_durably
+from app.ports.metadata import MetadataStore
+from app.services.lookups import read_note
 
-_FILE: Final = "degraded-writes.json"
+NOTE: Final = "server/degraded-writes"
 _SETTLE_SECONDS: Final = 2 * limits.HEAL_WRITE_IN_PROGRESS_SECONDS  # until sweeps have counted the newest chunks
 _SETS_MAX: Final = 64
 _UNKNOWN: Final = frozenset({frozenset[int]()})  # no disk is known to have the chunks
 
+Holders = frozenset[frozenset[int]]
+
 
 class DegradedWrites:
-    """The record of one server. `holders` has each set of working disks, by device number."""
+    """The record of one server. `holders` has each set of working disks, by device number. It has the empty set
+    while the past is unknown, which also ends with a complete repair."""
 
-    def __init__(self, data_dir: Path, monotonic: Callable[[], float]) -> None:
-        self._path = data_dir / _FILE
+    def __init__(self, store: MetadataStore, monotonic: Callable[[], float]) -> None:
+        self._store = store
         self._monotonic = monotonic
         self._degraded_s = monotonic()
-        self.holders = self._saved = self._read()
+        self.holders = _UNKNOWN
+        self._saved: Holders | None = None
 
     def observe(self, placement: Placement, is_up: Callable[[int], bool], is_healed: Callable[[], bool]) -> None:
         """Record the working disks while they are fewer than a quorum, and forget them after a complete repair."""
@@ -41,15 +46,18 @@ class DegradedWrites:
                 self.holders = frozenset()
 
     def save(self) -> None:
-        """Write the record if it has changed. Raises OSError."""
+        """Read the record at the first call, and write it if it has changed. Raises StoreError."""
+        if self._saved is None:
+            is_new = not self._store.gc_counts(1).chunks
+            self._saved = read_note(self._store, NOTE, _parse, _UNKNOWN)
+            self.holders = (self.holders - _UNKNOWN) | (self._saved - _UNKNOWN if is_new else self._saved)
         if (holders := self.holders) != self._saved:
-            write_durably(self._path, json.dumps(sorted(map(sorted, holders))).encode())
+            self._store.note_put(NOTE, json.dumps(sorted(map(sorted, holders))).encode())
             self._saved = holders
 
-    def _read(self) -> frozenset[frozenset[int]]:
-        try:
-            return frozenset(frozenset(map(int, numbers)) for numbers in json.loads(self._path.read_bytes()))
-        except FileNotFoundError:
-            return frozenset()
-        except (OSError, ValueError, TypeError):
-            return _UNKNOWN
+
+def _parse(document: bytes) -> Holders:
+    try:
+        return frozenset(frozenset(map(int, numbers)) for numbers in json.loads(document))
+    except (ValueError, TypeError):
+        return _UNKNOWN

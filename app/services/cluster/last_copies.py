@@ -4,12 +4,12 @@ Sweeps count only chunks of which a working device has a fragment. The layout mu
 group remains readable, for every profile that was ever in force.
 """
 
-from collections.abc import Iterator, Mapping, Sequence, Set
-from dataclasses import replace
+from collections import Counter
+from collections.abc import Mapping, Sequence, Set
 
 from app.core.errors import CommandRefused
-from app.core.placement.cluster_map import IN, OUT, Device, NodeHealth, NodeReport, Placement, Profile
-from app.core.placement.group_assignment import next_epoch
+from app.core.placement.cluster_map import OUT, WAITING, Device, NodeHealth, NodeReport, Placement, Profile
+from app.core.placement.group_assignment import spread_bounds
 from app.ports.storage import DEVICE_UP
 
 Health = Mapping[str, NodeHealth]
@@ -46,8 +46,19 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
                 "working devices do not have enough copies or fragments of them"
             )
     remaining = placement.devices.keys() - absent
-    if any(_depends_on_absent(placement, each, remaining) for one in health.values() for each in one.degraded_writes):
+    records = [each for one in health.values() for each in one.degraded_writes]
+    if any(_depends_on_absent(placement, each, remaining) for each in records if each):
         return "objects that were written while other disks were down may be lost, because they may not be repaired yet"
+    # Without a record, sweeps count such chunks, unless all their fragments can be on absent devices.
+    unrecorded = [] if all(records) else [one for one in missed if one.needed < one.quorum]
+    if any(len(absent) >= one.needed for one in unrecorded):
+        return (
+            "objects may be lost, because it is unknown whether any were written while other disks were down, and "
+            "redundancy has not been full since"
+        )
+    for profile in missed:
+        smallest, _ = _before_marking_out(placement, profile, numbers, absent)
+        missed[profile] = profile.width if profile in unrecorded else max(missed[profile], smallest)
     if any(count and _needs_sweep(placement, reports, profile, count) for profile, count in missed.items()):
         return (
             "it is not known yet whether the remaining devices have all data; repeat the command when "
@@ -57,18 +68,19 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
 
 
 def classes_on_silent_devices(placement: Placement) -> list[str]:
-    """The storage classes whose objects may need devices that were marked out automatically. Computes a layout."""
+    """The storage classes whose objects may need devices that were marked out automatically."""
     silent = {number for number, device in placement.devices.items() if device.silent}
     missed = _absent_by_profile(placement, silent, silent) if silent else {}
     return sorted({one.storage_class for one, count in missed.items() if one.width - count < one.needed})
 
 
 def _absent_by_profile(placement: Placement, leaving: Set[int], absent: Set[int]) -> dict[Profile, int]:
-    views = [placement, *_before_marking_out(placement, leaving)]
-    return {
-        profile: max(_most_fragments_absent(view, profile, leaving, absent) for view in views)
-        for profile in placement.profiles.values()
-    }
+    found = {}
+    for profile in placement.profiles.values():
+        smallest, largest = _before_marking_out(placement, profile, leaving, absent)
+        earlier = smallest if smallest == profile.width else largest  # sweeps count a chunk that has a fragment left
+        found[profile] = max(earlier, _most_fragments_absent(placement, profile, leaving, absent))
+    return found
 
 
 def is_given_up(device: Device) -> bool:
@@ -76,13 +88,30 @@ def is_given_up(device: Device) -> bool:
     return device.state == OUT and not device.silent
 
 
-def _before_marking_out(placement: Placement, leaving: Set[int]) -> Iterator[Placement]:
-    """A layout like the one from which unreachable devices were removed automatically. That transition completes even
-    if some chunks exist only on them, and the earlier layout is not stored."""
-    silent = {n: replace(device, state=IN, silent=False) for n, device in placement.devices.items() if device.silent}
-    if leaving & silent.keys():
-        restored = next_epoch(replace(placement, devices={**placement.devices, **silent}, previous=None, pending={}))
-        yield replace(restored, previous=None, pending={})
+def _before_marking_out(placement: Placement, profile: Profile, leaving: Set[int], absent: Set[int]) -> tuple[int, int]:
+    """Bound the fragments of one chunk that absent devices held before leaving ones were marked out automatically.
+
+    That transition completes even if some chunks exist only on them, and the earlier layout is not stored. Hosts may
+    have been added since. So there are two bounds: for a layout with one other host, and for one with all of them.
+    """
+    if not any(placement.devices[number].silent for number in leaving):
+        return 0, 0
+    used = [one for one in placement.devices.values() if one.state != WAITING]
+    others = {one.node_id for one in used if one.number not in absent}
+    smallest = ([one for one in used if one.number in absent or one.node_id == node_id] for node_id in others)
+    return (
+        max((_worst_case(placement, each, profile.width, absent) for each in smallest), default=profile.width),
+        _worst_case(placement, used, profile.width, absent),
+    )
+
+
+def _worst_case(placement: Placement, devices: Sequence[Device], width: int, absent: Set[int]) -> int:
+    """The most fragments of one chunk that any layout of these devices puts on absent ones."""
+    bounds = spread_bounds(devices, placement.nodes, width)
+    by_node = Counter(one.node_id for one in devices if one.number in absent)
+    homes = min(bounds.width, sum(min(count, bounds.of_node) for count in by_node.values()))
+    each, rest = divmod(width, bounds.width)  # with too few devices, some hold several fragments
+    return homes * each + min(homes, rest)
 
 
 def _most_fragments_absent(placement: Placement, profile: Profile, leaving: Set[int], absent: Set[int]) -> int:
@@ -96,9 +125,9 @@ def _most_fragments_absent(placement: Placement, profile: Profile, leaving: Set[
 
 
 def _depends_on_absent(placement: Placement, holders: Set[int], remaining: Set[int]) -> bool:
-    """Whether chunks that were written only to `holders` would be unreadable. An empty set is an unknown one."""
+    """Whether chunks that were written only to `holders` would be unreadable."""
     written = (one for one in placement.profiles.values() if one.needed <= len(holders) < one.quorum)
-    return not holders or any(len(holders & remaining) < one.needed for one in written)
+    return any(len(holders & remaining) < one.needed for one in written)
 
 
 def _needs_sweep(placement: Placement, reports: Sequence[NodeReport], profile: Profile, absent: int) -> bool:
