@@ -503,8 +503,12 @@ HEAL_DAMAGED_KEPT_MAX: Final = 65_536  # blobs remembered as irreparable, 150 by
 HEAL_MOVED_MAX: Final = 1_024  # groups in one GroupsMoved command
 HEAL_DEVICE_ERRORS_MAX: Final = 64  # bad fragments in one scrub pass before a device counts as failing
 SCRUB_DAYS_MAX: Final = 3_650  # one pass over all data
-SCRUB_PAGE_NAMES: Final = 64  # fragments verified in one step; read again after a crash
-SCRUB_BYTES_PER_S_MIN: Final = 1 << 20  # lower bound of the rate, for devices with little data
+PROGRESS_SAVE_SECONDS: Final = 30  # between two saves of the position of a pass; a crash repeats so much work
+BULK_FRAGMENTS_MIN: Final = 2_000  # fewer are repaired or moved in the order of their ids: 13 s of seeks
+BULK_FRAGMENTS_MAX: Final = 1_024  # of one call of a device; at most IOV_MAX
+BULK_BYTES_MAX: Final = CHUNK_BYTES_MAX  # of one call; a hard disk transfers them in the time of seven seeks
+BULK_PAGE_NAMES: Final = 1_024  # names listed in disk order at once
+BULK_MEMORY_BYTES: Final = 48 * MIB  # fragments of all devices in one batch of a rebuild or of fsck
 REDUNDANCY_CHUNKS_MAX: Final = 100_000  # chunks of a bucket checked per request; the next request continues
 REPAIR_QUEUE_TAKEN_MAX: Final = 64  # reported blobs checked in one run
 

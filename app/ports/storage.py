@@ -9,15 +9,18 @@ Rules for every store (tests/contract/test_chunk_store.py checks them):
 - Only subclasses of StoreError are raised: Full, Missing, Corrupt, Unavailable. See docs/internals/storage.md.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 import xxhash
 
 from app.core.errors import StoreError, Unavailable
+from app.core.limits import BULK_BYTES_MAX, BULK_FRAGMENTS_MAX
 from app.core.model import BlobId, ChunkId, FileSpan, RefId
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +179,46 @@ def fragment_checksum(fragment_id: BlobId) -> int:
     return xxhash.xxh3_64_intdigest(fragment_id[:14] + fragment_id[15:])
 
 
-class DeviceStore(Protocol):
+def in_portions(items: Iterable[T], size: Callable[[T], int], bytes_max: int = BULK_BYTES_MAX) -> Iterator[list[T]]:
+    """Consecutive lists of up to BULK_FRAGMENTS_MAX items and `bytes_max` bytes, or of one larger item."""
+    portion: list[T] = []
+    total = 0
+    for item in items:
+        if portion and (total + size(item) > bytes_max or len(portion) == BULK_FRAGMENTS_MAX):
+            yield portion
+            portion, total = [], 0
+        portion.append(item)
+        total += size(item)
+    if portion:
+        yield portion
+
+
+class ScrubbedDevice(Protocol):
+    """A local device that can be verified sequentially. The other methods are those of DeviceStore."""
+
+    def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
+        """Read and verify up to about `bytes_max` from the disk, past the page cache. Raises Unavailable."""
+
+    def verify(self, fragment_id: BlobId, /) -> int: ...
+
+    def list_fragments(self, first: bytes, end: bytes | None, after: BlobId, limit: int) -> list[BlobName]: ...
+
+    def stats(self) -> ChunkStoreStats: ...
+
+
+@runtime_checkable
+class OrderedDevice(Protocol):
+    """A device that can be read in disk order. On a host of 0.3.0 or earlier, the methods raise Unavailable."""
+
+    def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
+        """Up to `limit` fragments from `start` on; none of them is read. Raises Unavailable."""
+
+    def read_bulk(self, fragment_ids: Sequence[BlobId], /) -> list[memoryview | None]:
+        """The verified bytes of a portion (see `in_portions`), read past the page cache and within the budget for
+        background work. None says nothing about a fragment, as in `read_small`. Raises Unavailable."""
+
+
+class DeviceStore(OrderedDevice, Protocol):
     """Stores fragments on one device. The module docstring has the rules of every method."""
 
     device_id: str
@@ -233,6 +275,19 @@ class DeviceStore(Protocol):
         """Perform `put` for each fragment of up to SMALL_RANGE_BYTES_MAX, with shared syncs. Returns None or the error
         for each. Raises Unavailable."""
         ...
+
+    def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """As `put_many`, for a portion of fragments of any size, within the budget for background work."""
+
+    def verify_bulk(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """As `read_bulk`: the length of each intact fragment, 0 in place of None."""
+
+    def positions(self, fragment_ids: Sequence[BlobId]) -> list[DiskPosition | None]:
+        """Where each fragment is in the disk order; None for a missing one. Raises Unavailable."""
+
+    def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
+        """The digests of ranges of ids, as from `group_range`; None where they are unknown, as on a host of 0.3.0 or
+        earlier. Raises Unavailable."""
 
     def stats(self) -> ChunkStoreStats: ...
 

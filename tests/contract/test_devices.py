@@ -8,7 +8,8 @@ import gevent
 import pytest
 
 from app.adapters.storage.remote_device import RemoteDevice
-from app.core.errors import Conflict, Corrupt, Missing
+from app.api.internal import blobs
+from app.core.errors import Conflict, Corrupt, Missing, Unavailable
 from app.core.limits import (
     BLOCK_BYTES,
     FRAGMENT_BYTES_MAX,
@@ -16,10 +17,12 @@ from app.core.limits import (
     SMALL_FRAGMENTS_MAX,
     SMALL_RANGE_BYTES_MAX,
 )
+from app.core.placement.cluster_map import fragment_id, group_range
+from app.ports.storage import BlobName, DiskPosition, FragmentDigest, fragment_checksum
 from app.runtime.tasks import ThreadPool
 from tests.support.chunk_stores import device_at, flip, name_of, payload_of, segment_files
 from tests.support.file_host import guarded_at, hosting
-from tests.support.memory_cluster import FaultyDevice
+from tests.support.memory_cluster import FaultyDevice, placed_name
 
 LENGTHS = [1, 4095, 4097, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES + 77, FRAGMENT_BYTES_MAX]
 
@@ -164,6 +167,47 @@ def test_small_fragments_are_stored_read_and_verified_in_batches(device: Any) ->
     assert device.delete_many([ids[1]]) == [True]
     assert device.verify_small(ids[:2]) == [1, 0]
     assert [name_of(3)] == [name for name in device.list_fragments(b"", None, b"", 9) if name.blob_id == ids[3]]
+
+
+@pytest.mark.parametrize("lengths", [[1, 4097, SMALL_RANGE_BYTES_MAX + 1], [FRAGMENT_BYTES_MAX]])
+def test_bulk_calls_take_fragments_of_any_size(device: Any, lengths: list[int]) -> None:
+    fragments = [(name_of(number), memoryview(payload_of(number, length))) for number, length in enumerate(lengths)]
+    assert device.put_bulk(fragments) == [None] * len(lengths)
+    assert isinstance(device.put_bulk([(name_of(0), memoryview(b"x"))])[0], Conflict)
+    ids = [*(name.blob_id for name, _ in fragments[::2]), id_of(99)]
+    assert [data and bytes(data) for data in device.read_bulk(ids)] == [*(bytes(d) for _, d in fragments[::2]), None]
+    assert device.verify_bulk(ids) == [*lengths[::2], 0]
+
+
+def test_disk_order_is_listed_from_the_position_of_any_fragment(device: Any) -> None:
+    for number in (5, 1, 9, 3):
+        put(device, number, number)
+    first = device.list_in_disk_order(DiskPosition(), 2)
+    assert first.fragments == [(name_of(5), 5), (name_of(1), 1)]
+    position, missing = device.positions([id_of(9), id_of(2)])
+    assert missing is None
+    for start in (position, first.next):
+        assert device.list_in_disk_order(start, 9) == ([(name_of(9), 9), (name_of(3), 3)], None)
+
+
+def test_digests_are_kept_by_group_profile_and_fragment_index(device: Any) -> None:
+    blob_id = placed_name(7, 1).blob_id
+    device.put(BlobName(fragment_id(blob_id, 2), bytes(32), bytes(16)), memoryview(b"x"))
+    found = device.group_digests([group_range(group, 1024) for group in range(1024)])
+    assert found.pop(int.from_bytes(blob_id[:2]) // 64) == {(7, 2): FragmentDigest(1, fragment_checksum(blob_id))}
+    assert found == [{}] * 1023
+
+
+@pytest.mark.parametrize("device", ["http"], indirect=True)
+def test_host_of_release_0_3_has_no_digests_and_gets_ordinary_writes(device: Any, monkeypatch: Any) -> None:
+    verbs = {"held", "delete", "names", "stats", "put", "read", "read-small", "verify-small"}
+    monkeypatch.setattr(blobs, "_DEVICE_VERBS", verbs)
+    assert device.group_digests([group_range(0, 4)]) == [None]
+    with pytest.raises(Unavailable):
+        device.list_in_disk_order(DiskPosition(), 1)
+    for number, length in enumerate((10, SMALL_RANGE_BYTES_MAX + 1)):
+        assert device.put_bulk([(name_of(number), memoryview(bytes(length)))]) == [None]
+        assert device.verify(id_of(number)) == length
 
 
 def test_the_largest_batch_is_accepted(device: Any) -> None:

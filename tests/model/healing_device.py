@@ -6,13 +6,15 @@ Knows the rules of app.ports.storage. Rot is flipped into what is stored; every 
 from functools import partial
 
 from app.core.errors import Conflict, Corrupt, Missing, Unavailable, result_or_error
-from app.ports.storage import ChunkStoreStats
+from app.ports.storage import ChunkStoreStats, StoredFragment
+from tests.support.memory_order import MemoryOrder
 
 
-class WorldDevice:
+class WorldDevice(MemoryOrder):
     """A simulated device. `before(what, device, fragment)` runs before every call, and may raise or yield."""
 
     def __init__(self, number, before, clock):
+        super().__init__()
         self.number = number
         self.clock = clock
         self.device_id = f"{number:032x}"
@@ -48,6 +50,17 @@ class WorldDevice:
 
     def put_many(self, fragments):
         return [result_or_error(partial(self.put, name, data)) for name, data in fragments]
+
+    put_bulk = put_many
+
+    def _enter(self, what):
+        self._before(what, self, None)
+
+    def _stored(self):
+        return [StoredFragment(name, len(data)) for name, data, _ in self.held_by_id.values()]
+
+    def _intact(self, fragment_id):
+        return memoryview(self._sound(fragment_id)) if self.is_sound(fragment_id) else None
 
     def delete_many(self, fragment_ids):
         for fragment_id in fragment_ids:

@@ -18,12 +18,13 @@ from app.core import limits
 from app.core.errors import Corrupt, Full, Missing, StoreError, Unavailable, result_or_error
 from app.core.model import BlobId, FileSpan, make_id
 from app.core.placement.cluster_map import IN, Device, Layout, Node, Placement, Profile, blob_id_for
-from app.ports.storage import BlobName, BlobRange, ChunkStoreStats
+from app.ports.storage import BlobName, BlobRange, ChunkStoreStats, StoredFragment
 from app.runtime.tasks import ThreadPool
 from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 from tests.support.chunk_stores import payload_of
 from tests.support.memory_chunk_store import MemoryStore
+from tests.support.memory_order import MemoryOrder
 
 
 class Reported:
@@ -36,11 +37,12 @@ class Reported:
         self.reports += [(blob_id, why) for blob_id in blob_ids]
 
 
-class FaultyDevice:
+class FaultyDevice(MemoryOrder):
     """app.ports.storage.DeviceStore in memory. `fault`: what every call raises. `gate`: cleared, calls wait for it.
     `rotten`: fragments that read as damaged. `calls`: what was asked, for tests that count."""
 
     def __init__(self, number: int) -> None:
+        super().__init__()
         self.device_id = f"{number:032x}"
         self.store = MemoryStore()
         self.fault: StoreError | None = None
@@ -124,6 +126,17 @@ class FaultyDevice:
     def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         self._enter("put_many", length=sum(len(data) for _, data in fragments))
         return [self.refuses_puts or result_or_error(partial(self.store.put, *each)) for each in fragments]
+
+    def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        return self.put_many(fragments) if len(fragments) > 1 else [result_or_error(partial(self.put, *fragments[0]))]
+
+    def _stored(self) -> list[StoredFragment]:
+        return [StoredFragment(name, self.store.footprints([name.blob_id])[0][0]) for name in self.store.names()]
+
+    def _intact(self, fragment_id: BlobId) -> memoryview | None:
+        with suppress(Missing, Corrupt), self.store.open(fragment_id) as reader:
+            return None if fragment_id in self.rotten else reader.read(0, reader.length)
+        return None
 
     def stats(self) -> ChunkStoreStats:
         self._enter("stats")

@@ -12,6 +12,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -43,6 +44,7 @@ from app.ports.storage import (
     DiskPosition,
     GroupDigests,
     ScrubPage,
+    in_portions,
 )
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
@@ -61,15 +63,22 @@ class SegmentDevice:
         self.device_id = device_id
         self._clock = clock
         self._store = store
+        self.budget = store.budget
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See DeviceStore."""
         if not 0 < len(data) <= FRAGMENT_BYTES_MAX:
             raise ValueError(f"a fragment has 1 to {FRAGMENT_BYTES_MAX} bytes, not {len(data)}")
+        self.budget.clients.note()
         self._store.put(name, data)
 
     def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         """See DeviceStore."""
+        self.budget.clients.note()
+        return self._store.put_many(fragments)
+
+    def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """See DeviceStore. IsolatedDevice applies the budget, outside its time limit."""
         return self._store.put_many(fragments)
 
     def read_cached(self, wanted: BlobRange) -> memoryview | None:
@@ -88,6 +97,7 @@ class SegmentDevice:
 
     def open(self, blob_id: BlobId, length: int = 0) -> SegmentReader:
         """See DeviceStore. The blob is looked up at once."""
+        self.budget.clients.note()
         return self._store.open(blob_id, length)
 
     def read_fragment(self, fragment_id: BlobId) -> memoryview:
@@ -119,6 +129,18 @@ class SegmentDevice:
         """See DeviceStore."""
         found = self._store.read_small(fragment_ids, SmallRead(limits.SMALL_BATCH_BYTES_MAX, True, self._clock))
         return [0 if data is None else len(data) for data in found]
+
+    def read_bulk(self, fragment_ids: Sequence[BlobId]) -> list[memoryview | None]:
+        """See DeviceStore."""
+        return self._store.read_bulk(fragment_ids)
+
+    def verify_bulk(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """See DeviceStore."""
+        return [0 if data is None else len(data) for data in self._store.read_bulk(fragment_ids)]
+
+    def positions(self, fragment_ids: Sequence[BlobId]) -> list[DiskPosition | None]:
+        """See DeviceStore."""
+        return self._store.positions(fragment_ids)
 
     def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
         """See SegmentStore."""
@@ -186,7 +208,16 @@ class IsolatedDevice:
 
     def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         """See DeviceStore. After DeviceTimeout, the buffers are still in use."""
-        outcomes = self._call_device(lambda device: device.put_many(fragments))
+        return self._counted(self._call_device(lambda device: device.put_many(fragments)))
+
+    def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
+        """See DeviceStore. After DeviceTimeout, the buffers are still in use."""
+        outcomes: list[StoreError | None] = []
+        for some in in_portions(fragments, lambda each: len(each[1]), self._require_up().budget.request_bytes()):
+            outcomes += self._counted(self._in_background(partial(SegmentDevice.put_bulk, fragments=some)))
+        return outcomes
+
+    def _counted(self, outcomes: list[StoreError | None]) -> list[StoreError | None]:
         for error in filter(None, outcomes):
             self._count_error(error)
         return outcomes
@@ -208,7 +239,7 @@ class IsolatedDevice:
 
     def read_fragment(self, fragment_id: BlobId) -> memoryview:
         """See DeviceStore."""
-        return self._call_device(lambda device: device.read_fragment(fragment_id))
+        return self._in_background(lambda device: device.read_fragment(fragment_id))
 
     def delete_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""
@@ -224,7 +255,7 @@ class IsolatedDevice:
 
     def verify(self, fragment_id: BlobId) -> int:
         """See DeviceStore."""
-        return self._call_device(lambda device: device.verify(fragment_id))
+        return self._in_background(lambda device: device.verify(fragment_id))
 
     def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
         """See DeviceStore."""
@@ -240,11 +271,27 @@ class IsolatedDevice:
 
     def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
         """See SegmentStore."""
-        return self._call_device(lambda device: device.scrub(start, bytes_max))
+        return self._in_background(lambda device: device.scrub(start, min(bytes_max, device.budget.request_bytes())))
 
     def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
         """See SegmentStore."""
         return self._call_device(lambda device: device.group_digests(ranges))
+
+    def read_bulk(self, fragment_ids: Sequence[BlobId]) -> list[memoryview | None]:
+        """See DeviceStore."""
+        return self._read_batch(lambda device: device.read_bulk(fragment_ids))
+
+    def verify_bulk(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """See DeviceStore."""
+        return self._read_batch(lambda device: device.verify_bulk(fragment_ids))
+
+    def positions(self, fragment_ids: Sequence[BlobId]) -> list[DiskPosition | None]:
+        """See DeviceStore."""
+        return self._call_device(lambda device: device.positions(fragment_ids))
+
+    def _in_background(self, work: Callable[[SegmentDevice], T]) -> T:
+        """Run `work` within the disk's budget. The wait for that is not held against the device."""
+        return self._require_up().budget.run(lambda: self._call_device(work))
 
     def _read_batch(self, work: Callable[[SegmentDevice], T]) -> T:
         """One batch at a time, so that healing leaves the other threads and most of the disk's queue to clients. The

@@ -29,6 +29,7 @@ from app.core.blob_protocol import (
 from app.core.checksums import block_checksums
 from app.core.errors import Conflict, Corrupt, Overloaded, StoreError, Unavailable
 from app.core.limits import BLOCK_BYTES
+from app.ports.bulk_messages import BODY_BYTES_MAX
 from app.runtime.reused_memory import ReusedMemory
 
 _STATUS: Final = re.compile(rb"HTTP/1\.1 ([1-5][0-9]{2})(?: [^\r\n]*)?")
@@ -232,7 +233,7 @@ def _parse_head(text: bytes, bodyless: bool) -> ResponseHead:
     if status is None or "transfer-encoding" in headers or not is_number:
         raise ConnectionLost("the response is not HTTP", answering=True)
     length = 0 if bodyless or status[1] in (b"204", b"304") else int(declared)
-    if length > limits.FRAGMENT_BYTES_MAX:
+    if length > BODY_BYTES_MAX:
         raise ConnectionLost(f"a response of {length} bytes is longer than any fragment", answering=True)
     return ResponseHead(int(status[1]), headers, length, headers.get("connection", "").lower() != "close")
 
@@ -347,6 +348,10 @@ class FileHostClient:
         if response.repeated:
             return [RepeatedPut(*each.args) if isinstance(each, Conflict) else each for each in outcomes]
         return outcomes
+
+    def now_s(self) -> float:
+        """Seconds of the monotonic clock."""
+        return self._identity.clock()
 
     @property
     def accepts_batches(self) -> bool:

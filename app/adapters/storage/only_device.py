@@ -55,11 +55,14 @@ class OnlyDevice:
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See ChunkStore."""
-        self._open_store().put(name, data)
+        store = self._open_store()
+        store.budget.clients.note()
+        store.put(name, data)
 
     def open(self, blob_id: BlobId, length: int = 0) -> SegmentReader:
         """See ChunkStore. No other device can have a blob, so a missing one makes the index suspect."""
         store = self._open_store()
+        store.budget.clients.note()
         try:
             return store.open(blob_id, length)
         except Missing:
@@ -96,7 +99,16 @@ class OnlyDevice:
 
     def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
         """See SegmentStore."""
-        return self._open_store().scrub(start, bytes_max)
+        budget = self._open_store().budget
+        return budget.run(lambda: self._open_store().scrub(start, min(bytes_max, budget.request_bytes())))
+
+    def verify(self, blob_id: BlobId) -> int:
+        """See SegmentStore."""
+        return self._open_store().verify(blob_id)
+
+    def list_fragments(self, first: bytes, end: bytes | None, after: BlobId, limit: int) -> list[BlobName]:
+        """See DeviceStore."""
+        return self._open_store().names_within(first, end, after, limit)
 
     def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
         """See SegmentStore."""

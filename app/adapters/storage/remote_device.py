@@ -7,6 +7,7 @@ batch, against the checksum of the response. Manual: docs/internals/cluster.md.
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import urlencode
 
@@ -19,6 +20,7 @@ from app.adapters.storage.file_host_client import (
     FileHostClient,
     NodeIdentity,
     RepeatedPut,
+    UnknownRoute,
     verified_body,
     verified_view,
 )
@@ -30,11 +32,21 @@ from app.core.blob_protocol import (
     covering_blocks,
     transfer_checksum,
 )
-from app.core.errors import Corrupt, StoreError, Unavailable, copy_error
+from app.core.errors import Corrupt, StoreError, Unavailable, copy_error, result_or_error
 from app.core.limits import BLOCK_BYTES, FRAGMENT_BYTES_MAX, FRAGMENT_NAMES_MAX
 from app.core.model import BlobId, FileSpan
-from app.core.placement.cluster_map import OUT, Placement
-from app.ports.storage import BlobName, BlobRange, ChunkStoreStats, DeviceStore
+from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT, OUT, Placement, group_range
+from app.ports import bulk_messages
+from app.ports.storage import (
+    BlobName,
+    BlobRange,
+    ChunkStoreStats,
+    DeviceStore,
+    DiskPage,
+    DiskPosition,
+    GroupDigests,
+    in_portions,
+)
 from app.runtime.batches import BatchLimits, BatchQueue
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
@@ -56,6 +68,8 @@ class RemoteDevice:
         self._root = f"{PATH_PREFIX}/{device_id}"
         self._peer = peer
         self._offload = offload
+        self._has_bulk_routes = False
+        self._probe_s = 0.0
         self._writes: BatchQueue[_Write, blob_batches.Outcome] = BatchQueue(
             self._put_batch, lambda write: len(write[1]), _BATCH_LIMITS
         )
@@ -186,19 +200,83 @@ class RemoteDevice:
 
     def read_small(self, fragment_ids: Sequence[BlobId], bytes_max: int) -> list[memoryview | None]:
         """See DeviceStore. The host verifies the fragments, and the response has a checksum of all its bytes."""
-        response = self._peer.call("POST", f"{self._root}/read-small?bytes={bytes_max}", b"".join(fragment_ids))
-        try:
-            found = blob_batches.unpack_outcomes(verified_view(response), self.device_id, len(fragment_ids))
-            return [_bytes_or_raise(data) or None for _, data in zip(fragment_ids, found, strict=True)]
-        except ValueError as error:
-            raise Unavailable(f"invalid response from file host: {error}") from error
+        return self._read_whole(f"read-small?bytes={bytes_max}", fragment_ids)
+
+    def read_bulk(self, fragment_ids: Sequence[BlobId]) -> list[memoryview | None]:
+        """See DeviceStore and `read_small`."""
+        return self._read_whole("read-bulk", fragment_ids)
+
+    def _read_whole(self, route: str, fragment_ids: Sequence[BlobId]) -> list[memoryview | None]:
+        found = self._post(route, b"".join(fragment_ids), partial(self._outcomes, len(fragment_ids)))
+        return [_bytes_or_raise(data) or None for data in found]
 
     def verify_small(self, fragment_ids: Sequence[BlobId]) -> list[int]:
         """See DeviceStore."""
-        body = verified_body(self._peer.call("POST", f"{self._root}/verify-small", b"".join(fragment_ids)))
-        if len(body) != 4 * len(fragment_ids):
-            raise Unavailable(f"invalid response from file host: {len(body)} bytes for {len(fragment_ids)} lengths")
-        return [int.from_bytes(body[at : at + 4], "big") for at in range(0, len(body), 4)]
+        return self._post("verify-small", b"".join(fragment_ids), partial(_lengths, len(fragment_ids)))
+
+    def verify_bulk(self, fragment_ids: Sequence[BlobId]) -> list[int]:
+        """See DeviceStore."""
+        return self._post("verify-bulk", b"".join(fragment_ids), partial(_lengths, len(fragment_ids)))
+
+    def put_bulk(self, fragments: Sequence[_Write]) -> list[StoreError | None]:
+        """See DeviceStore. An older host gets ordinary writes."""
+        if self._has_bulk_routes or self._probe_bulk_routes():
+            found = self._post(
+                "put-bulk", bulk_messages.pack_writes(fragments), partial(self._outcomes, len(fragments))
+            )
+            return [each if isinstance(each, StoreError) else None for each in found]
+        if all(self._may_batch(len(data)) for _, data in fragments):
+            return self.put_many(fragments)
+        return [result_or_error(partial(self.put, *each)) for each in fragments]
+
+    def _probe_bulk_routes(self) -> bool:
+        """Ask with a small request: an older host would close the connection while a large one is being sent."""
+        if self._peer.now_s() < self._probe_s:
+            return False
+        try:
+            self._post("digests", bulk_messages.pack_ranges([group_range(0, DEFAULT_GROUP_COUNT)]), bytes)
+            self._has_bulk_routes = True
+        except UnknownRoute:
+            self._probe_s = self._peer.now_s() + limits.BLOB_BATCH_RETRY_SECONDS
+        return self._has_bulk_routes
+
+    def list_in_disk_order(self, start: DiskPosition, limit: int) -> DiskPage:
+        """See DeviceStore."""
+        route = f"disk-order?limit={min(limit, FRAGMENT_NAMES_MAX)}"
+        return self._post(route, bulk_messages.pack_positions([start]), bulk_messages.unpack_page)
+
+    def positions(self, fragment_ids: Sequence[BlobId]) -> list[DiskPosition | None]:
+        """See DeviceStore."""
+        found: list[DiskPosition | None] = []
+        for ids in in_portions(fragment_ids, len):
+            found += self._post("positions", b"".join(ids), partial(bulk_messages.unpack_positions, count=len(ids)))
+        return found
+
+    def group_digests(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> list[GroupDigests | None]:
+        """See DeviceStore."""
+        if not (self._has_bulk_routes or self._probe_bulk_routes()):
+            return [None] * len(ranges)
+        found: list[GroupDigests | None] = []
+        for start in range(0, len(ranges), bulk_messages.RANGES_MAX):
+            some = ranges[start : start + bulk_messages.RANGES_MAX]
+            unpack = partial(bulk_messages.unpack_digests, count=len(some))
+            found += self._post("digests", bulk_messages.pack_ranges(some), unpack)
+        return found
+
+    def _post(self, route: str, body: bytes, unpack: Callable[[memoryview], T]) -> T:
+        try:
+            return unpack(verified_view(self._peer.call("POST", f"{self._root}/{route}", body)))
+        except Unavailable:
+            self._has_bulk_routes = False  # the host may return with another release
+            raise
+        except ValueError as error:
+            raise Unavailable(f"invalid response from file host: {error}") from error
+
+    def _outcomes(self, count: int, body: memoryview) -> list[blob_batches.Outcome]:
+        found = blob_batches.unpack_outcomes(body, self.device_id, count)
+        if len(found) != count:
+            raise ValueError(f"{len(found)} entries, expected {count}")
+        return found
 
     def stats(self) -> ChunkStoreStats:
         """See DeviceStore."""
@@ -301,6 +379,12 @@ class RemoteReader:
         if offset < 0 or length < 0 or offset + length > self.length:
             raise ValueError(f"[{offset}, {offset + length}) is not within a fragment of {self.length} bytes")
         return self._device
+
+
+def _lengths(count: int, body: memoryview) -> list[int]:
+    if len(body) != 4 * count:
+        raise ValueError(f"{len(body)} bytes for {count} lengths")
+    return [int.from_bytes(body[at : at + 4], "big") for at in range(0, len(body), 4)]
 
 
 def _pack_writes(writes: list[_Write]) -> bytes:

@@ -27,6 +27,7 @@ from app.adapters.storage import disk_order, index_check, recovery, segments
 from app.adapters.storage.cold_index import IndexLookups
 from app.adapters.storage.compaction import SegmentMaintenance
 from app.adapters.storage.deletion import DeleteOutcome, delete_blobs
+from app.adapters.storage.disk_budget import DiskBudget
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_checkpoints import IndexCheckpoints
 from app.adapters.storage.index_watch import IndexWatch, check_index
@@ -45,6 +46,7 @@ from app.core.limits import (
     BATCH_BYTES_MAX,
     BLOCK_BYTES,
     BLOCK_TABLES_MAX,
+    BULK_BYTES_MAX,
     CHUNK_BYTES_MAX,
     COMMIT_BATCH_MAX,
     DELETION_WAIT_SECONDS_MAX,
@@ -93,6 +95,7 @@ class SegmentStore:
             recovery.close_device(device, self._lock)
             raise
         self.watch = IndexWatch(device, self._index, offload)
+        self.budget = DiskBudget(device.directory, device.clock)
         self._writer = SegmentWriter(device, self._index)
         self._checkpoints = IndexCheckpoints(self._index, offload)
         self._readers = BlobReaders(device, self._index, offload)
@@ -247,7 +250,21 @@ class SegmentStore:
 
     def read_small(self, blob_ids: Sequence[BlobId], how: SmallRead) -> list[memoryview | None]:
         """See DeviceStore."""
-        return self._small_reads.submit(lambda: read_small_records(self._device, self._index, blob_ids, how))
+        how = how._replace(request_bytes=self.budget.request_bytes())
+        read = partial(read_small_records, self._device, self._index, blob_ids, how)
+        return self.budget.run(lambda: self._small_reads.submit(read))
+
+    def read_bulk(self, blob_ids: Sequence[BlobId]) -> list[memoryview | None]:
+        """See OrderedDevice."""
+        how = SmallRead(
+            BULK_BYTES_MAX, True, self._device.clock, CHUNK_BYTES_MAX, seconds_max=self.budget.call_seconds()
+        )
+        return self.read_small(blob_ids, how)
+
+    def positions(self, blob_ids: Sequence[BlobId]) -> list[DiskPosition | None]:
+        """See DeviceStore."""
+        places = self._read(partial(self._index.locations, blob_ids))
+        return [DiskPosition(at.segment_id, at.offset) if at else None for at in map(places.get, blob_ids)]
 
     def maintain(self) -> int:
         """See ChunkStore."""
@@ -291,6 +308,7 @@ class SegmentStore:
         recovery.close_device(self._device, self._lock)
 
     def _finish_work(self) -> None:
+        self.budget.close()
         for queue in (self._writes, self._deletes, self._tasks, self._small_reads):
             queue.close()
         self.watch.close()

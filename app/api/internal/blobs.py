@@ -12,6 +12,8 @@ from functools import partial
 from time import perf_counter
 from typing import Final, NamedTuple, TypeVar
 
+from gevent.lock import BoundedSemaphore
+
 from app.api import wsgi
 from app.api.wsgi import Environ, Request, Response, StartResponse
 from app.core import blob_batches, blob_protocol, limits
@@ -32,14 +34,18 @@ from app.core.blob_protocol import (
 )
 from app.core.errors import S3Error, StoreError, Unavailable, result_or_error
 from app.core.model import BlobId, BodyPiece, FileSpan
-from app.ports.storage import BlobName, BlobRange, DeviceTimeout, LocalDevice, RepairQueue
+from app.ports import bulk_messages
+from app.ports.storage import BlobName, BlobRange, DeviceTimeout, DiskPosition, LocalDevice, RepairQueue
 from app.runtime.buffers import BufferPool
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
 
 T = TypeVar("T")
 _NO_BYTES: Final = memoryview(b"")
-_DEVICE_VERBS: Final = frozenset({"held", "delete", "names", "stats", "put", "read", "read-small", "verify-small"})
+_DEVICE_VERBS: Final = frozenset(
+    {"held", "delete", "names", "stats", "put", "read", "read-small", "verify-small"}
+    | {"put-bulk", "read-bulk", "verify-bulk", "disk-order", "positions", "digests"}
+)
 
 
 class RequestRejected(Exception):
@@ -138,6 +144,8 @@ def parse_request(request: Request) -> BlobRequest:
 BlobHandler = Callable[[Request, BlobRequest], Response]
 _LIST_BYTES_MAX: Final = limits.FRAGMENT_NAMES_MAX * ID_BYTES
 _SMALL_LIST_BYTES_MAX: Final = limits.SMALL_FRAGMENTS_MAX * ID_BYTES
+_BULK_LIST_BYTES_MAX: Final = limits.BULK_FRAGMENTS_MAX * ID_BYTES
+_BULK_WRITES_MAX: Final = 16  # received at once by a process, with up to 8 MiB each
 _REPAIR_REASONS: Final = frozenset({"missing", "corrupt", "unreachable", "partial"})
 
 
@@ -161,6 +169,7 @@ class BlobHandlers:
         self._buffers = buffers
         self._offload = offload
         self._is_out = is_out
+        self._bulk_writes = BoundedSemaphore(_BULK_WRITES_MAX)
 
     def handlers(self) -> dict[str, BlobHandler]:
         """Handlers by method and verb."""
@@ -173,6 +182,12 @@ class BlobHandlers:
             "POST read": self.read_many,
             "POST read-small": self.read_small,
             "POST verify-small": self.verify_small,
+            "POST put-bulk": self.put_bulk,
+            "POST read-bulk": self.read_bulk,
+            "POST verify-bulk": self.verify_bulk,
+            "POST disk-order": self.disk_order,
+            "POST positions": self.positions,
+            "POST digests": self.digests,
             "POST verify": self.verify,
             "POST held": self.held,
             "POST delete": self.delete_many,
@@ -220,6 +235,51 @@ class BlobHandlers:
         """For each id in the body four bytes: the length of the fragment if it was read intact, else 0."""
         lengths = self._device(blob).verify_small(self._ids(request, _SMALL_LIST_BYTES_MAX))
         return _checksummed_response(b"".join(length.to_bytes(4, "big") for length in lengths))
+
+    def put_bulk(self, request: Request, blob: BlobRequest) -> Response:
+        """As `put_many`. See DeviceStore.put_bulk."""
+        device = self._device_for_writing(blob)
+        with self._bulk_turn():
+            writes = _parsed(bulk_messages.unpack_writes, self._small_body(request, bulk_messages.BODY_BYTES_MAX))
+            errors = device.put_bulk(writes)
+        return _checksummed_response(blob_batches.pack_outcomes([error or _NO_BYTES for error in errors]))
+
+    @contextmanager
+    def _bulk_turn(self) -> Iterator[None]:
+        """Bounds the memory of bodies that are too large for the pool of buffers. Raises Unavailable."""
+        if not self._bulk_writes.acquire(timeout=limits.SMALL_WAIT_SECONDS_MAX):
+            raise Unavailable("too many batches of healing are waiting")
+        try:
+            yield
+        finally:
+            self._bulk_writes.release()
+
+    def read_bulk(self, request: Request, blob: BlobRequest) -> Response:
+        """As `read_small`. See DeviceStore.read_bulk."""
+        found = self._device(blob).read_bulk(self._ids(request, _BULK_LIST_BYTES_MAX))
+        return _checksummed_response(blob_batches.pack_outcomes([data or _NO_BYTES for data in found]))
+
+    def verify_bulk(self, request: Request, blob: BlobRequest) -> Response:
+        """As `verify_small`. See DeviceStore.verify_bulk."""
+        lengths = self._device(blob).verify_bulk(self._ids(request, _BULK_LIST_BYTES_MAX))
+        return _checksummed_response(b"".join(length.to_bytes(4, "big") for length in lengths))
+
+    def disk_order(self, request: Request, blob: BlobRequest) -> Response:
+        """A page of fragments from the position in the body."""
+        limit = max(1, blob.number("limit", limits.FRAGMENT_NAMES_MAX))
+        body = self._small_body(request, bulk_messages.POSITION_BYTES)
+        (start,) = _parsed(partial(bulk_messages.unpack_positions, count=1), body)
+        page = self._device(blob).list_in_disk_order(start or DiskPosition(), limit)
+        return _checksummed_response(bulk_messages.pack_page(page))
+
+    def positions(self, request: Request, blob: BlobRequest) -> Response:
+        """The position of each id in the body."""
+        return _checksummed_response(bulk_messages.pack_positions(self._device(blob).positions(self._ids(request))))
+
+    def digests(self, request: Request, blob: BlobRequest) -> Response:
+        """The digests of each range in the body."""
+        ranges = _parsed(bulk_messages.unpack_ranges, self._small_body(request, bulk_messages.RANGES_BYTES_MAX))
+        return _checksummed_response(bulk_messages.pack_digests(self._device(blob).group_digests(ranges)))
 
     def _device_for_writing(self, blob: BlobRequest) -> LocalDevice:
         device = self._device(blob)
