@@ -90,8 +90,9 @@ class FileHost:
             yield codes.NO_WORKING_DEVICE()
 
     def conditions(self) -> Iterator[Condition]:
-        """Report a lost connection to the managers, and the devices that do not work."""
+        """Report a lost connection to the managers, a late scrub, and the devices that do not work."""
         yield from connection_conditions(self._cluster)
+        yield from self.devices.conditions(self._settings.node_id)
         for device in list(self._opened.values()):
             if not is_up(device):
                 yield disk_down(str(device.root), device.health().status, device.health().why)
@@ -120,7 +121,8 @@ class FileHost:
             self._cluster.send_heartbeat(self._report())
 
     def _report(self) -> NodeReport:
-        return replace(self.devices.report(self._address()), node_tls=self._settings.node_tls)
+        conditions = tuple(self.devices.conditions(self._settings.node_id))
+        return replace(self.devices.report(self._address()), node_tls=self._settings.node_tls, conditions=conditions)
 
     def _address(self) -> str:
         """The address of this host for other nodes."""

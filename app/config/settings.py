@@ -606,10 +606,10 @@ class Settings(MemberSettings):
     # --- background tasks
     heal_bytes_per_s: int = _setting(
         (TASKS, (SERVER, FILE_HOST)),
-        form.size(limits.MIB, limits.TIB),
-        64 * limits.MIB,
+        form.rate_limit,
+        0,
         "bytes per second",
-        "Maximum rate at which a file host, or a server with several disks, reads and writes to repair or move data.",
+        "Maximum rate of each of repair, rebalancing and scrub on a host; 0 = no limit. All yield to clients.",
     )
     scrub_days: int = _setting(
         (TASKS, (SERVER, FILE_HOST)),
@@ -617,6 +617,13 @@ class Settings(MemberSettings):
         30,
         "days",
         "Time for one scrub pass, which reads and verifies all stored data.",
+    )
+    scrub_window: str = _setting(
+        (TASKS, (SERVER, FILE_HOST)),
+        form.daily_window,
+        "22:00-06:00",
+        "HH:MM-HH:MM",
+        "Local time of day during which scheduled scrubs run. `00:00-24:00` is the whole day.",
     )
     gc_interval_s: int = _setting(
         (TASKS, _S3),

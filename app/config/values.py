@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 from app.core import limits
 from app.core.backup.destination import parse_destination
+from app.core.daily_window import parse_window
 from app.core.errors import S3Error
 from app.core.key_services import parse_service_url
 from app.core.s3.event_targets import AMQP, KAFKA, parse_broker_url
@@ -106,6 +107,20 @@ def size(low: int, high: int) -> Callable[[object], int]:
         return count
 
     return parse
+
+
+def rate_limit(value: object) -> int:
+    """Parses bytes per second; 0 means no limit."""
+    count = size(0, limits.TIB)(value)
+    if 0 < count < limits.MIB:
+        raise ValueError(f"must be 0, or between {limits.MIB} and {limits.TIB}")
+    return count
+
+
+def daily_window(value: object) -> str:
+    """Checks HH:MM-HH:MM."""
+    parse_window(text(value))
+    return text(value)
 
 
 def one_of(*choices: str) -> Callable[[object], str]:

@@ -333,6 +333,10 @@ class Throttle:
             self._accrue()
         self._saved = max(self._saved, 0.0)
 
+    def step_bytes(self, bytes_max: int) -> int:
+        """The size of a step of work: `bytes_max`, or what the rate allows in a second if that is less."""
+        return min(bytes_max, self._bytes_per_s() or bytes_max)
+
     @property
     def rate(self) -> int:
         """Bytes a second, measured over ten seconds or more."""

@@ -1,7 +1,7 @@
 """Builds disk repair, disk monitoring and the admin API for disks in the manager process of `zapfs server`."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -19,12 +19,16 @@ from app.api.admin.disks import ChangedDisks, disk_endpoints
 from app.config.settings import Settings
 from app.core import limits
 from app.core.cluster.state import FORMATS
+from app.core.errors import StoreError, result_or_error
+from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, Verdict
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
+    SCRUB,
+    HealingProgress,
     NodeHealth,
     NodeRelease,
     NodeReport,
@@ -41,7 +45,7 @@ from app.operations.storage.database_status import metadata_copies
 from app.operations.storage.degraded_writes import DegradedWrites
 from app.operations.storage.server_disks import ServerDisks
 from app.ports.metadata import MetadataStore
-from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore, ScrubbedDevice
 from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
@@ -62,20 +66,23 @@ from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.metadata_status import metadata_of_server
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import CommandSubmitter
-from app.services.healing.census import ChunkCensus, FindAbsent, absent_blobs
+from app.services.healing.census import CensusSchedule, ChunkCensus, FindAbsent, absent_blobs
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterDeps, ClusterView
+from app.services.healing.scrub import DAY_MS, Scrubber, ScrubSettings
+from app.services.healing.scrub_targets import SingleDevice
 from app.services.placement.former_disk import FormerChunks, GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 from roles.storage import redundancy_file
-from roles.storage.node_devices import NodeDevices
+from roles.storage.node_devices import CLOCKS, NodeDevices, ProgressFile, run_without_pause, scrub_time, work_gauges
 from roles.storage.server_storage import ServerStorage
 
 _WATCH_SECONDS = 1.0
 _REMOVAL_SECONDS = 5.0
 _SETTLE_SECONDS = 2 * limits.DEVICE_CHECK_SECONDS + limits.CLUSTER_POLL_SECONDS
 _EMPTY_SECONDS = 10.0
+_EMPTY_BYTES_PER_S = 64 * limits.MIB  # chunks are rewritten as by a client, so the budget of the disks does not apply
 _RESERVE_SECONDS = 5.0
 
 
@@ -107,7 +114,7 @@ def start(
     def placement() -> Placement:
         return cluster.state().placement
 
-    census = _start_census(running, store, partial(_absent_from_disks, storage, placement))
+    census = _start_census(running, store, partial(_absent_from_disks, storage, placement), disks.opened.values)
     degraded = DegradedWrites(store, monotonic)
     own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census, degraded)
     running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
@@ -131,7 +138,8 @@ def start(
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
     ]
     gauges = partial(_gauges, own, status, shown)
-    return Component(DEVICES, endpoints, gauges, shown.conditions), lambda: device_details(placement(), own.health())
+    component = Component(DEVICES, endpoints, gauges, lambda: [*shown.conditions(), *own.devices.conditions()])
+    return component, lambda: device_details(placement(), own.health())
 
 
 def _start_healing(running: WorkerProcess, commands: CommandSubmitter, disks: ServerDisks, own: "_OwnNode") -> None:
@@ -244,14 +252,25 @@ def _empty_former_disk(
         return bool
     settings, profiles = running.config.settings, ProfileSelector(placement)
     rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000)
-    throttle = Throttle(lambda: settings.heal_bytes_per_s, monotonic, gevent.sleep)
+    throttle = Throttle(lambda: settings.heal_bytes_per_s or _EMPTY_BYTES_PER_S, monotonic, gevent.sleep)
     emptier = FormerDiskEmptier(store, chunks.former, rewriter, profiles, throttle)
     running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step)
     return lambda: not emptier.is_done
 
 
-def _start_census(running: WorkerProcess, store: MetadataStore, find_absent: FindAbsent) -> ChunkCensus:
-    census = ChunkCensus(store, find_absent)
+def _start_census(
+    running: WorkerProcess,
+    store: MetadataStore,
+    find_absent: FindAbsent,
+    devices: Callable[[], Iterable[ScrubbedDevice]],
+) -> ChunkCensus:
+    def fragments() -> object:
+        found = [result_or_error(device.stats) for device in list(devices())]
+        return [None if isinstance(stats, StoreError) else (stats.blobs, stats.bytes_live) for stats in found]
+
+    settings = running.config.settings
+    schedule = CensusSchedule(fragments, scrub_time(settings), now_ms, settings.scrub_days * DAY_MS // 2)
+    census = ChunkCensus(store, find_absent, ProgressFile(settings.data_dir / "census"), schedule)
     running.run_every("census", limits.CENSUS_SECONDS, census.step)
     return census
 
@@ -262,15 +281,27 @@ def _absent_from(store: OnlyDevice | FormerChunks, blob_ids: Sequence[BlobId]) -
 
 def _absent_from_disks(
     storage: ServerStorage, placement: Callable[[], Placement], blob_ids: Sequence[BlobId]
-) -> list[BlobId]:
-    """See FindAbsent. While a disk is down nothing is found, and the status shows the disk."""
+) -> list[BlobId] | None:
+    """See FindAbsent."""
     disks, now = storage.disks, placement()
     serving = [number for number, device in now.devices.items() if device.state in (IN, DRAINING)]
     if disks is None or not all(map(disks.is_up, serving)):
-        return []
+        return None
     if isinstance(storage.chunks, GrownChunkStore):
         blob_ids = _absent_from(storage.chunks.former, blob_ids)
     return absent_blobs(now, disks.device, serving, blob_ids)
+
+
+def _start_scrub(running: WorkerProcess, device: SingleDevice) -> Scrubber:
+    settings, is_scrub_time = running.config.settings, scrub_time(running.config.settings)
+    scrubber = Scrubber(
+        lambda: {"device-0": device},
+        ProgressFile(settings.data_dir / "scrub"),
+        CLOCKS,
+        lambda: ScrubSettings(settings.scrub_days, settings.heal_bytes_per_s, may_run=is_scrub_time()),
+    )
+    run_without_pause(running, SCRUB, lambda: limits.HEAL_PAGES_MAX if scrubber.step() else 0)
+    return scrubber
 
 
 def _only_disk(
@@ -278,21 +309,27 @@ def _only_disk(
 ) -> tuple[Component, Callable[[], Availability]]:
     settings = running.config.settings
     reserve_bytes = settings.disk_reserve_bytes
-    census = _start_census(running, store, partial(_absent_from, device))
+    census = _start_census(running, store, partial(_absent_from, device), lambda: [device])
+    scrubber = _start_scrub(running, SingleDevice(device, store.chunks_live))
 
     def summary() -> Mapping[str, Any]:
         path = settings.data_dir.absolute()
         space = os.statvfs(path)
         sizes = {"bytes_total": space.f_blocks * space.f_frsize, "bytes_free": space.f_bavail * space.f_frsize}
         row = {"path": str(path), "why": device.problem, **sizes}
-        return single_disk_summary(row, metadata_of_server(metadata_copies(settings)), len(census.lost()))
+        lost = len(census.lost()) + scrubber.damaged()
+        return single_disk_summary(row, metadata_of_server(metadata_copies(settings)), lost)
 
     def gauges() -> Readings:
         report = summary()
-        return safety_gauges(report["redundancy"], report["metadata"])
+        scrub = work_gauges(HealingProgress(SCRUB, scrubber.counters.done, scrubber.waiting()))
+        return {**safety_gauges(report["redundancy"], report["metadata"]), **scrub}
 
     def conditions() -> Iterator[Condition]:
-        return single_disk_conditions(summary(), metadata_of_server(metadata_copies(settings)), reserve_bytes)
+        yield from single_disk_conditions(summary(), metadata_of_server(metadata_copies(settings)), reserve_bytes)
+        yield from scrubber.conditions("")
+        if scrubber.damaged():
+            yield codes.CHUNKS_DAMAGED()
 
     component = Component(DEVICES, disk_endpoints(sources.added_to(summary), None), gauges, conditions)
     return component, lambda: Availability(drives=(single_drive(summary(), reserve_bytes),))

@@ -2,16 +2,19 @@
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from time import monotonic
+from time import localtime, monotonic
 from typing import Final
 
 import gevent
 
 from app.adapters.storage import codecs, segments
 from app.adapters.storage.device import IsolatedDevice
+from app.config.settings import Settings
 from app.core import limits
+from app.core.daily_window import parse_window
 from app.core.errors import StoreError
-from app.core.placement.cluster_map import DeviceReport, NodeReport, Placement
+from app.core.health.conditions import Condition
+from app.core.placement.cluster_map import DeviceReport, HealingProgress, NodeReport, Placement
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
 from app.runtime.durable_files import write_shared
@@ -22,6 +25,7 @@ from roles.node.process import WorkerProcess
 
 _TURN_SECONDS: Final = {"suspects": 0.5, "compare": 1.0, "repair": 1.0, "strays": 1.0, "scrub": 5.0}
 _UPKEEP_SECONDS: Final = 10.0
+CLOCKS: Final = TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep)
 
 
 class NodeDevices:
@@ -46,16 +50,16 @@ class NodeDevices:
     def start_healing(self, cluster: ClusterDeps, device: Callable[[int], DeviceStore]) -> None:
         """Start healing and maintenance. `device`: any device of the layout by its number."""
         running, settings = self._running, self._running.config.settings
-        documents = _Cursor(settings.data_dir / "scrub"), _Cursor(settings.data_dir / "damaged")
+        documents = (ProgressFile(settings.data_dir / name) for name in ("scrub", "damaged", "moved"))
         healing = self._healing = HealingScheduler(
             cluster,
             DataDeps(device, codecs.codec_for, running.offload, *documents),
-            TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep),
-            HealingDefaults(settings.heal_bytes_per_s, settings.scrub_days),
+            CLOCKS,
+            HealingDefaults(settings.heal_bytes_per_s, settings.scrub_days, scrub_time(settings)),
         )
-        for name, turn in (("suspects", healing.repair_queue_turn), ("scrub", healing.scrub_turn)):
-            running.run_every(name, _TURN_SECONDS[name], turn)
+        running.run_every("suspects", _TURN_SECONDS["suspects"], healing.repair_queue_turn)
         for name, turn in (
+            ("scrub", healing.scrub_turn),
             ("compare", healing.compare_turn),
             ("repair", healing.repair_turn),
             ("strays", healing.rebalance_turn),
@@ -87,6 +91,10 @@ class NodeDevices:
             () if healing is None else healing.work(),
         )
 
+    def conditions(self, node: str = "") -> list[Condition]:
+        """The conditions of healing. `node`: the name of a file host."""
+        return [] if self._healing is None else self._healing.conditions(node)
+
     def gauges(self) -> metrics.Readings:
         """All devices together, and each by its path."""
         report, known = self.report(""), self._numbers_by_id()
@@ -117,6 +125,12 @@ class NodeDevices:
         gevent.joinall([gevent.spawn(device.maintain) for device in self._opened.values() if is_up(device)])
 
 
+def scrub_time(settings: Settings) -> Callable[[], bool]:
+    """A test of whether the local time is within `scrub_window`."""
+    window = parse_window(settings.scrub_window)
+    return lambda: window.includes(*localtime()[3:5])
+
+
 def run_without_pause(running: WorkerProcess, name: str, turn: Callable[[], int]) -> None:
     """Start a task whose next turn begins at once after one that had more pages than it may handle. Unlike with
     `run_every_until_idle`, each turn counts as finished: a rebuild of many hours is not a task that hangs."""
@@ -140,10 +154,15 @@ def device_gauges(report: NodeReport) -> Mapping[str, tuple[str, float]]:
         ),
     }
     for one in report.work:
-        done = (f"Fragments processed by {one.kind} since start-up.", float(one.done))
-        found |= metrics.counters({f"zapfs_{one.kind}_done": done})
-        found[f"zapfs_{one.kind}_waiting"] = (f"Fragments waiting for {one.kind}.", float(one.waiting))
+        found |= work_gauges(one)
     return found
+
+
+def work_gauges(work: HealingProgress) -> Mapping[str, tuple[str, float]]:
+    """Metrics of one kind of healing."""
+    done = (f"Fragments processed by {work.kind} since start-up.", float(work.done))
+    waiting = (f"Fragments waiting for {work.kind}.", float(work.waiting))
+    return {**metrics.counters({f"zapfs_{work.kind}_done": done}), f"zapfs_{work.kind}_waiting": waiting}
 
 
 def _gauges_by_path(devices: Mapping[str, DeviceReport]) -> metrics.Readings:
@@ -169,7 +188,7 @@ def is_up(device: IsolatedDevice) -> bool:
     return device.health().status == DEVICE_UP
 
 
-class _Cursor:
+class ProgressFile:
     """A document of healing, in a small file."""
 
     def __init__(self, path: Path) -> None:

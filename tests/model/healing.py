@@ -6,9 +6,11 @@ python -m tests.model.healing [--seeds 500] [--first 0] [--steps 120]
 import argparse
 import sys
 from time import monotonic
+from unittest.mock import patch
 
 import gevent
 
+from app.core import limits
 from app.core.cluster.commands import PutHealSettings
 from app.core.placement.cluster_map import IN, OUT, SCRUB, HealSettings, blob_id_of, fragment_id, fragment_index
 from app.services.healing.redundancy import fragment_homes
@@ -20,7 +22,12 @@ QUIET_ROUNDS_MAX = 60
 def run(seed, steps):
     """One history and its end. Raises AssertionError where a promise is broken."""
     gevent.get_hub().exception_stream = None  # turns are killed on purpose
-    world = World(seed)
+    bulk_min = 1 if seed % 2 else limits.BULK_FRAGMENTS_MIN  # half of the histories heal in disk order
+    with patch.multiple(limits, BULK_FRAGMENTS_MIN=bulk_min, BULK_PAGE_NAMES=8):
+        return _run(World(seed), steps)
+
+
+def _run(world, steps):
     happenings = {
         world.write: 40,
         world.delete: 8,

@@ -62,7 +62,7 @@ class Member:
         self.off_ms = 0  # how wrong its date is set
         self.placement = world.truth
         self.health = {}
-        self.cursor, self.damage = Memo(), Memo()
+        self.documents = Memo(), Memo(), Memo()
         self.suspects = Reports()
         self.start()
 
@@ -77,7 +77,7 @@ class Member:
                 lambda command: world.submit(self, command),
                 self.suspects,
             ),
-            DataDeps(lambda number: world.reach(self, number), codec_for, Inline(), self.cursor, self.damage),
+            DataDeps(lambda number: world.reach(self, number), codec_for, Inline(), *self.documents),
             TimeDeps(
                 ClockAndIds(lambda: world.now_ms() + self.off_ms, world.fresh_id), lambda: world.now_s, world.pause
             ),

@@ -59,9 +59,19 @@ def test_a_damaged_object_is_named_with_exit_code_1_and_healed_by_its_bytes_sent
     for key in ("chunk", "again"):
         assert server.raw().call("GET", f"/checked/{key}").body == BODY, "bytes sent again heal what shares them"
     assert server.fsck().returncode == 0
-    assert "fsck" not in server.admin("status")
+    assert eventually(lambda: "fsck" not in server.admin("status"))  # the scrub may have found the damage too
     server.stop()
     assert server.fsck().returncode == 0
+
+
+def test_scrub_of_a_server_with_one_disk_reports_damage(own_server):
+    server = own_server()
+    filled(server)
+    server.stop()
+    damage_segments(server.data_dir / "chunks" / "device-0")
+    (server.data_dir / "scrub").unlink(missing_ok=True)
+    server.start()
+    assert eventually(lambda: "the scrub found damaged object data" in server.admin("status"), interval_s=1)
 
 
 def test_a_directory_that_is_no_store_is_refused_with_exit_code_1(tmp_path):

@@ -113,6 +113,12 @@ WRITES_UNAVAILABLE: Final = ConditionKind(
     "bring the unavailable disks and hosts back online, delete objects, or add disks",
     blocks=WRITES,
 )
+CHUNKS_DAMAGED: Final = ConditionKind(
+    "chunks_damaged",
+    CRITICAL,
+    "the scrub found damaged object data that has no other copy",
+    "run `zapfs fsck` to list the affected objects, restore them from a backup, and check the disk",
+)
 OBJECTS_UNREADABLE: Final = ConditionKind(
     "objects_unreadable",
     CRITICAL,
@@ -290,6 +296,12 @@ REPAIR_PAUSED: Final = ConditionKind(
 )
 MAINTENANCE_PAUSED: Final = ConditionKind(
     "maintenance_paused", WARNING, "the scrub or the rebalancing is paused", "resume it", has_field=True
+)
+SCRUB_LATE: Final = ConditionKind(
+    "scrub_late",
+    WARNING,
+    "the scrub will not verify all data within `scrub_days`",
+    "lengthen `scrub_window` or `scrub_days`, or raise the rate limit if one is set",
 )
 LAYOUT_DEGRADED: Final = ConditionKind(
     "layout_degraded",

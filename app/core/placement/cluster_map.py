@@ -320,7 +320,7 @@ class NodeReport:
     Gateways of release 0.2.0 and earlier send none of the following. `unready`: why the gateway cannot serve, "" if it
     can. `database`: the address of its database. `database_replicas`: other hosts that have every acknowledged change.
     `database_report`: its members and backups. `savings`: of the whole cluster, as the gateway last measured them.
-    `snapshot_warning`: about overdue snapshots, "" if there are none. `conditions`: of a gateway, since 0.4.0.
+    `snapshot_warning`: about overdue snapshots, "" if there are none. `conditions`: of any node, since 0.4.0.
 
     `node_tls`: the setting with which the node runs; "" for release 0.2.0 and earlier.
     """

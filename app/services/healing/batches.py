@@ -148,7 +148,7 @@ class FragmentBatches:
         self._throttle.spend(sum(len(data) for _, data in fragments))
 
         def write(device: DeviceStore) -> list[int]:
-            for error in device.put_many(fragments):
+            for error in device.put_bulk(fragments):
                 if error is not None and not isinstance(error, Conflict):  # after Conflict, reading it back decides
                     raise error
             return device.verify_small([name.blob_id for name, _ in fragments])

@@ -342,13 +342,15 @@ class DataDeps:
     """What healing needs to read and write fragments.
 
     `device` returns any device by its number, and may raise Unavailable. `codec` returns the codec of (k, m). `cursor`:
-    the document with the progress of scrubbing. `damage`: the one with the blobs that could not be repaired."""
+    the document with the progress of scrubbing. `damage`: the one with the blobs that could not be repaired. `moved`:
+    the one with the progress of verifying moved fragments."""
 
     device: Callable[[int], DeviceStore]
     codec: Callable[[int, int], ErasureCodec]
     offload: ThreadPool
     cursor: CursorStore
     damage: CursorStore
+    moved: CursorStore
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,27 +1,23 @@
-"""Restores missing fragments, replaces damaged ones, and moves misplaced ones to their home devices.
+"""Restores missing fragments and replaces damaged ones.
 
-A damaged fragment is deleted only when its replacement is in memory, and a misplaced one only after its copy was
-verified on the home device. Several nodes may repair a blob at once: all write the same bytes under the same id. See
-docs/internals/cluster.md.
+A damaged fragment is deleted only when its replacement is in memory. Several nodes may repair a blob at once: all write
+the same bytes under the same id. See docs/internals/cluster.md.
 """
 
 import json
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
-from functools import partial
+from collections.abc import Iterable, Mapping, Sequence
 
 from app.core import limits
 from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.model import BlobId
-from app.core.placement.cluster_map import Profile, blob_id_of, group_range
+from app.core.placement.cluster_map import Profile, blob_id_of
 from app.ports.storage import BlobName
-from app.runtime.tasks import Throttle, run_concurrently
-from app.services.healing.batches import FragmentBatches, RestorePlan, in_batches
+from app.runtime.tasks import Throttle
+from app.services.healing.batches import FragmentBatches, RestorePlan
+from app.services.healing.bulk import put_fragment
 from app.services.healing.redundancy import (
     CRITICAL,
     LOST,
-    ClusterDeps,
     ClusterView,
     DataDeps,
     DeviceErrors,
@@ -170,12 +166,12 @@ class FragmentRepairer:
         device = self._data.device(number)
         self._throttle.spend(len(data))
         try:
-            device.put(name, data)
+            put_fragment(device, name, data)
         except Conflict:
             if not self._is_intact(number, name):
                 if not all(device.delete_many([name.blob_id])):
                     raise Unavailable("a damaged fragment is in use by a reader") from None
-                device.put(name, data)
+                put_fragment(device, name, data)
         device.verify(name.blob_id)
 
     def _is_intact(self, number: int, name: BlobName) -> bool:
@@ -285,219 +281,3 @@ def _load_damage(document: bytes) -> dict[BlobId, str]:
         }
     except (ValueError, AttributeError):
         return {}
-
-
-@dataclass(slots=True)
-class _Epoch:
-    """The newest epoch known here, and since when, by the monotonic clock."""
-
-    number: int
-    since_ms: int
-
-
-class Rebalancer:
-    """Moves fragments that do not belong on this node's devices to their homes.
-
-    Walks over the devices at once when the epoch changes or a device comes up, and else every HEAL_SWEEP_SECONDS. A
-    fragment is copied home, verified there, and then deleted here. It is deleted only while no other node can use an
-    older placement, by which this device would be the home: see `_is_placement_settled`.
-    """
-
-    def __init__(
-        self, cluster: ClusterDeps, data: DataDeps, clocks: TimeDeps, throttle: Throttle, errors: DeviceErrors
-    ) -> None:
-        self._cluster = cluster
-        self._data = data
-        self._clocks = clocks
-        self._throttle = throttle
-        self._errors = errors
-        self._batches = FragmentBatches(data, throttle, clocks.monotonic)
-        self._epoch: _Epoch | None = None
-        self._up: frozenset[int] = frozenset()
-        self._steps: Iterator[None] | None = None
-        self._due_ms = 0
-        self._everywhere_ms = 0
-        self._left = 0
-        self.counters = HealingCounters()
-
-    def step(self) -> bool:
-        """Handle one page, of the running walk or of a new one that is due; False when none is."""
-        view, at_ms = self._cluster.view(), self._clocks.monotonic_ms()
-        self._note_changes(view, at_ms)
-        if self._steps is None:
-            if at_ms < self._due_ms:
-                return False
-            self._steps = self._begin_walk(at_ms)
-        if next(self._steps, _END) is _END:
-            self._end_walk(at_ms)
-        return True
-
-    def _note_changes(self, view: ClusterView, at_ms: int) -> None:
-        epoch = view.placement.current.epoch
-        if self._epoch is None or self._epoch.number != epoch:
-            # The running walk chose its groups by the previous epoch.
-            self._epoch, self._steps = _Epoch(epoch, at_ms), None
-            self._everywhere_ms = self._due_ms = at_ms
-        elif view.up - self._up:
-            self._due_ms = at_ms
-        self._up = view.up
-
-    def _begin_walk(self, at_ms: int) -> Iterator[None]:
-        everywhere = at_ms >= self._everywhere_ms
-        if everywhere:
-            self._everywhere_ms = at_ms + limits.HEAL_STRAY_SCAN_SECONDS * 1000
-        self._due_ms = at_ms + limits.HEAL_SWEEP_SECONDS * 1000
-        self._left = 0
-        return self._walk(everywhere=everywhere)
-
-    def _end_walk(self, at_ms: int) -> None:
-        self._steps = None
-        self.counters.waiting = self._left
-        if self._left:  # home devices are down or full, or the epoch is too new
-            self._due_ms = min(self._due_ms, at_ms + limits.HEAL_RETRY_SECONDS * 1000)
-            self._everywhere_ms = at_ms
-
-    def _walk(self, *, everywhere: bool) -> Iterator[None]:
-        """Yields after each page. A group whose home devices include this one for every width has misplaced fragments
-        only from earlier epochs, or from writers with an old placement: such groups are read only with
-        `everywhere`."""
-        view = self._cluster.view()
-        for number in sorted(view.own_active):
-            for group in range(view.placement.groups):
-                maps = view.placement.current.maps.values()
-                if not everywhere and all(number in groups[group] for groups in maps):
-                    continue
-                yield from self._walk_group(number, group)
-
-    def _walk_group(self, number: int, group: int) -> Iterator[None]:
-        after = b""
-        while True:
-            view = self._cluster.view()
-            first, end = group_range(group, view.placement.groups)
-            try:
-                page = self._data.device(number).list_fragments(first, end, after, limits.HEAL_PAGE_NAMES)
-            except StoreError as error:
-                self._errors.note(number, error)
-                return
-            self._send_home(view, number, page)
-            if page:
-                yield
-            if len(page) < limits.HEAL_PAGE_NAMES:
-                return
-            after = page[-1].blob_id
-
-    def _send_home(self, view: ClusterView, number: int, page: list[BlobName]) -> None:
-        """Move the misplaced fragments of a page, several at once."""
-        strays: dict[int, list[BlobName]] = {}
-        for name in page:
-            home = view.home(name.blob_id)
-            if home is not None and home != number:
-                strays.setdefault(home, []).append(name)
-        jobs: list[Callable[[], object]] = []
-        for home, names in strays.items():
-            if home not in view.up:
-                self._left += len(names)
-                continue
-            try:
-                flags = self._data.device(home).has_many([name.blob_id for name in names])
-            except StoreError as error:
-                self._failed(home, error, len(names))
-                continue
-            held = {name.blob_id for name, is_held in zip(names, flags, strict=True) if is_held}
-            done = set[BlobId]()
-            for batch in in_batches(names):
-                done.update(self._move_small_home(view, batch, (number, home), held))
-            jobs += [
-                partial(self._move_home, view, name, (number, home), name.blob_id in held)
-                for name in names
-                if name.blob_id not in done
-            ]
-        run_concurrently(jobs)
-
-    def _move_small_home(
-        self, view: ClusterView, names: Sequence[BlobName], way: tuple[int, int], held: Container[BlobId]
-    ) -> list[BlobId]:
-        """As `_move_home`, for a batch; returns the fragments that it dealt with."""
-        number, home = way
-        sure = self._is_placement_settled(view)
-        intact = self._batches.copy([name for name in names if name.blob_id not in held], number, home)
-        if not sure:
-            self._left += len(intact)
-            return intact
-        intact += self._batches.verify([name.blob_id for name in names if name.blob_id in held], home)
-        now = self._cluster.view()
-        leaving = [one for one in intact if now.home(one) == home] if self._is_placement_settled(now) else []
-        deleted = 0
-        try:
-            deleted = sum(self._data.device(number).delete_many(leaving)) if leaving else 0
-        except StoreError as error:
-            self._failed(number, error, 0)
-        self.counters.done += deleted
-        self._left += len(intact) - deleted
-        return intact
-
-    def _move_home(self, view: ClusterView, name: BlobName, way: tuple[int, int], held: bool) -> None:
-        """Copy one fragment home unless it is there (`held`), verify it there, and delete it here when the placement is
-        settled."""
-        number, home = way
-        sure = self._is_placement_settled(view)
-        try:
-            here, there = self._data.device(number), self._data.device(home)
-            if not held:
-                data = here.read_fragment(name.blob_id)
-                self._throttle.spend(len(data))
-                with suppress(Conflict):  # another node wrote it meanwhile; it is verified below
-                    there.put(name, data)
-            if not sure:
-                self._left += 1
-                return
-            self._throttle.spend(there.verify(name.blob_id))
-            now = self._cluster.view()
-            if (
-                self._is_placement_settled(now)
-                and now.home(name.blob_id) == home
-                and here.delete_many([name.blob_id])[0]
-            ):
-                self.counters.done += 1
-            else:
-                self._left += 1
-        except Corrupt:
-            self._replace_damaged_copy(name, way)
-        except Missing:
-            self._left += 1  # deleted meanwhile; the next walk checks again
-        except StoreError as error:
-            self._failed(home, error, 1)
-
-    def _replace_damaged_copy(self, name: BlobName, way: tuple[int, int]) -> None:
-        """Handle a damaged copy: one at home is replaced by that of this device; one here is left to the group's
-        leader, which rebuilds the fragment. The next walk verifies it again before it deletes the copy here."""
-        number, home = way
-        try:
-            here, there = self._data.device(number), self._data.device(home)
-            data = here.read_fragment(name.blob_id)
-            if all(there.delete_many([name.blob_id])):
-                there.put(name, data)
-        except StoreError as error:
-            self._failed(number, error, 1)
-        else:
-            self._left += 1
-
-    def _is_placement_settled(self, view: ClusterView) -> bool:
-        """Whether no other node can still use an older placement: this epoch has been known here for
-        HEAL_EPOCH_SETTLE_SECONDS, and a manager confirms that it is the newest."""
-        epoch = self._epoch
-        settled_ms = limits.HEAL_EPOCH_SETTLE_SECONDS * 1000
-        return (
-            epoch is not None
-            and epoch.number == view.placement.current.epoch
-            and self._clocks.monotonic_ms() - epoch.since_ms >= settled_ms
-            and self._cluster.is_placement_confirmed()
-        )
-
-    def _failed(self, number: int, error: StoreError, left: int) -> None:
-        self._errors.note(number, error)
-        self.counters.errors += 1
-        self._left += left
-
-
-_END = object()

@@ -4,30 +4,35 @@ A run is bounded in pages, and its rate in bytes a second. It may be killed at a
 nodes at once. See docs/internals/cluster.md.
 """
 
-from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
 from app.core import limits
+from app.core.health.conditions import Condition
 from app.core.model import BlobId
 from app.core.placement.cluster_map import REBALANCE, REPAIR, SCRUB, HealingProgress, RedundancyCounts
 from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing.incomplete import IncompleteBlobs
+from app.services.healing.rebalance import Rebalancer
+from app.services.healing.rebuild import BulkRebuild
 from app.services.healing.redundancy import ClusterDeps, DataDeps, DeviceErrors, HealingCounters, TimeDeps
-from app.services.healing.repair import FragmentRepairer, Rebalancer
+from app.services.healing.repair import FragmentRepairer
 from app.services.healing.scrub import Scrubber, ScrubSettings
+from app.services.healing.scrub_targets import RedundantDevice
 from app.services.healing.sweep import GroupSweeper, SweepQueue
 
 
 @dataclass(frozen=True, slots=True)
 class HealingDefaults:
     """Settings of this file host, used where the cluster's settings (Placement.healing) have none: the most bytes a
-    second for each kind of healing, and the days of a scrub period."""
+    second for each kind of healing (0 = no limit), the days of a scrub period, and whether the daily window for
+    scrubs is open now."""
 
     bytes_per_s: int
     scrub_days: int
+    is_scrub_time: Callable[[], bool] = lambda: True
 
 
 class HealingScheduler:
@@ -43,12 +48,21 @@ class HealingScheduler:
         self._rebalance_throttle = self._make_throttle(clocks, REBALANCE)
         self._retry_ms = 0
         repairer = self._repairer = FragmentRepairer(data, self._repair_throttle, self._errors, self._repair, clocks)
-        self._inherited = deque(repairer.damaged)  # from before this start; each is checked again at once
         self._incomplete = IncompleteBlobs()
-        self._sweeper = GroupSweeper(data, repairer, self._incomplete)
+        self._sweeper = GroupSweeper(data, repairer, self._incomplete, clocks)
         self._sweeps = SweepQueue(cluster, clocks, self._sweeper)
         self._rebalancer = Rebalancer(cluster, data, clocks, self._rebalance_throttle, self._errors)
-        self._scrubber = Scrubber(cluster, data, clocks, repairer, self._scrub_settings)
+        self._rebuild = BulkRebuild(data, clocks, self._repair_throttle, self._repair, self._sweeps.ledger)
+        self._unchecked = self._rebuild.suspects
+        self._unchecked.extend(repairer.damaged)  # from before this start; each is checked again at once
+        self._scrubber = Scrubber(partial(self._scrub_targets, data), data.cursor, clocks, self._scrub_settings)
+
+    def _scrub_targets(self, data: DataDeps) -> dict[str, RedundantDevice]:
+        view = self._cluster.view()
+        return {
+            view.placement.devices[number].device_id: RedundantDevice(view, number, data.device, self._repairer)
+            for number in view.own_active
+        }
 
     def _make_throttle(self, clocks: TimeDeps, kind: str) -> Throttle:
         def bytes_per_s() -> int:
@@ -62,6 +76,7 @@ class HealingScheduler:
             settings.days or self._settings.scrub_days,
             settings.bytes_per_s or self._settings.bytes_per_s,
             settings.asked_ms,
+            self._settings.is_scrub_time() and (not self._rebuild.reserved or self._is_paused(REPAIR)),
         )
 
     def _is_paused(self, kind: str) -> bool:
@@ -82,8 +97,8 @@ class HealingScheduler:
     def _damaged(self) -> list[BlobId]:
         """Every HEAL_RETRY_SECONDS, a few of the blobs that could not be repaired: their other fragments may be
         readable again. Only a few, since each attempt reads all fragments of a blob."""
-        if self._inherited:
-            return [self._inherited.popleft() for _ in range(min(len(self._inherited), limits.HEAL_AT_ONCE))]
+        if self._unchecked:
+            return [self._unchecked.popleft() for _ in range(min(len(self._unchecked), limits.HEAL_AT_ONCE))]
         at_ms = self._clocks.monotonic_ms()
         if at_ms < self._retry_ms:
             return []
@@ -101,16 +116,22 @@ class HealingScheduler:
 
     def repair_turn(self) -> int:
         """Continue to repair groups, and report groups that completed a new epoch; returns the pages handled."""
-        pages = self._turn(REPAIR, self._sweeps.repair)
+        pages = self._turn(REPAIR, self._repair_step)
         self._sweeps.report_complete_groups()
         return pages
+
+    def _repair_step(self) -> bool:
+        view = self._cluster.view()
+        self._sweeps.update_led_groups(view, self._clocks.monotonic_ms())
+        is_rebuilding = self._rebuild.step(view)
+        return self._sweeps.repair(self._rebuild.reserved) or is_rebuilding
 
     def rebalance_turn(self) -> int:
         """Continue to move misplaced fragments from this node's devices to their homes; returns the pages handled."""
         return self._turn(REBALANCE, self._rebalancer.step)
 
     def scrub_turn(self) -> int:
-        """Continue to verify this node's fragments; returns the pages handled."""
+        """Continue to verify this node's fragments; returns the steps made."""
         return self._turn(SCRUB, self._scrubber.step)
 
     def _turn(self, kind: str | None, step: Callable[[], bool]) -> int:
@@ -144,6 +165,10 @@ class HealingScheduler:
             ),
             HealingProgress(SCRUB, scrub.done, self._scrubber.waiting(), self._scrubber.throttle.rate, scrub.errors),
         )
+
+    def conditions(self, node: str) -> list[Condition]:
+        """See Scrubber.conditions."""
+        return self._scrubber.conditions(node)
 
     def device_errors(self, number: int) -> int:
         """The number of fragments found damaged or unreadable on a device since its scrub pass began."""

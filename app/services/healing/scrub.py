@@ -1,52 +1,62 @@
-"""Verifies every byte on this node's devices within the scrub period, one device after the other.
+"""Verifies every byte of some devices within the scrub period: in disk order, all at once, during a daily window.
 
-Progress is stored in a document on disk, so a restart continues the pass. A damaged fragment is replaced at once by one
-rebuilt from others; when too few others are readable it is kept and tried again. A device with more than
-HEAL_DEVICE_ERRORS_MAX errors in one pass counts as failing. See docs/internals/cluster.md.
+Progress is stored in a document on disk, so a restart continues the pass. scrub_targets.py handles the damage that is
+found. See docs/internals/cluster.md.
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, Protocol
 
 from app.core import limits
-from app.core.errors import Corrupt, Missing, StoreError
+from app.core.errors import StoreError
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.model import BlobId
-from app.core.placement.cluster_map import blob_id_of, fragment_index, profile_number_of
-from app.ports.storage import BlobName, ChunkStoreStats
+from app.ports.storage import BlobName, ChunkStoreStats, DiskPosition, ScrubPage
 from app.runtime.tasks import Throttle
-from app.services.healing.redundancy import (
-    CLOCK_SKEW_MS_MAX,
-    ClusterDeps,
-    ClusterView,
-    DataDeps,
-    FragmentLocations,
-    HealingCounters,
-    TimeDeps,
-    every_fragment,
-    find_blob,
-    query_device,
-)
-from app.services.healing.repair import FragmentRepairer
+from app.services.healing.bulk import run_all
+from app.services.healing.redundancy import CLOCK_SKEW_MS_MAX, CursorStore, HealingCounters, TimeDeps
 
-_FIRST: Final = b"\x00\x00"
 DAY_MS: Final = 86_400_000
-_EAGER: Final = 2  # a pass is planned for half of the period, so that one that was delayed still ends in time
+_EAGER: Final = 2  # a pass begins after half of the period, so that one that was delayed still ends in time
+_STEP_SECONDS: Final = 1.0  # then a change of the settings takes effect
+_FORECAST_DAYS_MIN: Final = 2  # of a pass, before its rate predicts its end
+_NEW_DEVICE_BYTES_MAX: Final = 1 << 30  # a first pass over so little does not wait for the window
+
+
+class ScrubTarget(Protocol):
+    """A device to scrub. `damaged_max`: how many of its damaged fragments are remembered."""
+
+    damaged_max: int
+
+    def stats(self) -> ChunkStoreStats:
+        """Raises StoreError."""
+
+    def scrub(self, start: DiskPosition, bytes_max: int) -> ScrubPage:
+        """Raises StoreError."""
+
+    def resolve(self, name: BlobName) -> bool:
+        """Handle a fragment that was not read intact; False if it remains damaged, or if that is unknown."""
+
+    def still_damaged(self, fragment_ids: Sequence[BlobId]) -> list[BlobId]:
+        """Try again to resolve fragments; returns those that remain."""
 
 
 @dataclass(slots=True)
 class ScrubProgress:
     """The progress of one device, in the form that is stored on disk.
 
-    `under_way`: a pass is running. `after`: the id verified last in it, as hex, "" between passes. `begun_ms`: the
-    start of this or of the last pass. `verified_ms`: the start of the last completed pass; every byte was verified
-    since. `done`: fragments verified in the pass. `broken`: ids, as hex, of damaged or unreadable fragments that
-    could not be replaced yet."""
+    `under_way`: a pass is running, and continues at `position`. `begun_ms`: the start of this or of the last pass.
+    `verified_ms`, `ended_ms`: the start and the end of the last completed pass. `done`: fragments verified in the pass.
+    `broken`: ids, as hex, of damaged or unreadable fragments that could not be replaced yet."""
 
-    after: str = ""
+    position: tuple[int, ...] = ()
     begun_ms: int = 0
     verified_ms: int = 0
+    ended_ms: int = 0
     under_way: bool = False
     done: int = 0
     broken: tuple[str, ...] = ()
@@ -56,188 +66,161 @@ class ScrubProgress:
 class ScrubSettings:
     """The schedule and rate of the scrub.
 
-    `days`: the period within which every byte is verified, at least 1. `bytes_per_s`: the highest rate, 0 = no
-    limit. `asked_ms`: when an operator requested a scrub; passes that began earlier start again.
+    `days`: the period within which every byte is verified, at least 1. `bytes_per_s`: the highest rate of all devices
+    together, 0 = no limit. `asked_ms`: when an operator requested a scrub; passes that began earlier start again.
+    `may_run`: passes that were not requested may read now.
     """
 
     days: int
     bytes_per_s: int = 0
     asked_ms: int = 0
+    may_run: bool = True
 
 
 class Scrubber:
-    """Scrubs the devices of one node, first the one whose last completed pass began longest ago."""
+    """Scrubs the devices of one node. `targets` returns them by device id."""
 
     def __init__(
         self,
-        cluster: ClusterDeps,
-        data: DataDeps,
+        targets: Callable[[], Mapping[str, ScrubTarget]],
+        cursor: CursorStore,
         clocks: TimeDeps,
-        repairer: FragmentRepairer,
         settings: Callable[[], ScrubSettings],
     ) -> None:
-        self._cluster = cluster
-        self._data = data
-        self._sources = clocks.sources
+        self._targets = targets
+        self._cursor = cursor
         self._clocks = clocks
-        self._repairer = repairer
-        self._errors = repairer.errors
         self._settings = settings
-        self._progress: dict[str, ScrubProgress] = _load_progress(data.cursor.load())
-        self._bytes_per_s = limits.SCRUB_BYTES_PER_S_MIN
+        self._progress = _load_progress(cursor.load())
+        self._saved, self._saved_s = self._milestones(), clocks.monotonic()
         self._retry_ms = 0
-        self._held_until_ms: dict[int, int] = {}  # when to try devices again that did not respond
-        self.throttle = Throttle(lambda: self._bytes_per_s, clocks.monotonic, clocks.pause)
+        self._held_until_ms: dict[str, int] = {}  # when to try devices again that did not respond
+        self.throttle = Throttle(lambda: settings().bytes_per_s, clocks.monotonic, clocks.pause)
         self.counters = HealingCounters()
 
     def step(self) -> bool:
-        """Verify one page of fragments; False when no pass is due. Damaged fragments are tried again first."""
-        self._retry()
-        view = self._cluster.view()
-        number = self._next(view)
-        if number is not None:
-            self._step(view, number)
-        return number is not None
+        """Scrub each device that is due for about a second; False when none is. Known damage is tried again first."""
+        targets = self._targets()
+        self._retry(targets)
+        due = [partial(self._scrub, key, target) for key, target in targets.items() if self._is_due(key, target)]
+        run_all(due)
+        now_s = self._clocks.monotonic()
+        if self._milestones() != self._saved or (due and now_s - self._saved_s >= limits.PROGRESS_SAVE_SECONDS):
+            self._cursor.store(json.dumps({key: asdict(each) for key, each in self._progress.items()}).encode())
+            self._saved, self._saved_s = self._milestones(), now_s
+        return bool(due)
 
     def verified_ms(self) -> int:
-        """The time since which every byte on this node's devices was verified; 0 when some never were."""
-        view = self._cluster.view()
-        return min((self._progress_of(view, number).verified_ms for number in view.own_active), default=0)
+        """The time since which every byte on the devices was verified; 0 when some never were."""
+        return min((self._progress_of(key).verified_ms for key in self._targets()), default=0)
 
     def waiting(self) -> int:
         """About how many fragments the running passes still have to verify."""
-        view = self._cluster.view()
-        passes = [(number, self._progress_of(view, number)) for number in view.own_active]
-        return sum(max(0, self._stats(n).blobs - progress.done) for n, progress in passes if progress.under_way)
+        return sum(self._waiting(self._progress_of(key), target) for key, target in self._targets().items())
 
-    def _set_rate(self, view: ClusterView) -> None:
-        """Set the rate that completes the pass in time, within the operator's limit; the limit itself when the operator
-        requested a scrub. When the limit is too low, `verified_ms` becomes older than the period."""
-        settings = self._settings()
-        held = sum(self._stats(number).bytes_live for number in view.own_active)
-        needed = max(limits.SCRUB_BYTES_PER_S_MIN, held * _EAGER * 1000 // (settings.days * DAY_MS))
-        if settings.asked_ms > self.verified_ms():
-            self._bytes_per_s = settings.bytes_per_s
-        else:
-            self._bytes_per_s = min(needed, settings.bytes_per_s) if settings.bytes_per_s else needed
+    def damaged(self) -> int:
+        """The number of known damaged fragments that could not be replaced."""
+        return sum(len(self._progress_of(key).broken) for key in self._targets())
 
-    def _stats(self, number: int) -> ChunkStoreStats:
-        try:
-            return self._data.device(number).stats()
-        except StoreError as error:
-            self._errors.note(number, error)
-            return ChunkStoreStats(0, 0, 0, 0, 0)
+    def conditions(self, node: str) -> list[Condition]:
+        """Report passes that will not end within a period of the previous one. `node`: "" on a single server."""
+        late = sum(self._is_late(self._progress_of(key), target) for key, target in self._targets().items())
+        disks = f"{late} disk{'s' * (late > 1)}{node and ' of ' + node}"
+        message = f"the scrub will not verify {disks} within {self._settings().days} days"
+        return [codes.SCRUB_LATE(message, subject=node)] if late else []
 
-    def _progress_of(self, view: ClusterView, number: int) -> ScrubProgress:
-        device = view.placement.devices.get(number)
-        return self._progress.setdefault(device.device_id if device else str(number), ScrubProgress())
+    def _is_late(self, progress: ScrubProgress, target: ScrubTarget) -> bool:
+        now_ms, waiting = self._clocks.sources.now_ms(), self._waiting(progress, target)
+        left_ms = (progress.ended_ms or progress.begun_ms) + self._settings().days * DAY_MS - now_ms
+        days = (now_ms - progress.begun_ms) // DAY_MS  # each of them had a whole window
+        is_too_slow = days >= _FORECAST_DAYS_MIN and waiting * days * DAY_MS > progress.done * left_ms
+        return bool(waiting) and (left_ms < 0 or is_too_slow)
 
-    def _next(self, view: ClusterView) -> int | None:
-        """The device to scrub next: of those whose pass is running or due, the one verified longest ago."""
-        settings, now_ms, at_ms = self._settings(), self._sources.now_ms(), self._clocks.monotonic_ms()
-        due: list[tuple[int, int]] = []
-        for number in view.own_active:
-            if at_ms < self._held_until_ms.get(number, 0):
-                continue
-            progress = self._progress_of(view, number)
-            if progress.begun_ms > now_ms + CLOCK_SKEW_MS_MAX:
-                progress.under_way, progress.begun_ms, progress.verified_ms = False, 0, 0
-            if progress.under_way and progress.begun_ms < settings.asked_ms:
-                progress.under_way = False
-            old = now_ms - progress.begun_ms >= settings.days * DAY_MS // _EAGER
-            if progress.under_way or old or progress.begun_ms < settings.asked_ms:
-                due.append((progress.verified_ms, number))
-        return min(due)[1] if due else None
+    def _waiting(self, progress: ScrubProgress, target: ScrubTarget) -> int:
+        stats = _stats(target) if progress.under_way else None
+        return max(1, stats.blobs - progress.done) if stats is not None and stats.blobs else 0
 
-    def _step(self, view: ClusterView, number: int) -> None:
-        progress = self._progress_of(view, number)
-        if not progress.under_way:
-            progress.under_way, progress.begun_ms, progress.after = True, self._sources.now_ms(), ""
-            progress.done = 0
-            self._errors.forgive(number)
-        self._set_rate(view)
-        after = bytes.fromhex(progress.after)
-        try:
-            page = self._data.device(number).list_fragments(_FIRST, None, after, limits.SCRUB_PAGE_NAMES)
-        except StoreError as error:
-            self._failed(number, error)
-            self._held_until_ms[number] = self._clocks.monotonic_ms() + limits.HEAL_RETRY_SECONDS * 1000
-            return
-        progress.done += len(page)
-        self._verify(view, number, page)
-        if len(page) < limits.SCRUB_PAGE_NAMES:
-            progress.under_way, progress.verified_ms, progress.after = False, progress.begun_ms, ""
-        else:
-            progress.after = page[-1].blob_id.hex()
-        self._save()
+    def _progress_of(self, key: str) -> ScrubProgress:
+        return self._progress.setdefault(key, ScrubProgress())
 
-    def _retry(self) -> None:
-        """Try again to replace damaged fragments: others of their blobs may be readable by now."""
-        view, at_ms = self._cluster.view(), self._clocks.monotonic_ms()
+    def _milestones(self) -> object:
+        """The part of the progress that is stored as soon as it changes."""
+        return [(each.begun_ms, each.under_way, each.broken) for each in self._progress.values()]
+
+    def _is_due(self, key: str, target: ScrubTarget) -> bool:
+        """Begin a pass if it is time; returns whether the device is to be read now."""
+        progress, settings, now_ms = self._progress_of(key), self._settings(), self._clocks.sources.now_ms()
+        if progress.begun_ms > now_ms + CLOCK_SKEW_MS_MAX:
+            progress = self._progress[key] = ScrubProgress(broken=progress.broken)
+        is_old = not progress.under_way and now_ms - progress.begun_ms >= settings.days * DAY_MS // _EAGER
+        if is_old or progress.begun_ms < settings.asked_ms <= now_ms:
+            progress.under_way, progress.begun_ms, progress.position, progress.done = True, now_ms, (), 0
+        if not progress.under_way or self._clocks.monotonic_ms() < self._held_until_ms.get(key, 0):
+            return False
+        if settings.may_run or settings.asked_ms > progress.verified_ms:
+            return True
+        stats = None if progress.verified_ms else _stats(target)
+        return stats is not None and stats.bytes_live <= _NEW_DEVICE_BYTES_MAX
+
+    def _scrub(self, key: str, target: ScrubTarget) -> None:
+        progress, until_s = self._progress[key], self._clocks.monotonic() + _STEP_SECONDS
+        while progress.under_way and self._clocks.monotonic() < until_s:
+            try:
+                page = target.scrub(DiskPosition(*progress.position), self.throttle.step_bytes(limits.BULK_BYTES_MAX))
+            except StoreError:
+                self.counters.errors += 1
+                self._held_until_ms[key] = self._clocks.monotonic_ms() + limits.HEAL_RETRY_SECONDS * 1000
+                return
+            self._record(progress, target, page)
+            self.throttle.spend(page.bytes_read)
+
+    def _record(self, progress: ScrubProgress, target: ScrubTarget, page: ScrubPage) -> None:
+        if page.damaged or progress.broken:
+            found = [name.blob_id.hex() for name in page.damaged if not target.resolve(name)]
+            judged = {*found, *(each.name.blob_id.hex() for each in page.intact)}
+            progress.broken = (*(one for one in progress.broken if one not in judged), *found)[-target.damaged_max :]
+        count = len(page.intact) + len(page.damaged)
+        progress.done += count
+        self.counters.done += count
+        self.counters.errors += len(page.damaged)
+        progress.position = tuple(page.next or ())
+        if page.next is None:
+            progress.under_way, progress.verified_ms = False, progress.begun_ms
+            progress.ended_ms = self._clocks.sources.now_ms()
+
+    def _retry(self, targets: Mapping[str, ScrubTarget]) -> None:
+        at_ms = self._clocks.monotonic_ms()
         if at_ms < self._retry_ms:
             return
         self._retry_ms = at_ms + limits.HEAL_RETRY_SECONDS * 1000
-        for number in view.own_active:
-            progress = self._progress_of(view, number)
-            broken, progress.broken = progress.broken, ()
-            for fragment in map(bytes.fromhex, broken):
-                try:
-                    page = self._data.device(number).list_fragments(fragment, None, b"", 1)
-                except StoreError as error:
-                    self._failed(number, error)
-                    self._note_broken(view, number, fragment)
-                else:
-                    self._verify(view, number, [name for name in page if name.blob_id == fragment])
-            if broken != progress.broken:
-                self._save()
+        for key, target in targets.items():
+            progress = self._progress_of(key)
+            if progress.broken:
+                left = target.still_damaged([bytes.fromhex(one) for one in progress.broken])
+                progress.broken = tuple(one.hex() for one in left)
 
-    def _verify(self, view: ClusterView, number: int, names: list[BlobName]) -> None:
-        for name in names:
-            self.counters.done += 1
-            try:
-                self.throttle.spend(self._data.device(number).verify(name.blob_id))
-            except Missing:
-                pass  # deleted meanwhile
-            except Corrupt as error:
-                self._failed(number, error)
-                if not self._replace_damaged(view, number, name):
-                    self._note_broken(view, number, name.blob_id)
-            except StoreError as error:
-                self._failed(number, error)
-                self._note_broken(view, number, name.blob_id)
 
-    def _replace_damaged(self, view: ClusterView, number: int, name: BlobName) -> bool:
-        """Find the blob's other fragments, and replace the damaged one by a copy or by one rebuilt from them."""
-        profile = view.placement.profiles.get(profile_number_of(name.blob_id))
-        if profile is None:
-            return False
-        homes = {*view.placement.homes(name.blob_id), *view.placement.former_homes(name.blob_id)} & view.up
-        batch = find_blob(self._data.device, sorted(homes), name.blob_id)
-        known = FragmentLocations(BlobName(blob_id_of(name.blob_id), name.chunk_id, name.ref_id))
-        blob = batch.blobs[0] if batch.blobs else known
-        if blob.distinct_fragments <= profile.needed:
-            for other in view.handoff_candidates(name.blob_id, homes):
-                query_device(self._data.device, other, every_fragment([blob], profile.width))
-        return self._repairer.replace_damaged(view, profile, blob, (fragment_index(name.blob_id), number))
-
-    def _note_broken(self, view: ClusterView, number: int, fragment: BlobId) -> None:
-        """Remember a fragment that could not be replaced, at most HEAL_DEVICE_ERRORS_MAX per device: with more the
-        device is failing, and the next pass finds them again."""
-        progress = self._progress_of(view, number)
-        progress.broken = (*progress.broken, fragment.hex())[-limits.HEAL_DEVICE_ERRORS_MAX :]
-
-    def _failed(self, number: int, error: StoreError) -> None:
-        self._errors.note(number, error)
-        self.counters.errors += 1
-
-    def _save(self) -> None:
-        self._data.cursor.store(json.dumps({key: asdict(each) for key, each in self._progress.items()}).encode())
+def _stats(target: ScrubTarget) -> ChunkStoreStats | None:
+    """None for a device that is down, which is a condition of its own."""
+    try:
+        return target.stats()
+    except StoreError:
+        return None
 
 
 def _load_progress(document: bytes) -> dict[str, ScrubProgress]:
     """The stored progress by device id; none when the document is damaged: then every pass starts again."""
     try:
-        found: Mapping[str, Any] = json.loads(document or b"{}")
-        return {key: ScrubProgress(**{**value, "broken": tuple(value["broken"])}) for key, value in found.items()}
+        return {key: _parse_progress(value) for key, value in json.loads(document or b"{}").items()}
     except (ValueError, TypeError, AttributeError, KeyError):
         return {}
+
+
+def _parse_progress(stored: Mapping[str, Any]) -> ScrubProgress:
+    """After an upgrade from 0.3.0 or earlier a new pass begins, which gives the segments their tables of contents."""
+    broken, verified_ms = tuple(bytes.fromhex(one).hex() for one in stored["broken"]), int(stored["verified_ms"])
+    if "position" not in stored:
+        return ScrubProgress(verified_ms=verified_ms, broken=broken)
+    position = tuple(DiskPosition(*map(int, stored["position"])))
+    begun_ms, ended_ms, done = (int(stored[name]) for name in ("begun_ms", "ended_ms", "done"))
+    return ScrubProgress(position, begun_ms, verified_ms, ended_ms, bool(stored["under_way"]), done, broken)

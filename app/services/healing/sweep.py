@@ -6,15 +6,17 @@ rebuilt is on its home device, and was verified there if the epoch moved it. See
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from typing import Final
 
 from app.core import limits
 from app.core.cluster.commands import GroupsMoved
 from app.core.errors import Unavailable
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
+    REBALANCE,
     Placement,
     Profile,
     RedundancyCounts,
@@ -25,6 +27,7 @@ from app.core.placement.cluster_map import (
 from app.core.placement.margins import Margin, assumed_margin, margin_of, smallest
 from app.runtime.tasks import run_concurrently
 from app.services.healing.batches import RestorePlan, in_batches, plan_restore
+from app.services.healing.digests import count_if_full, group_digests
 from app.services.healing.incomplete import IncompleteBlobs
 from app.services.healing.redundancy import (
     CRITICAL,
@@ -50,6 +53,9 @@ from app.services.healing.redundancy import (
     walk_blobs,
 )
 from app.services.healing.repair import FragmentRepairer
+
+_DIGEST_TRIES: Final = 4
+_DIGEST_PAUSE_SECONDS: Final = 0.05  # about the time of a write to hard disks
 
 GroupSignature = tuple[object, ...]
 """Everything that the counts of a group depend on, besides its blobs."""
@@ -84,6 +90,11 @@ class GroupCounts:
         """Blobs that are not full."""
         return sum(count for (_, level), count in self.blobs.items() if level != FULL)
 
+    @property
+    def has_critical(self) -> bool:
+        """Whether a blob has no fragment to spare."""
+        return any(count > 0 for (_, level), count in self.blobs.items() if level == CRITICAL)
+
 
 @dataclass(slots=True)
 class GroupState:
@@ -92,7 +103,10 @@ class GroupState:
     `since_ms`: when this process began to lead the group in the current epoch. `due_ms`: when to sweep it next. Both
     by TimeDeps.monotonic_ms. `signature`: of the last comparison, None before the first. `has_work`: a blob can be
     repaired or must be checked again. `is_complete`: the group is complete in the epoch of `signature`.
-    `recount_ms`: when blobs that were too young to count are old enough, in case repair is paused; 0 without any."""
+    `recount_ms`: when blobs that were too young to count are old enough, in case repair is paused; 0 without any.
+    `lacks_fragments`: some are on no device, as opposed to misplaced. `is_verified`: see moved_fragments.py.
+    `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
+    repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups."""
 
     since_ms: int
     epoch: int
@@ -102,6 +116,10 @@ class GroupState:
     has_work: bool = False
     is_complete: bool = False
     recount_ms: int = 0
+    lacks_fragments: bool = False
+    is_verified: bool = False
+    moves_ms: int = 0
+    is_urgent: bool = False
 
 
 class RedundancyReport:
@@ -120,6 +138,27 @@ class RedundancyReport:
         if signature is None:
             signature = self._signatures[key] = group_signature(view, key)
         return self.groups[key].signature == signature
+
+    def is_healthy(self, view: ClusterView, key: GroupKey) -> bool:
+        """Whether the group is known to need no work."""
+        return self.is_current(view, key) and not (self.groups[key].has_work or view.is_pending(key))
+
+    def note_progress(self, key: GroupKey, profile: int, before: str, after: str) -> None:
+        """Count a blob that was repaired outside a sweep. Only a sweep can remove the last blob of a level."""
+        state = self.groups.get(key)
+        if state is not None and state.counts.blobs.get((profile, before), 0) > 1:
+            state.counts.add(profile, before, -1)
+            state.counts.add(profile, after)
+
+    def recount(self, keys: Iterable[GroupKey], at_ms: int) -> None:
+        """Compare these groups again."""
+        for key in self.groups.keys() & keys:
+            self.groups[key].recount_ms = at_ms
+
+    def set_verified(self, keys: Iterable[GroupKey], *, is_verified: bool) -> None:
+        """See GroupState."""
+        for key in self.groups.keys() & keys:
+            self.groups[key].is_verified = is_verified
 
     def set_led_groups(self, view: ClusterView, keys: Collection[GroupKey], at_ms: int) -> None:
         """Drop groups that this node no longer leads, add new ones, and start groups again after a change of epoch."""
@@ -146,6 +185,7 @@ class RedundancyReport:
         state = self.groups.get(key) if key is not None else None
         if state is not None:
             state.has_work, state.due_ms = True, at_ms + limits.HEAL_RETRY_SECONDS * 1000
+            state.lacks_fragments = True
 
     @property
     def not_full(self) -> int:
@@ -201,6 +241,7 @@ class WalkResult:
 
     counts: GroupCounts = field(default_factory=GroupCounts)
     has_young: bool = False
+    lacks_fragments: bool = False
     has_work: bool = False
     is_complete: bool = True
 
@@ -255,26 +296,35 @@ class GroupWalk:
     def is_waiting_for_moves(self) -> bool:
         """Whether fragments on former home devices and handoff devices are still left to their nodes, which move
         them."""
-        wait_ms = limits.HEAL_PUSH_WAIT_SECONDS * 1000
-        return not self.immediate and self.view.is_pending(self.key) and self.at_ms < self.state.since_ms + wait_ms
+        until_ms = max(self.state.since_ms, self.state.moves_ms) + limits.HEAL_PUSH_WAIT_SECONDS * 1000
+        return not self.immediate and self.view.is_pending(self.key) and self.at_ms < until_ms
+
+    def verifies_moves(self) -> bool:
+        """Whether this walk must read the fragments that have a new home."""
+        return self.repairs and self.is_moving() and not self.state.is_verified
 
 
 class GroupSweeper:
     """Compares and repairs the blobs of a group, and single blobs."""
 
-    def __init__(self, data: DataDeps, repairer: FragmentRepairer, incomplete: IncompleteBlobs) -> None:
+    def __init__(
+        self, data: DataDeps, repairer: FragmentRepairer, incomplete: IncompleteBlobs, clocks: TimeDeps
+    ) -> None:
         """Set up the sweeper. `incomplete` gets the blobs that `check_blob` could not complete."""
         self._data = data
         self._repairer = repairer
         self._incomplete = incomplete
+        self._pause = clocks.pause
         self._verified: OrderedDict[tuple[int, BlobId, FragmentPlace], None] = OrderedDict()
 
     def walk(self, walk: GroupWalk) -> Iterator[None]:
         """Yields after each page, and may be dropped after any. The group's state is set at the end; before, only its
         counts change as blobs are repaired."""
         found = WalkResult(is_complete=not walk.has_devices_down())
-        first, end = group_range(walk.key[1], walk.view.placement.groups)
-        for batch in walk_blobs(self._data.device, walk.devices_to_ask(), (first, end)):
+        span, full = group_range(walk.key[1], walk.view.placement.groups), self._count_by_digests(walk)
+        for profile, count in (full or {}).items():
+            found.counts.add(profile, FULL, count)
+        for batch in walk_blobs(self._data.device, walk.devices_to_ask(), span) if full is None else ():
             found.is_complete = found.is_complete and not batch.silent
             found.has_work = found.has_work or bool(batch.silent)
             self._judge_batch(walk, batch, found)
@@ -286,10 +336,26 @@ class GroupSweeper:
             )  # moved fragments must be verified on their new home devices
         state = walk.state
         state.counts, state.has_work, state.is_complete = found.counts, found.has_work, found.is_complete
-        state.signature = group_signature(walk.view, walk.key)
+        state.signature, state.lacks_fragments = group_signature(walk.view, walk.key), found.lacks_fragments
+        state.is_urgent = not walk.repairs and found.counts.has_critical
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
         again_s = limits.HEAL_RETRY_SECONDS if walk.repairs and found.has_work else limits.HEAL_SWEEP_SECONDS
         state.due_ms = walk.at_ms + (0 if found.has_work and not walk.repairs else again_s * 1000)
+
+    def _count_by_digests(self, walk: GroupWalk) -> dict[int, int] | None:
+        """The number of blobs by profile; None if the group must be listed. Digests also differ during each write, so
+        those of a large group that was healthy are compared several times."""
+        for _ in range(0 if walk.verifies_moves() else _DIGEST_TRIES):
+            held = group_digests(self._data.device, walk.view, walk.key[1], walk.devices_to_ask())
+            if held is None:
+                return None
+            full = count_if_full(walk.view, walk.key, held)
+            is_large = any(one.count > limits.HEAL_PAGE_NAMES for each in held.values() for one in each.values())
+            was_healthy = not walk.state.counts.not_full and all(held.get(home) for home in walk.homes)
+            if full is not None or not (is_large and was_healthy):
+                return full
+            self._pause(_DIGEST_PAUSE_SECONDS)
+        return None
 
     def check_blob(self, view: ClusterView, blob_id: BlobId, now_ms: int) -> bool:
         """Repair one blob at once, whichever node leads its group: verify its fragments and restore missing ones.
@@ -348,7 +414,7 @@ class GroupSweeper:
         for profile, _ in restored:
             found.counts.add(profile.number, FULL)
         jobs = [partial(self._repair_and_count, walk, batch, pair, answered, found) for pair in short]
-        if walk.is_moving():
+        if walk.verifies_moves():
             jobs += [
                 partial(self._verify_moved, walk, pair, found) for pair in self._verify_small(walk, full + restored)
             ]
@@ -441,12 +507,13 @@ class GroupSweeper:
         if places:
             done = self._repairer.restore_missing(walk.view, profile, blob, places)
             self._remember(walk, blob, done)
+            walk.state.is_verified &= len(done) == len(places)  # a fragment may be stored, but not read back
         after = redundancy_level(profile, walk.homes, blob, all_responded=answered and not blob.moved)
         if after != before:
             walk.state.counts.add(profile.number, before, -1)
             walk.state.counts.add(profile.number, after)
         self._count(walk, pair, after, found)
-        if walk.repairs and walk.is_moving():
+        if walk.verifies_moves():
             self._verify_moved(walk, pair, found)
 
     def _count(self, walk: GroupWalk, pair: ProfileAndBlob, level: str, found: WalkResult, count: int = 1) -> None:
@@ -476,6 +543,7 @@ class GroupSweeper:
             left = [place for place in left if blob.where.get(place[0])]
         if left:
             found.is_complete = False
+            found.lacks_fragments |= blob.distinct_fragments < profile.width
             found.has_work = found.has_work or any(number in walk.view.up for _, number in left)
 
     def _verify_moved(self, walk: GroupWalk, pair: ProfileAndBlob, found: WalkResult) -> None:
@@ -566,15 +634,32 @@ class SweepQueue:
         self._comparing: _RunningWalk | None = None
         self._repairing: _RunningWalk | None = None
         self._led_by: tuple[Placement, frozenset[int], frozenset[int]] | None = None
+        self._moves: dict[str, int] = {}
         self.ledger = RedundancyReport()
 
     def compare(self) -> bool:
         """Compare one page of blobs; False when no group is due."""
         return self._step(next_to_compare, repairs=False)
 
-    def repair(self) -> bool:
-        """Repair one page of blobs; False when no group is due."""
-        return self._step(next_to_repair, repairs=True)
+    def repair(self, reserved: Container[GroupKey]) -> bool:
+        """Repair one page of blobs, not in the `reserved` groups; False when no group is due."""
+        if self._repairing is not None and self._repairing.key in reserved:
+            self._repairing = None
+        self._note_moves()
+        return self._step(partial(next_to_repair, reserved=reserved), repairs=True)
+
+    def _note_moves(self) -> None:
+        """Nodes move fragments in disk order. While they make progress, a sweep would only add seeks."""
+        moves = {
+            node_id: work.done
+            for node_id, health in self._cluster.health().items()
+            for work in (health.report.work if health.report is not None else ())
+            if work.kind == REBALANCE and work.waiting >= limits.BULK_FRAGMENTS_MIN
+        }
+        if any(done > self._moves.get(node_id, done) for node_id, done in moves.items()):
+            for state in self.ledger.groups.values():
+                state.moves_ms = self._clocks.monotonic_ms()
+        self._moves = moves
 
     def report_complete_groups(self) -> None:
         """Report groups that completed the current epoch to the managers. Those not accepted now are reported again
@@ -641,13 +726,19 @@ def next_to_compare(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> 
     return None if best is None else best[1]
 
 
-def next_to_repair(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> GroupKey | None:
-    """The group to repair next: first those that have to complete a new epoch, then the one that has waited longest."""
-    best: tuple[tuple[bool, int], GroupKey] | None = None
+def next_to_repair(
+    view: ClusterView, ledger: RedundancyReport, at_ms: int, reserved: Container[GroupKey]
+) -> GroupKey | None:
+    """The group to repair next: first those with blobs that have no fragment to spare, then those that have to complete
+    a new epoch, then the one that has waited longest."""
+    best: tuple[tuple[bool, bool, int], GroupKey] | None = None
     for key, state in ledger.groups.items():
         pending = view.is_pending(key) and not state.is_complete
         if state.due_ms > at_ms or not (state.has_work or pending) or not ledger.is_current(view, key):
             continue
-        rank = (not pending, state.due_ms), key
+        is_being_moved = state.moves_ms and at_ms < state.moves_ms + limits.HEAL_RETRY_SECONDS * 1000
+        if key in reserved or (is_being_moved and not state.lacks_fragments):
+            continue
+        rank = (not state.is_urgent, not pending, state.due_ms), key
         best = rank if best is None or rank < best else best
     return None if best is None else best[1]

@@ -387,23 +387,6 @@ def test_known_damage_is_not_forgotten_while_the_devices_that_have_it_are_down(a
         assert sum(report.lost for report in member.healing.ledger().values()) == 1, is_up
 
 
-def test_scrub_resumes_at_its_position_after_crash(monkeypatch):
-    world = calm_world(replicated_profile(0, "ONE", 1), devices=1)
-    for _ in range(9):
-        world.write()
-    monkeypatch.setattr(limits, "SCRUB_PAGE_NAMES", 2)
-    monkeypatch.setattr(limits, "HEAL_PAGES_MAX", 3)
-    member, begun_ms = world.members["node-1"], world.now_ms()
-    world.heal([member], ("scrub",))
-    assert member.healing.ledger()["2"].verified_ms == 0
-    member.start()
-    verified = []
-    world.watch = lambda what, device, fragment: verified.append(fragment) if what == "verify" else None
-    world.heal([member], ("scrub",))
-    assert len(verified) == 3
-    assert member.healing.ledger()["2"].verified_ms == begun_ms
-
-
 def test_a_device_with_more_damage_than_its_budget_counts_as_failing():
     world = calm_world(replicated_profile(0, "ONE", 1), devices=1)
     for _ in range(limits.HEAL_DEVICE_ERRORS_MAX + 1):
@@ -417,8 +400,7 @@ def test_a_device_with_more_damage_than_its_budget_counts_as_failing():
 def test_reads_of_unreachable_device_do_not_count_as_its_errors():
     world = calm_world(replicated_profile(0, "ONE", 1), devices=1)
     world.write()
-    world.write()
-    world.watch = lambda what, device, fragment: world.dead.add(1) if what == "verify" else None
+    world.dead.add(1)
     heal(world, ("scrub",))
     healing = world.members["node-1"].healing
     assert healing.work()[2].errors > 0
@@ -452,15 +434,33 @@ def test_paused_work_does_not_run():
     assert ledger(world) == (0, 1, 0, 0)
 
 
-def test_groups_without_blobs_cost_a_page_of_each_home_and_nothing_more():
+@pytest.mark.parametrize("blobs", [0, 40])
+def test_healthy_groups_cost_one_digest_of_each_home(blobs):
     world = calm_world()
+    for _ in range(blobs):
+        written(world)
     asked = []
     world.watch = lambda what, device, fragment: asked.append(what)
-    heal(world)
+    heal(world, ("compare",))
     groups = sum(len(groups) * width for width, groups in world.truth.current.maps.items())
-    assert asked == ["page"] * groups
+    assert asked == ["digests"] * groups
     heal(world, rounds=5)
     assert len(asked) == groups
+    heal(world, ("rebalance",))
+    assert asked[groups:] == ["digests"] * len(world.devices)
+    assert ledger(world) == (blobs, 0, 0, 0)
+
+
+@pytest.mark.parametrize("has_digests", [True, False])
+def test_homes_with_equally_many_but_different_fragments_are_listed(has_digests):
+    world = calm_world(replicated_profile(0, "TWO", 2), devices=2)
+    world.devices[1].has_digests = has_digests
+    blobs = [written(world) for _ in range(20)]
+    same_group = [blob for blob in blobs if blob.name.blob_id[0] < 64]
+    for index in (0, 1):
+        lose(world, same_group[index], homes(world, same_group[index])[index])
+    heal(world, ("compare",))
+    assert ledger(world) == (18, 0, 2, 0)
 
 
 def unswept(world):

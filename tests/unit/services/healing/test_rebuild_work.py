@@ -58,7 +58,7 @@ class Node:
                 self.reported.append,
                 Reports(),
             ),
-            DataDeps(self.devices.__getitem__, codecs.codec_for, Inline(), Memo(), Memo()),
+            DataDeps(self.devices.__getitem__, codecs.codec_for, Inline(), Memo(), Memo(), Memo()),
             TimeDeps(ClockAndIds(lambda: NOW_MS, lambda: bytes(16)), lambda: self.now_s, self.pause),
             HealingDefaults(bytes_per_s=rate, scrub_days=30),
         )
@@ -104,7 +104,8 @@ def test_small_fragments_take_a_few_calls_for_each_batch(profile, blobs):
     node.write(1 + number * 7 % 500 for number in range(blobs))
     node.rebuild()
     calls = node.calls()
-    assert calls.keys() == {"page", "read_small", "put_many", "verify_small"}
+    assert calls.keys() == {"digests", "page", "read_small", "put_many", "verify_small"}
+    assert calls.pop("digests") == 8
     assert calls.total() < blobs / 10
     node.assert_rebuilt()
 
@@ -218,14 +219,14 @@ def test_batch_takes_one_sync_and_is_read_back_from_the_disk_at_once(tmp_path, m
 def test_batches_of_a_device_leave_threads_to_clients(tmp_path, monkeypatch):
     device = guarded_at(tmp_path)
     device.put(name_of(1), memoryview(b"stored"))
-    gate, pread = os.pipe(), os.pread
+    gate, pread = os.pipe(), os.preadv
 
-    def slow_pread(fd, length, offset):
+    def slow_pread(fd, buffers, offset):
         if offset:
             os.read(gate[0], 1)
-        return pread(fd, length, offset)
+        return pread(fd, buffers, offset)
 
-    monkeypatch.setattr(os, "pread", slow_pread)
+    monkeypatch.setattr(os, "preadv", slow_pread)
     batches = [gevent.spawn(device.read_small, [name_of(1).blob_id], 100) for _ in range(2 * limits.DEVICE_THREADS)]
     gevent.idle()
     try:
