@@ -98,7 +98,7 @@ def _run_command(given: argparse.Namespace) -> int:
 
         if given.command == "migrate":
             return maintenance.migrate(settings, new_database=given.new_database)
-        return maintenance.fsck(settings)
+        return maintenance.fsck(settings, resume=given.resume)
     if given.command == "health":
         from app.cli import health
 
@@ -286,6 +286,9 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     _add_settings(migrate, ["data_dir"])
     fsck = commands.add_parser("fsck", help="read all objects and report missing, damaged and orphaned data")
+    fsck.add_argument(
+        "--resume", action="store_true", help="do not read the chunks again that an interrupted check found intact"
+    )
     _add_settings(fsck, ["data_dir"])
     _add_database(commands)
     _add_health(commands)

@@ -8,6 +8,7 @@ import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from time import monotonic
 
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
@@ -26,6 +27,7 @@ from app.operations.node.data_dir import MARKER, CannotStart, DataDir, inspect_d
 from app.operations.node.server_places import Survey
 from app.operations.remotes import remote_clients
 from app.operations.storage import last_check, server_disks, stores
+from app.operations.storage.check_journal import JournalFile
 from app.operations.storage.disk_preparation import recover_storage
 from app.operations.storage.server_disks import ServerDisks, uses_disks
 from app.ports.metadata import MetadataStore
@@ -41,7 +43,7 @@ from roles.storage.node_credentials import node_identity
 _THREADS = 2
 
 
-def fsck(settings: Settings) -> int:
+def fsck(settings: Settings, *, resume: bool = False) -> int:
     """Returns 0 if the database is intact and every object and fragment can be read, else 1."""
     try:
         survey = server_places.survey_places(settings)
@@ -51,7 +53,9 @@ def fsck(settings: Settings) -> int:
             has_problem = _check_database(settings, survey, is_running=not alone)
             if alone and not settings.cluster_secret:
                 recover_storage(settings)  # after a crash the index may be older than the segments
-            report = _run_check(settings, is_running=not alone)
+            with closing(JournalFile(settings.data_dir, monotonic, print_error, resume=resume)) as journal:
+                report = _run_check(settings, journal, is_running=not alone)
+                journal.discard()
     except (CannotStart, StoreError) as error:
         print_error(str(error))
         return 1
@@ -85,7 +89,7 @@ def _check_database(settings: Settings, survey: Survey, *, is_running: bool) -> 
     return bool(refusal)
 
 
-def _run_check(settings: Settings, *, is_running: bool) -> CheckReport:
+def _run_check(settings: Settings, journal: JournalFile, *, is_running: bool) -> CheckReport:
     offload = ThreadPool(_THREADS)
     store = stores.read_metadata(settings, is_in_use=is_running)
     try:
@@ -93,7 +97,7 @@ def _run_check(settings: Settings, *, is_running: bool) -> CheckReport:
             cluster = StateFileFollower(DataDir(settings.data_dir).cluster)
             tiers = _tier_check(settings, store, cluster)
             destroyed = {key.arn for key in cluster.state().kms_keys.values() if key.state == DELETED}
-            return ConsistencyCheck(store, chunks, CLOCK_AND_IDS, print_error, tiers, destroyed).run()
+            return ConsistencyCheck(store, chunks, CLOCK_AND_IDS, print_error, tiers, destroyed).run(journal)
     finally:
         store.close()
         offload.close()

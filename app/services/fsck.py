@@ -16,11 +16,11 @@ from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
-from app.core.placement.cluster_map import chunk_id_for, profile_number_of
 from app.core.s3.versions import version_ref_of, version_text
 from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
+from app.services.background.bulk_check import BlobSet, BulkCheck, CheckJournal, matches_id
 from app.services.background.fragment_check import FragmentCheck
 from app.services.context import ClockAndIds
 from app.services.lookups import all_buckets
@@ -85,14 +85,20 @@ class ConsistencyCheck:
         self._bad: dict[ChunkId, str] = {}
         self._fragments = FragmentCheck(chunks)
         self._degraded: list[ReferencedBlob] = []  # checked again at the end: writes complete in the background
-        self._blobs: set[BlobId] = set()
+        self._blobs = BlobSet()  # checked, whatever the result
 
-    def run(self) -> CheckReport:
-        """Verify every live chunk once, then every version against them, then look for orphans."""
+    def run(self, journal: CheckJournal | None = None) -> CheckReport:
+        """Verify every live chunk once, then every version against them, then look for orphans.
+
+        The chunks are read in disk order first. The database then names those that this has not found."""
+        BulkCheck(self._store, self._blobs, self._check_chunk, journal).run(self._chunks)
         after: ChunkId = b""
         while page := self._store.chunks_walk(after, limits.SWEEP_ROWS):
             for row in page:
-                self._check_chunk(row)
+                self._report.chunks += 1
+                self._report.chunk_bytes += row.length
+                if row.blob_id not in self._blobs:
+                    self._check_chunk(row)
             after = page[-1].chunk_id
         self._progress(f"{self._report.chunks} chunks read")
         self._check_versions()
@@ -112,9 +118,8 @@ class ConsistencyCheck:
         else:
             self._report.findings_dropped += 1
 
-    def _check_chunk(self, row: ReferencedBlob) -> None:
-        self._report.chunks += 1
-        self._report.chunk_bytes += row.length
+    def _check_chunk(self, row: ReferencedBlob) -> bool:
+        """Check a chunk by itself; returns whether it has no problem."""
         self._blobs.add(row.blob_id)
         try:
             problem = self._read_chunk(row)
@@ -135,6 +140,9 @@ class ConsistencyCheck:
                 self._degraded.append(row)
             else:
                 self._report_fragments(row)
+        else:
+            return True
+        return False
 
     def _report_fragments(self, row: ReferencedBlob) -> None:
         problems = self._fragments.problems(row)
@@ -153,9 +161,7 @@ class ConsistencyCheck:
                 return f"corrupt: {reader.length} bytes instead of {row.length}"
             for start in range(0, row.length, limits.SLICE_BYTES):
                 hashing.update(reader.read(start, min(limits.SLICE_BYTES, row.length - start)))
-        digest = hashing.digest()
-        is_intact = row.chunk_id in (digest, chunk_id_for(profile_number_of(row.blob_id), digest))
-        return "" if is_intact else "corrupt: checksum mismatch"
+        return "" if matches_id(row, hashing.digest()) else "corrupt: checksum mismatch"
 
     def _check_versions(self) -> None:
         after: HolderCursor | None = None

@@ -40,7 +40,7 @@ class CompressedDisk:
     def __init__(
         self, disk: IndexedChunks, compressor: Callable[[], Compressor], offload: ThreadPool, *, compresses: bool
     ) -> None:
-        self._disk = disk
+        self.disk = disk
         self._compressor = compressor
         self._offload = offload
         self._compresses = compresses
@@ -50,11 +50,11 @@ class CompressedDisk:
         if self._compresses and _is_promising(self._compressor(), data):
             packed = self._offload.call(_pack, self._compressor(), data)
             data = memoryview(packed) if saves_enough(packed, data) else data
-        self._disk.put(name, data)
+        self.disk.put(name, data)
 
     def open(self, blob_id: BlobId, length: int = 0) -> ChunkReader:
         """See ChunkStore. A chunk that is not compressed gets the disk's own reader, and so is sent with sendfile."""
-        stored = self._disk.open(blob_id)
+        stored = self.disk.open(blob_id)
         if length in (0, stored.length):
             return stored
         try:
@@ -65,43 +65,43 @@ class CompressedDisk:
 
     def stored_lengths(self, blob_ids: Sequence[BlobId]) -> Mapping[BlobId, int]:
         """See IndexedChunks."""
-        return self._disk.stored_lengths(blob_ids)
+        return self.disk.stored_lengths(blob_ids)
 
     def has_many(self, blob_ids: Sequence[BlobId]) -> list[bool]:
         """See FormerChunks."""
-        return self._disk.has_many(blob_ids)
+        return self.disk.has_many(blob_ids)
 
     def delete(self, blob_id: BlobId) -> bool:
         """See ChunkStore."""
-        return self._disk.delete(blob_id)
+        return self.disk.delete(blob_id)
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
         """See ChunkStore."""
-        return self._disk.delete_many(blob_ids)
+        return self.disk.delete_many(blob_ids)
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
         """See ChunkStore."""
-        return self._disk.footprints(blob_ids)
+        return self.disk.footprints(blob_ids)
 
     def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""
-        return self._disk.names(after)
+        return self.disk.names(after)
 
     def maintain(self) -> int:
         """See ChunkStore."""
-        return self._disk.maintain()
+        return self.disk.maintain()
 
     def stats(self) -> ChunkStoreStats:
         """See ChunkStore."""
-        return self._disk.stats()
+        return self.disk.stats()
 
     def bytes_free(self) -> int:
         """See ChunkStore."""
-        return self._disk.bytes_free()
+        return self.disk.bytes_free()
 
     def close(self) -> None:
         """See ChunkStore."""
-        self._disk.close()
+        self.disk.close()
 
 
 def _is_promising(compressor: Compressor, chunk: memoryview) -> bool:

@@ -1,0 +1,101 @@
+"""The pass of the consistency check that reads in disk order: what it reads, what it finds, and how it resumes."""
+
+from contextlib import closing
+from itertools import count
+
+import pytest
+from blake3 import blake3
+
+from app.adapters.metadata.store import SqliteStore
+from app.core.model import ChunkEntry
+from app.core.placement.cluster_map import ZSTD, chunk_id_for, erasure_coded_profile, fragment_id, replicated_profile
+from app.operations.clock import CLOCK_AND_IDS
+from app.operations.storage.check_journal import JournalFile
+from app.ports.storage import BlobName
+from app.services.fsck import ConsistencyCheck
+from migrations.run import migrate_sqlite
+from tests.support.memory_cluster import placed
+from tests.support.metadata_values import bucket, chunked
+
+PROFILES = [
+    replicated_profile(1, "COPIES", 3),
+    erasure_coded_profile(1, "CODED", 3, 2),
+    erasure_coded_profile(1, "ZSTD", 2, 2, ZSTD),
+]
+CHUNKS = 20
+
+
+class Checked:
+    """Objects of one chunk on six devices. `read`: the fragments that the last check read."""
+
+    def __init__(self, cluster, store):
+        self.cluster, self.store, self.read = cluster, store, []
+        store.bucket_create(bucket())
+        for number in range(CHUNKS):
+            self.put(number, bytes([number]) * (20_000 + number))
+        for device in cluster.devices.values():
+            device.store.open = lambda *given, real=device.store.open: self.read.append(given[0]) or real(*given)
+
+    def put(self, number, data, stored=None):
+        name, chunk_id = self.cluster.name(number), chunk_id_for(1, blake3(data).digest())
+        self.cluster.store.put(BlobName(name.blob_id, chunk_id, name.ref_id), memoryview(stored or data))
+        self.cluster.store.close()
+        self.store.commit(chunked(b"%d" % number, ChunkEntry(chunk_id, name.blob_id, len(data))))
+
+    def fragment(self, number, index):
+        index %= self.cluster.profile.width
+        return self.cluster.devices[self.cluster.homes(number)[index]], fragment_id(
+            self.cluster.name(number).blob_id, index
+        )
+
+    def lose(self, number, index):
+        device, fragment = self.fragment(number, index)
+        device.delete_many([fragment])
+
+    def run(self, journal=None):
+        self.read.clear()
+        return ConsistencyCheck(self.store, self.cluster.store, CLOCK_AND_IDS, bool).run(journal)
+
+
+@pytest.fixture(params=PROFILES, ids=lambda profile: profile.storage_class)
+def checked(request, tmp_path):
+    migrate_sqlite(tmp_path / "zapfs.db")
+    with placed(request.param, 6) as cluster, closing(SqliteStore(tmp_path / "zapfs.db")) as store:
+        yield Checked(cluster, store)
+
+
+def test_every_fragment_is_read_exactly_once(checked):
+    report = checked.run()
+    assert (report.chunks, report.findings) == (CHUNKS, [])
+    assert len(checked.read) == len(set(checked.read)) == CHUNKS * checked.cluster.profile.width
+
+
+def test_damaged_spare_wrong_content_and_vanished_chunk_are_found(checked):
+    device, fragment = checked.fragment(1, -1)
+    device.rotten.add(fragment)
+    checked.put(CHUNKS, b"right" * 5_000, stored=b"wrong" * 5_000)
+    for index in range(checked.cluster.profile.width):
+        checked.lose(2, index)
+    report = checked.run()
+    assert (report.bad_fragments, report.unreadable) == (1, 2)
+
+
+def test_resumed_check_reads_only_chunks_that_had_or_have_a_problem(checked, tmp_path):
+    device, fragment = checked.fragment(1, -1)
+    device.rotten.add(fragment)
+    with closing(JournalFile(tmp_path, float, bool, resume=False)) as journal:
+        checked.run(journal)
+    checked.lose(2, -1)
+    report = checked.run(JournalFile(tmp_path, float, bool, resume=True))
+    assert (report.chunks, report.bad_fragments) == (CHUNKS, 2)
+    assert len({one[:14] for one in checked.read}) == 2
+    checked.run(JournalFile(tmp_path, float, bool, resume=False))
+    assert len({one[:14] for one in checked.read}) == CHUNKS
+
+
+def test_journal_that_cannot_be_written_is_reported_once(tmp_path):
+    lines = []
+    with closing(JournalFile(tmp_path / "absent", count(0, 60).__next__, lines.append, resume=False)) as journal:
+        for number in range(3):
+            journal.add(number.to_bytes(16))
+    assert sum("cannot save the progress" in line for line in lines) == 1
