@@ -66,6 +66,9 @@ class MemoryStore:
         """See ChunkStore."""
         return iter([self._blobs[blob_id][0] for blob_id in sorted(self._blobs) if blob_id > after])
 
+    def in_written_order(self) -> list[tuple[BlobName, bytes]]:
+        return list(self._blobs.values())
+
     def verify(self, blob_id: BlobId) -> None:
         """Memory does not decay. Raises Missing."""
         self.open(blob_id).close()

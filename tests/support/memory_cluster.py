@@ -131,7 +131,7 @@ class FaultyDevice(MemoryOrder):
         return self.put_many(fragments) if len(fragments) > 1 else [result_or_error(partial(self.put, *fragments[0]))]
 
     def _stored(self) -> list[StoredFragment]:
-        return [StoredFragment(name, self.store.footprints([name.blob_id])[0][0]) for name in self.store.names()]
+        return [StoredFragment(name, len(data)) for name, data in self.store.in_written_order()]
 
     def _intact(self, fragment_id: BlobId) -> memoryview | None:
         with suppress(Missing, Corrupt), self.store.open(fragment_id) as reader:
