@@ -31,7 +31,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench chaos rollout brokers sources kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos rollout brokers sources kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -83,6 +83,10 @@ bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and ng
 	$(BIN)/python -m tests.bench.peers
 	$(BIN)/python -m tests.bench
 	$(BIN)/python -m tests.bench.layouts
+
+SCALE := scale.starts scale.healing scale.checkpoints scale.jobs chaos.power_failure
+scale: $(TEST) ## count the cost of starts, recoveries and background jobs at two sizes; needs root, 35 GB and an hour
+	status=0; for part in $(SCALE); do $(BIN)/python -m tests.$$part || status=1; done; exit $$status
 
 chaos: $(TEST) ## inject faults into a cluster under load and verify the data: make chaos SEED=1 SEEDS=20
 	$(BIN)/python -m tests.chaos.cluster --seed $(SEED) --seeds $(SEEDS)

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 
 import blake3
 
@@ -22,12 +23,15 @@ from app.adapters.storage import codecs, recovery
 from app.adapters.storage.index import Index
 from app.adapters.storage.segment_writer import BlobWrite, SegmentWriter
 from app.adapters.storage.segments import PAGE, DeviceFiles, SegmentFile
+from app.core.callbacks import do_nothing
 from app.core.checksums import block_checksums
+from app.core.limits import SEGMENT_BYTES_MAX
 from app.core.model import NULL_VERSION, ChunkEntry, Content, Version, make_id
 from app.core.placement.cluster_map import STANDARD, Placement, blob_id_for, chunk_id_for, fragment_id
 from app.operations.node.data_dir import DataDir
 from app.ports.metadata import Commit
 from app.ports.storage import BlobName
+from app.runtime.durable_files import sync_file_system
 
 BUCKET = "rebuild"
 _OBJECT_CHUNKS_MAX = 1_000
@@ -46,6 +50,7 @@ class Dataset(NamedTuple):
     chunks: int
     chunk_bytes: int
     written_ms: int
+    segment_bytes: int = SEGMENT_BYTES_MAX
 
 
 def objects_of(chunks: int, chunk_bytes: int) -> dict[str, range]:
@@ -65,7 +70,10 @@ def fill(dataset: Dataset) -> None:
     with ExitStack() as stack:
         store = stack.enter_context(closing(SqliteStore(DataDir(Path(dataset.data_dir)).database)))
         bucket = store.bucket_get(BUCKET)
-        writers = {_number(placement, path): stack.enter_context(_writer(path)) for path in dataset.disks}
+        writers = {
+            _number(placement, path): stack.enter_context(_writer(path, dataset.segment_bytes))
+            for path in dataset.disks
+        }
         for key, members in objects_of(dataset.chunks, dataset.chunk_bytes).items():
             ref_id = make_id(then_ms, members.start.to_bytes(10, "big"))
             md5, entries = hashlib.md5(usedforsecurity=False), []
@@ -80,6 +88,7 @@ def fill(dataset: Dataset) -> None:
                     )
             for number, batch in writes.items():
                 assert not any(writers[number].commit(batch))
+                writers[number]._index.checkpoint(20_000)
             size = dataset.chunk_bytes * len(entries)
             version = Version(
                 bucket.bucket_id, key.encode(), NULL_VERSION, 0, ref_id, size, md5.hexdigest(), then_ms, bucket.owner
@@ -122,15 +131,17 @@ def _encoded(placement: Placement, body: bytes, then_ms: int) -> tuple[ChunkEntr
 
 
 @contextmanager
-def _writer(path: str) -> Iterator[SegmentWriter]:
-    files = DeviceFiles(Path(path))
+def _writer(path: str, segment_bytes: int = SEGMENT_BYTES_MAX) -> Iterator[SegmentWriter]:
+    files = DeviceFiles(Path(path), segment_bytes_max=segment_bytes, sync=do_nothing)
     recovery.recover(files)
     device, lock = recovery.join_device(files)
     index = Index(device)
     writer = SegmentWriter(device, index)
-    yield writer
+    with mock.patch("os.fsync", do_nothing):
+        yield writer
     writer.seal()
     recovery.leave_device(device, index, lock)
+    sync_file_system(files.root)
 
 
 if __name__ == "__main__":

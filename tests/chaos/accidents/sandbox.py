@@ -22,7 +22,7 @@ _END_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
 _UNSHARE = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 
-def run_in_sandbox(function: Callable[..., Any], directory: Path, *arguments: Any) -> Any:
+def run_in_sandbox(function: Callable[..., Any], directory: Path, *arguments: Any, seconds: int = SECONDS_MAX) -> Any:
     """The result of `function(directory, *arguments)`. Arguments and result are JSON. Raises AssertionError."""
     directory.mkdir(parents=True, exist_ok=True)
     environment = clean_environment(CHAOS_ELAPSED=str(directory / "clock"), PYTHONPATH=f"{_STEPPED}:{ROOT}")
@@ -32,9 +32,9 @@ def run_in_sandbox(function: Callable[..., Any], directory: Path, *arguments: An
     user = ["--map-root-user"] if os.geteuid() else []
     command = [*_END_WITH_PARENT, *_UNSHARE, *user, sys.executable, "-m", __name__, call]
     try:
-        done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=SECONDS_MAX)
+        done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=seconds)
     except subprocess.TimeoutExpired:
-        raise AssertionError(f"no result after {SECONDS_MAX} s") from None
+        raise AssertionError(f"no result after {seconds} s") from None
     if done.returncode:
         raise AssertionError(done.stderr[-4000:])
     return json.loads(done.stdout)

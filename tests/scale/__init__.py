@@ -1,0 +1,1 @@
+"""Costs at two store sizes ten times apart: `make scale`."""
