@@ -39,7 +39,7 @@ def elapsed_time_assertions(module: ast.AST) -> int:
 
 def counts(count: Callable[[ast.AST], int], hint: str | re.Pattern[str]) -> dict[str, int]:
     """Apply `count` to the files that match `hint`, except the benchmarks, whose purpose is to measure time."""
-    paths = [path for path in files_of_tests() if not name_of(path).startswith("tests/bench/")]
+    paths = [path for path in files_of_tests() if not name_of(path).startswith(("tests/bench/", "tests/scale/"))]
     found = {name_of(path): count(tree(path)) for path in paths if re.search(hint, path.read_text())}
     return {name: number for name, number in found.items() if number}
 
