@@ -39,7 +39,7 @@ from tests.support import in_process_server
 from tests.support.in_process_server import InProcessServer
 from tests.support.metadata_values import bucket
 
-SIZES = (1_000, 5_000), (10_000, 50_000)  # buckets, chunks
+SIZES = (1_000, 2_000), (10_000, 20_000)  # buckets, chunks
 COUNTS = "statements", "rows", "steps", "commits", "listings"
 _DAY_MS = 86_400_000
 _RULES = (

@@ -329,9 +329,9 @@ def note_put(db: SqlSession, name: str, document: bytes | None) -> None:
 
 def notes_scan(db: SqlSession, prefix: str, after: str, limit: int) -> list[tuple[str, bytes]]:
     """Notes by name: names greater than `after` that start with `prefix`."""
-    return db.execute(
-        "SELECT name, document FROM note WHERE name > ? AND name >= ? AND name < ? ORDER BY name LIMIT ?",
-        (after, prefix, prefix + "\U0010ffff", limit),
+    return db.execute(  # one lower bound: of two, SQLite may seek to the lower one and scan from there
+        "SELECT name, document FROM note WHERE name >= ? AND name <> ? AND name < ? ORDER BY name LIMIT ?",
+        (max(after, prefix), after, prefix + "\U0010ffff", limit),
     ).fetchall()
 
 
