@@ -13,6 +13,7 @@ from app.api.s3.buckets import RuleConfigDeps
 from app.api.s3.request import RequestRecord
 from app.config.settings import Settings
 from app.core import limits
+from app.core.daily_window import parse_window
 from app.core.garbage_collection import ClockReading
 from app.core.model import Bucket
 from app.core.s3.access_log import AccessLogEntry
@@ -176,8 +177,11 @@ def garbage_collector(
     def warn(event: str, count: int, reason: str) -> None:
         running.log.write("warning", event, count=count, reason=reason)
 
+    def is_window() -> bool:
+        return parse_window(settings.scrub_window).includes(*time.localtime()[3:5])
+
     grace_ms, quarantine_ms = settings.gc_grace_s * 1000, settings.gc_quarantine_days * DAY_MS
-    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, clock_guard(settings, store), warn)
+    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, clock_guard(settings, store), warn, is_window)
     return GarbageCollector(store, chunks, reads, CLOCK_AND_IDS, chosen)
 
 

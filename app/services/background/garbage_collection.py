@@ -14,6 +14,7 @@ from typing import Final
 from gevent.lock import Semaphore
 
 from app.core import limits
+from app.core.callbacks import always_false
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, StoreError
 from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX, TOTALS_NOTE_PREFIX, Pause
@@ -25,7 +26,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ChunkStoreStats, ReadTracker
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.counting import RowCounter
-from app.services.background.orphan_scan import OrphanScan, is_first_hour
+from app.services.background.orphan_scan import OrphanScan
 from app.services.background.pauses import add_pause, end_pause, read_pause
 from app.services.background.quarantine import Quarantine, Warn
 from app.services.context import ClockAndIds
@@ -39,7 +40,7 @@ class GcSettings:
     """The options of garbage collection.
 
     `holder`: the name of this process in the lease. `grace_ms`: how long unreferenced blobs are kept.
-    `quarantine_ms`: the same for blobs that only look orphaned. `is_window(now_ms)`: idle disks may be woken.
+    `quarantine_ms`: the same for blobs that only look orphaned. `is_window()`: idle disks may be woken.
     """
 
     holder: str
@@ -47,7 +48,7 @@ class GcSettings:
     quarantine_ms: int
     clock: ClockGuard
     warn: Warn
-    is_window: Callable[[int], bool] = is_first_hour
+    is_window: Callable[[], bool] = always_false
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,11 +28,6 @@ Check = Callable[[list[FoundBlob]], int]
 """Examines blobs, and returns the number of new orphans."""
 
 
-def is_first_hour(now_ms: int) -> bool:
-    """The default window, in which lifecycle rules run too."""
-    return now_ms % DAY_MS < DAY_MS // 24
-
-
 @dataclass(slots=True)
 class _Pass:
     """The note. `blob`, `reference`: the last ids that were checked, in hexadecimal; None when that walk has ended."""
@@ -64,7 +59,7 @@ def _parse(document: bytes) -> _Pass:
 class OrphanScan:
     """Lists the candidates for the quarantine, and counts references without an owner."""
 
-    def __init__(self, store: MetadataStore, chunks: ChunkStore, warn: Warn, is_window: Callable[[int], bool]) -> None:
+    def __init__(self, store: MetadataStore, chunks: ChunkStore, warn: Warn, is_window: Callable[[], bool]) -> None:
         self._store = store
         self._chunks = chunks
         self._warn = warn
@@ -108,7 +103,7 @@ class OrphanScan:
         if not last.is_running and 0 <= rested_ms < _AGE_MS:
             return 0
         before, self._stored = self._stored, self._chunks.stats().blobs
-        is_window = self._is_window(now_ms)
+        is_window = self._is_window()
         if last.is_running:
             return _BURST_PAGES if hurry or is_window else int(before not in (None, self._stored))
         is_recent = 0 <= rested_ms < (DAY_MS // 2 if is_window else 2 * DAY_MS)
