@@ -277,7 +277,7 @@ class DeviceStore(OrderedDevice, Protocol):
         ...
 
     def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
-        """As `put_many`, for a portion of fragments of any size, within the budget for background work."""
+        """As `put_many`, for any number of fragments of any size, within the budget for background work."""
 
     def verify_bulk(self, fragment_ids: Sequence[BlobId]) -> list[int]:
         """As `read_bulk`: the length of each intact fragment, 0 in place of None."""

@@ -1,6 +1,6 @@
 """Measures the comparison, scrub, fsck, rebuild and drain of real segment files on simulated hard disks.
 
-python -m tests.scale.healing [--blobs 4000] [--disks 5] [--data 2] [--parity 2] [--fragment-kib 100]
+python -m tests.scale.healing [--blobs 5000] [--disks 5] [--data 2] [--parity 2] [--fragment-kib 100]
 
 Exits with 1 if a goal is missed. The counts hold on a busy machine; the rates need an idle one. The model of the disks
 and of the clients is in tests/support/hard_disks.py.
@@ -53,7 +53,7 @@ SPARE_DISKS = 3
 
 
 class Shape(NamedTuple):
-    blobs: int = 4_000
+    blobs: int = 5_000
     disks: int = 5
     data: int = 2
     parity: int = 2

@@ -133,5 +133,7 @@ class HardDisks:
         def pwrite(fd, data, offset):
             return pwritev(fd, [data], offset)
 
-        with patch.multiple(os, pread=pread, preadv=preadv, pwrite=pwrite, pwritev=pwritev, posix_fadvise=advise):
+        with patch.multiple(
+            os, pread=pread, preadv=preadv, pwrite=pwrite, pwritev=pwritev, posix_fadvise=advise, fsync=self.sync
+        ):
             yield

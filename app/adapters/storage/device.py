@@ -213,7 +213,8 @@ class IsolatedDevice:
     def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         """See DeviceStore. After DeviceTimeout, the buffers are still in use."""
         outcomes: list[StoreError | None] = []
-        for some in in_portions(fragments, lambda each: len(each[1]), self._require_up().budget.request_bytes()):
+        size = self._require_up().budget.request_bytes(limits.BATCH_BYTES_MAX)  # each sync costs seeks
+        for some in in_portions(fragments, lambda each: len(each[1]), size):
             outcomes += self._counted(self._in_background(partial(SegmentDevice.put_bulk, fragments=some)))
         return outcomes
 

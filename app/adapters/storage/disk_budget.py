@@ -22,7 +22,7 @@ _FLOCK: Final = struct.Struct("hhqqi4x")
 _CLIENTS_BYTE: Final = 0
 _BACKGROUND_BYTES: Final = range(1, 1 << 23)  # one for each process ID
 _ACTIVE_SECONDS: Final = 2.0  # an announcement lasts for one to two such intervals
-_SHARE: Final = 0.3  # of the time of a disk with clients, for the background work of all processes
+_SHARE: Final = 0.4  # of the time of a disk with clients, for the background work of all processes
 _SHARED_REQUEST_BYTES: Final = limits.MIB  # a hard disk transfers them in about the time of one seek
 _WAIT_SECONDS_MAX: Final = 0.5  # for other calls, and for one rest; a remote caller must get its response in time
 
@@ -38,9 +38,9 @@ class DiskBudget:
         self._turn = BoundedSemaphore(1)
         self._rested_s = 0.0
 
-    def request_bytes(self) -> int:
+    def request_bytes(self, without_clients: int = limits.BULK_BYTES_MAX) -> int:
         """The most bytes that background work should read or write with one request now."""
-        return _SHARED_REQUEST_BYTES if self._has_clients() else limits.BULK_BYTES_MAX
+        return _SHARED_REQUEST_BYTES if self._has_clients() else without_clients
 
     def call_seconds(self) -> float | None:
         """How long a call may continue to start reads, so that one rest makes up for it; None without clients."""

@@ -220,6 +220,10 @@ class RemoteDevice:
 
     def put_bulk(self, fragments: Sequence[_Write]) -> list[StoreError | None]:
         """See DeviceStore. An older host gets ordinary writes."""
+        portions = in_portions(fragments, lambda each: len(each[1]))
+        return [outcome for portion in portions for outcome in self._put_portion(portion)]
+
+    def _put_portion(self, fragments: Sequence[_Write]) -> list[StoreError | None]:
         if self._has_bulk_routes or self._probe_bulk_routes():
             found = self._post(
                 "put-bulk", bulk_messages.pack_writes(fragments), partial(self._outcomes, len(fragments))

@@ -7,7 +7,8 @@ out like a damaged one: the caller finds the reason with an ordinary read.
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import groupby, pairwise
+from itertools import accumulate, groupby, pairwise
+from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
 from typing import Final, NamedTuple
 
 from app.adapters.storage import segments
@@ -17,6 +18,7 @@ from app.core import limits
 from app.core.errors import StoreError
 from app.core.model import BlobId
 from app.ports.storage import in_portions
+from app.runtime.pages import prefer_huge_pages
 
 _GAP_BYTES_MAX: Final = limits.MIB  # a hard disk reads so much in about the time of a seek
 _Record = tuple[BlobId, RecordLocation]
@@ -81,6 +83,13 @@ def _end(place: RecordLocation) -> int:
     return place.offset + record_size(place.length)
 
 
+def _new_memory(length: int) -> memoryview:
+    """A bytearray would be cleared page by page under the GIL, which takes longer than reading and verifying it."""
+    buffer = mmap(-1, length, MAP_PRIVATE | MAP_ANONYMOUS)
+    prefer_huge_pages(buffer, 0, length)
+    return memoryview(buffer)
+
+
 def _read_into(fd: int, offset: int, buffers: list[memoryview], request_bytes: int) -> int:
     """Fill the buffers; returns the offset that was reached, which is lower in a truncated file. Raises OSError."""
     pieces = (each[at : at + request_bytes] for each in buffers for at in range(0, len(each), request_bytes))
@@ -99,7 +108,9 @@ def _read_run(file: SegmentFile, run: list[_Record], how: SmallRead) -> Iterator
         os.posix_fadvise(file.fd, start, _end(run[-1][1]) - start, os.POSIX_FADV_DONTNEED)
     gaps = [0, *(after.offset - _end(before) for (_, before), (_, after) in pairwise(run))]
     discarded = memoryview(bytearray(max(gaps)))
-    records = [memoryview(bytearray(record_size(place.length))) for _, place in run]
+    bounds = [0, *accumulate(record_size(place.length) for _, place in run)]
+    memory = _new_memory(bounds[-1])
+    records = [memory[first:end] for first, end in pairwise(bounds)]
     buffers = [each for gap, record in zip(gaps, records, strict=True) for each in (discarded[:gap], record)]
     reached = _read_into(file.fd, start, buffers, how.request_bytes)
     for (blob_id, place), record in zip(run, records, strict=True):

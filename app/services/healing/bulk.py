@@ -135,10 +135,10 @@ def write_fragments(
     def to_device(number: int) -> dict[BlobId, int]:
         stored = {}
         with suppress(StoreError):  # the caller's ordinary write finds the cause
-            for portion in in_portions(fragments[number], lambda fragment: len(fragment[1])):
-                for (name, data), error in zip(portion, device(number).put_bulk(portion), strict=True):
-                    if error is None or isinstance(error, Conflict):
-                        stored[name.blob_id] = len(data)
+            errors = device(number).put_bulk(fragments[number]) if fragments[number] else []
+            for (name, data), error in zip(fragments[number], errors, strict=True):
+                if error is None or isinstance(error, Conflict):
+                    stored[name.blob_id] = len(data)
         return stored
 
     return dict(zip(fragments, run_all(partial(to_device, number) for number in fragments), strict=True))
@@ -153,14 +153,12 @@ def put_fragment(device: DeviceStore, name: BlobName, data: memoryview) -> None:
 
 def overlapped(batches: Iterable[Callable[[], T]], consume: Callable[[T], object]) -> Iterator[None]:
     """Produce each batch while the previous one is consumed. Yields after each; nothing runs in the meantime."""
-    waiting: list[Callable[[], object]] = []
-    for produce in batches:
-        consuming = [run_beside(job) for job in waiting]
+    produced = (partial(consume, produce()) for produce in batches)
+    waiting = next(produced, None)
+    while waiting is not None:
+        consuming = run_beside(waiting)
         try:
-            waiting = [partial(consume, produce())]
+            waiting = next(produced, None)
         finally:
-            for each in consuming:
-                each.get()
+            consuming.get()
         yield
-    for job in waiting:
-        job()

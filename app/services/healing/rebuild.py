@@ -157,7 +157,8 @@ class BulkRebuild:
         """The reads for the blobs of the first driver, and for their neighbors on the others. At least one for each
         page, so that a step is bounded."""
         position: DiskPosition | None = DiskPosition()
-        unwritten: set[BlobId] = set()  # the last batch is written only after the next page is listed
+        unwritten: set[BlobId] = set()  # the last batch is written while the next page is listed
+        rest: list[_Job] = []  # joins the next page: after a short batch, one side would wait for the other
         while position is not None:
             start: DiskPosition = position
             try:
@@ -167,8 +168,9 @@ class BulkRebuild:
                 self._wait()
             jobs = self._jobs(view, groups, bulk.with_neighbors(self._data.device, view.placement, page, drivers[1:]))
             jobs = [job for job in jobs if job.blob.blob_id not in unwritten]
-            unwritten = {job.blob.blob_id for job in jobs}
-            batches = list(in_portions(jobs, _memory_bytes, self._throttle.step_bytes(limits.BULK_MEMORY_BYTES)))
+            unwritten = {job.blob.blob_id for job in rest + jobs}
+            batches = list(in_portions(rest + jobs, _memory_bytes, self._throttle.step_bytes(limits.BULK_MEMORY_BYTES)))
+            rest = batches.pop() if len(batches) > 1 and position is not None else []
             yield from (partial(self._read, batch) for batch in batches or [[]])
 
     def _jobs(

@@ -52,4 +52,4 @@ def test_all_background_work_together_takes_a_share_of_the_time(other_process, m
     budget = other_process(lambda: sum(elapsed))
     for _ in range(100):
         budget.run(lambda: elapsed.append(0.01))
-    assert 1 / sum(elapsed) == pytest.approx(0.3 / processes, rel=0.02)
+    assert 1 / sum(elapsed) == pytest.approx(0.4 / processes, rel=0.02)
