@@ -20,9 +20,7 @@ from app.config.declaration import (
     CLUSTER,
     DATABASE_MEMBER,
     KEYS,
-    LDAP,
     LOGS,
-    OIDC,
     RESOURCES,
     TASKS,
     TLS,
@@ -34,9 +32,8 @@ from app.config.declaration import ROLES as ROLES
 from app.config.declaration import SERVER as SERVER
 from app.config.declaration import SUBJECTS as SUBJECTS
 from app.config.declaration import setting as _setting
-from app.config.member_settings import MemberSettings
 from app.config.secret_files import FILE_SUFFIX, SettingsLayer, read_secret_files, read_systemd_credentials
-from app.config.sign_in_checks import ldap_mistakes, oidc_mistakes
+from app.config.sign_in_settings import SignInSettings, ldap_mistakes, oidc_mistakes
 from app.config.values import Bind
 from app.core import limits, memory_budgets
 from app.core.typed_text import parse_toml
@@ -60,7 +57,6 @@ _WORKERS: Final = (SERVER, GATEWAY, FILE_HOST)
 
 _BOOLEAN: Final = "true|false"
 _LEVELS: Final = ("debug", "info", "warning", "error")
-_LDAP_TLS_MODES: Final = ("starttls", "ldaps", "none")
 TLS_LISTENERS: Final = ("s3", "admin", "operations")
 _OWNERSHIPS: Final = ("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter")  # as in app/core/s3/acl.py
 _STORAGE_CLASSES: Final = ("STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING")
@@ -75,7 +71,7 @@ class SettingsError(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings(MemberSettings):
+class Settings(SignInSettings):
     """The settings of one start. Made by `resolve_settings`; every value is checked."""
 
     # --- data and addresses
@@ -677,99 +673,8 @@ class Settings(MemberSettings):
     )
 
     # --- a directory, whose users get temporary credentials
-    ldap_url: str = _setting(
-        (LDAP, _S3),
-        form.ldap_url,
-        "",
-        "ldap(s)://HOST:PORT",
-        "LDAP directory whose users can get temporary credentials.",
-        rare=True,
-    )
-    ldap_tls: str = _setting(
-        (LDAP, _S3),
-        form.one_of(*_LDAP_TLS_MODES),
-        "starttls",
-        "|".join(_LDAP_TLS_MODES),
-        "Encryption of the LDAP connection. The value none is allowed only for a loopback address or with --dev.",
-        rare=True,
-    )
-    ldap_bind_dn: str = _setting(
-        (LDAP, _S3),
-        form.text,
-        "",
-        "DN",
-        "DN that ZapFS binds as to search for users. If unset, the search is anonymous.",
-        rare=True,
-    )
-    ldap_bind_password: str = _setting(
-        (LDAP, _S3), form.text, "", "text", "Password of ldap_bind_dn.", secret=True, rare=True
-    )
-    ldap_user_base: str = _setting((LDAP, _S3), form.text, "", "DN", "Base DN for user searches.", rare=True)
-    ldap_user_filter: str = _setting(
-        (LDAP, _S3),
-        form.text,
-        "(uid={user})",
-        "filter",
-        "Filter that finds a user. {user} is replaced by the login name.",
-        rare=True,
-    )
-    ldap_group_base: str = _setting(
-        (LDAP, _S3), form.text, "", "DN", "Base DN for group searches. If unset, groups are not used.", rare=True
-    )
-    ldap_group_filter: str = _setting(
-        (LDAP, _S3),
-        form.text,
-        "(member={dn})",
-        "filter",
-        "Filter that finds the groups of a user. {dn} is replaced by the user's DN.",
-        rare=True,
-    )
-    ldap_role_map: tuple[str, ...] = _setting(
-        (LDAP, _S3),
-        form.ldap_roles,
-        (),
-        "DN ROLE_ARN;...",
-        "Maps the DN of a group or a user to a role. The first matching pair applies.",
-        rare=True,
-        old="ldap_role_of",
-    )
 
     # --- signing in to the web console, see docs/external-identity.md
-    oidc_issuer: str = _setting(
-        (OIDC, _ADMIN),
-        form.issuer_url,
-        "",
-        "https://HOST/PATH",
-        "URL of the OIDC issuer for signing in to the web console.",
-        rare=True,
-    )
-    oidc_client_id: str = _setting(
-        (OIDC, _ADMIN), form.text, "", "text", "Client ID of ZapFS at the issuer.", rare=True
-    )
-    oidc_client_secret: str = _setting(
-        (OIDC, _ADMIN),
-        form.text,
-        "",
-        "text",
-        "Client secret for oidc_client_id. Not required for a public client.",
-        secret=True,
-        rare=True,
-    )
-    oidc_roles: tuple[str, ...] = _setting(
-        (OIDC, _ADMIN),
-        form.role_arns,
-        (),
-        "ROLE_ARN,...",
-        "Roles that console users can assume. A user who does not choose a role gets the first one whose trust policy "
-        "allows them.",
-        rare=True,
-    )
-    oidc_button: str = _setting(
-        (OIDC, _ADMIN), form.text, "Single sign-on", "text", "Text of the button on the sign-in page.", rare=True
-    )
-    oidc_scopes: str = _setting(
-        (OIDC, _ADMIN), form.text, "openid profile email", "text", "Scopes that ZapFS requests.", rare=True
-    )
 
     @property
     def root_keys(self) -> tuple[str, str] | None:
@@ -945,4 +850,4 @@ def _contradictions(settings: Settings) -> list[str]:
             f"tls_keys: lists {len(settings.tls_keys)} files, but tls_certificates lists "
             f"{len(settings.tls_certificates)}; specify one key for each certificate, in the same order"
         )
-    return mistakes + ldap_mistakes(settings) + oidc_mistakes(settings)
+    return mistakes + ldap_mistakes(settings, dev=settings.dev) + oidc_mistakes(settings, dev=settings.dev)

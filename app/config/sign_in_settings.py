@@ -1,0 +1,155 @@
+"""Declares and checks the settings of LDAP and OpenID Connect."""
+
+import ipaddress
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import urlsplit
+
+from app.config import values as form
+from app.config.declaration import GATEWAY, LDAP, MANAGER, OIDC, SERVER, setting
+from app.config.member_settings import MemberSettings
+
+_S3: Final = (SERVER, GATEWAY)
+_ADMIN: Final = (SERVER, MANAGER)
+_LDAP_TLS_MODES: Final = ("starttls", "ldaps", "none")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SignInSettings(MemberSettings):
+    """The settings of external identity providers."""
+
+    ldap_url: str = setting(
+        (LDAP, _S3),
+        form.ldap_url,
+        "",
+        "ldap(s)://HOST:PORT",
+        "LDAP directory whose users can get temporary credentials.",
+        rare=True,
+    )
+    ldap_tls: str = setting(
+        (LDAP, _S3),
+        form.one_of(*_LDAP_TLS_MODES),
+        "starttls",
+        "|".join(_LDAP_TLS_MODES),
+        "Encryption of the LDAP connection. The value none is allowed only for a loopback address or with --dev.",
+        rare=True,
+    )
+    ldap_bind_dn: str = setting(
+        (LDAP, _S3),
+        form.text,
+        "",
+        "DN",
+        "DN that ZapFS binds as to search for users. If unset, the search is anonymous.",
+        rare=True,
+    )
+    ldap_bind_password: str = setting(
+        (LDAP, _S3), form.text, "", "text", "Password of ldap_bind_dn.", secret=True, rare=True
+    )
+    ldap_user_base: str = setting((LDAP, _S3), form.text, "", "DN", "Base DN for user searches.", rare=True)
+    ldap_user_filter: str = setting(
+        (LDAP, _S3),
+        form.text,
+        "(uid={user})",
+        "filter",
+        "Filter that finds a user. {user} is replaced by the login name.",
+        rare=True,
+    )
+    ldap_group_base: str = setting(
+        (LDAP, _S3), form.text, "", "DN", "Base DN for group searches. If unset, groups are not used.", rare=True
+    )
+    ldap_group_filter: str = setting(
+        (LDAP, _S3),
+        form.text,
+        "(member={dn})",
+        "filter",
+        "Filter that finds the groups of a user. {dn} is replaced by the user's DN.",
+        rare=True,
+    )
+    ldap_role_map: tuple[str, ...] = setting(
+        (LDAP, _S3),
+        form.ldap_roles,
+        (),
+        "DN ROLE_ARN;...",
+        "Maps the DN of a group or a user to a role. The first matching pair applies.",
+        rare=True,
+        old="ldap_role_of",
+    )
+    oidc_issuer: str = setting(
+        (OIDC, _ADMIN),
+        form.issuer_url,
+        "",
+        "https://HOST/PATH",
+        "URL of the OIDC issuer for signing in to the web console.",
+        rare=True,
+    )
+    oidc_client_id: str = setting((OIDC, _ADMIN), form.text, "", "text", "Client ID of ZapFS at the issuer.", rare=True)
+    oidc_client_secret: str = setting(
+        (OIDC, _ADMIN),
+        form.text,
+        "",
+        "text",
+        "Client secret for oidc_client_id. Not required for a public client.",
+        secret=True,
+        rare=True,
+    )
+    oidc_roles: tuple[str, ...] = setting(
+        (OIDC, _ADMIN),
+        form.role_arns,
+        (),
+        "ROLE_ARN,...",
+        "Roles that console users can assume. A user who does not choose a role gets the first one whose trust policy "
+        "allows them.",
+        rare=True,
+    )
+    oidc_button: str = setting(
+        (OIDC, _ADMIN), form.text, "Single sign-on", "text", "Text of the button on the sign-in page.", rare=True
+    )
+    oidc_scopes: str = setting(
+        (OIDC, _ADMIN), form.text, "openid profile email", "text", "Scopes that ZapFS requests.", rare=True
+    )
+
+
+def ldap_mistakes(settings: SignInSettings, *, dev: bool) -> list[str]:
+    """One line for each mistake."""
+    if not settings.ldap_url:
+        return ["ldap_role_map: requires ldap_url"] if settings.ldap_role_map else []
+    mistakes = []
+    parts = urlsplit(settings.ldap_url)
+    if (parts.scheme == "ldaps") is not (settings.ldap_tls == "ldaps"):
+        mistakes.append(f"ldap_url and ldap_tls: {parts.scheme}:// cannot be combined with {settings.ldap_tls}")
+    if settings.ldap_tls == "none" and not dev and not _is_loopback(parts.hostname or ""):
+        mistakes.append("ldap_tls: none would send passwords unencrypted; it requires a loopback address or --dev")
+    if not settings.ldap_user_base:
+        mistakes.append("ldap_user_base: required with ldap_url, as the base DN for user searches")
+    if "{user}" not in settings.ldap_user_filter:
+        mistakes.append("ldap_user_filter: must contain {user}")
+    if bool(settings.ldap_bind_dn) is not bool(settings.ldap_bind_password):
+        mistakes.append("ldap_bind_dn and ldap_bind_password: set both or neither")
+    if not settings.ldap_role_map:
+        mistakes.append("ldap_role_map: required with ldap_url, to assign roles to directory users")
+    return mistakes
+
+
+def oidc_mistakes(settings: SignInSettings, *, dev: bool) -> list[str]:
+    """One line for each mistake."""
+    if not settings.oidc_issuer:
+        named = (name for name in ("oidc_client_id", "oidc_client_secret", "oidc_roles") if getattr(settings, name))
+        return [f"{name}: requires oidc_issuer" for name in named]
+    mistakes = []
+    parts = urlsplit(settings.oidc_issuer)
+    if parts.scheme == "http" and not (dev and _is_loopback(parts.hostname or "")):
+        mistakes.append("oidc_issuer: must begin with https://; http:// is only for loopback addresses with --dev")
+    if not settings.oidc_client_id:
+        mistakes.append("oidc_client_id: required with oidc_issuer")
+    if not settings.oidc_roles:
+        mistakes.append("oidc_roles: required with oidc_issuer, to grant permissions to users who sign in")
+    if "openid" not in settings.oidc_scopes.split():
+        mistakes.append("oidc_scopes: must contain openid")
+    return mistakes
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
