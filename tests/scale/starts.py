@@ -36,7 +36,7 @@ from tests.support.wire.connection import Closed
 LAYOUTS = {"server": FourDisks, "cluster": SixHosts}
 STARTS = ("clean stop", "kill -9", "power failure")
 _PUTS = 700
-_QUIET_SECONDS, _SETTLE_SECONDS_MAX = 20, 600
+_QUIET_SECONDS = 20
 
 
 class StoreSize(NamedTuple):
@@ -95,9 +95,9 @@ class Trial:
         with self._measured("workers killed"):
             wait_for(self._serves, "requests succeed")
 
-    def settle(self):
+    def settle(self, seconds_max):
         """Wait until the work that earlier changes caused has ended."""
-        for _ in range(_SETTLE_SECONDS_MAX // _QUIET_SECONDS):
+        for _ in range(seconds_max // _QUIET_SECONDS):
             before = [disk.counts() for disk in self.disks]
             for disk in self.disks:
                 sync_file_system(disk.path)
@@ -194,7 +194,7 @@ def measure(directory, layout, size, idle_seconds):
     store = LAYOUTS[layout](directory / "store")
     trial = Trial(store, [LoopDisk(path, 200 << 30) for path in store.disks], LoopDisk(store.data_dir, 200 << 30))
     trial.fill(StoreSize(*size))
-    trial.settle()
+    trial.settle(idle_seconds)
     trial.idle(idle_seconds)
     for event in STARTS:
         trial.restart(event)
