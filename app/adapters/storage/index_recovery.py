@@ -173,8 +173,6 @@ class IndexRecovery:
             self._settle(index, segment_id)
         if summary is not None:
             index_check.compare_with_segments(device, index, summary, self._progress)
-        with suppress(Full):  # the server must start, so that objects can be deleted
-            index.checkpoint()
 
     def _settle(self, index: Index, segment_id: int) -> None:
         try:
