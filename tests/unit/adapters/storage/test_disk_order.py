@@ -37,7 +37,7 @@ def pages(read, size):
     return found
 
 
-def test_listing_and_scrub_visit_each_live_record_once_in_disk_order(filled):
+def test_listing_and_scrub_return_each_live_record_once_in_disk_order(filled):
     device, store, places = filled
     expected = [(name, len(DATA)) for name in sorted(places, key=places.get)]
     assert [one for page in pages(store.list_in_disk_order, 7) for one in page.fragments] == expected
