@@ -151,6 +151,10 @@ class SegmentMaintenance:
                         sizes[segment_id] = max(1, segments.allocated_bytes(fd))
             except FileNotFoundError:
                 sizes[segment_id] = 0
+            except OSError:
+                self._damaged.add(segment_id)  # a bad sector must not block the other segments
+                self._idle_at = (0, 0)
+                raise
         if sizes:
             with suppress(Full):
                 self._index.checkpoint()

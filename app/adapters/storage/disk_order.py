@@ -89,6 +89,7 @@ def _count_headers(device: DeviceFiles, index: Index, file: SegmentFile) -> bool
         counts = index.count(file.head.segment_id)
         entries = list(_entries(file, None, PAGE, counts.end or os.fstat(fd).st_size))
         is_whole = counts.is_sealed and os.fstat(fd).st_size >= counts.end
+        is_whole &= segments.read_end(fd, file.head) in (None, counts.end)
         if is_whole and len(entries) == counts.blobs and device.free_bytes():
             rows = [contents.encode_row(entry) for entry in entries]
             contents.seal_file(device, fd, file.head, counts.end, rows)

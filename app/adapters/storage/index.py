@@ -8,9 +8,10 @@
 Manual: docs/internals/device-index.md.
 """
 
+import os
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import islice, takewhile
 from typing import Final
 
@@ -40,6 +41,7 @@ from app.ports.storage import BlobName, GroupDigests
 
 _ERRORS: Final = (lmdb.Error, struct.error, LookupError)
 _TOKENS: Final = b"tokens"  # of the last checkpoint, and of the journal when that checkpoint began
+_CONFIRMED: Final = "confirmed"  # a file with the last token that is known to be in the journal
 _SURVEY: Final = b"survey"
 
 
@@ -97,16 +99,21 @@ class Index:
         so that a recovery finds that record again.
         """
         refused = []
-        with self._write() as change:
-            for entry in entries:
-                value, old = encode_entry(entry), change.tables.get(BLOBS, entry.name.blob_id)
-                if not old:
-                    change.replace(entry.name.blob_id, old, value)
-                elif old != value:
-                    refused.append(entry)
-            if size is not None and not refused:
-                counts = change.segment(entries[0].place.segment_id)
-                counts.end, counts.bytes_allocated = size
+        try:  # without `_write`, because every put pays for this call
+            with self._layers.current(write=True) as tables:
+                change = IndexChange(tables)
+                for entry in entries:
+                    value, old = encode_entry(entry), tables.get(BLOBS, entry.name.blob_id)
+                    if not old:
+                        change.replace(entry.name.blob_id, old, value)
+                    elif old != value:
+                        refused.append(entry)
+                if size is not None and not refused:
+                    counts = change.segment(entries[0].place.segment_id)
+                    counts.end, counts.bytes_allocated = size
+                change.finish()
+        except _ERRORS as error:
+            raise self._failure(error, "written") from error
         return refused
 
     def remove(self, gone: Iterable[tuple[BlobId, RecordLocation]]) -> None:
@@ -206,13 +213,27 @@ class Index:
             journal.token = token
             journal.clear()
             journal.write()
+            self._confirm(token)
             for segment_id in sealed:
                 self._device.remove_pending(segment_id)
 
     def belongs_to(self, journal: DeviceJournal) -> bool:
-        """Whether the index has the journal's checkpoint, or the one after it. If not, it is outdated or foreign."""
+        """Whether the index has the journal's checkpoint, or the next one, which was interrupted. If not, either the index
+        or the device was replaced by an older copy. Raises OSError."""
         tokens = self._meta(_TOKENS)
-        return journal.is_valid and journal.token in (tokens[:TOKEN_BYTES], tokens[TOKEN_BYTES:])
+        last, previous = tokens[:TOKEN_BYTES], tokens[TOKEN_BYTES:]
+        with suppress(FileNotFoundError):
+            if (self._device.index / _CONFIRMED).read_bytes() == last:
+                previous = last
+        return journal.is_valid and journal.token in (last, previous)
+
+    def _confirm(self, token: bytes) -> None:
+        try:
+            with open(os.open(self._device.index / _CONFIRMED, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+                file.write(token)
+        except OSError as error:
+            if not segments.is_full(error):
+                raise
 
     def versions(self) -> tuple[int, int]:
         """See IndexLayers."""

@@ -45,15 +45,25 @@ class SegmentCounts:
 
     def encode(self) -> bytes:
         return COUNTS.pack(
-            self.blobs, self.bytes_live, self.bytes_taken, self.bytes_allocated, self.end, self.is_sealed
+            self.blobs,
+            self.bytes_live,
+            self.bytes_taken,
+            self.bytes_allocated,
+            self.end,
+            self.is_sealed,
+            ~(self.end + self.is_sealed),
         )
 
 
 def decode_counts(value: bytes) -> SegmentCounts:
-    """Decode a row of the table of segments; zeros for an absent one."""
+    """Decode a row of the table of segments; zeros for an absent one. A damaged `end` is unknown, because recovery
+    cuts a segment there."""
     if len(value) == _RELEASED_COUNTS_BYTES:
         value += value[-8:]
-    return SegmentCounts(*COUNTS.unpack(value.ljust(COUNTS.size, b"\0")))
+    blobs, live, taken, allocated, end, is_sealed, check = COUNTS.unpack(value.ljust(COUNTS.size, b"\0"))
+    if check != ~(end + is_sealed):
+        return SegmentCounts(blobs, live, taken, allocated)
+    return SegmentCounts(blobs, live, taken, allocated, end, is_sealed)
 
 
 class DeviceTotals(NamedTuple):

@@ -20,8 +20,8 @@ import xxhash
 
 ENTRY: Final = struct.Struct(">QQI32s16s")
 """Segment id, offset, length, chunk id, reference id."""
-COUNTS: Final = struct.Struct(">qqqqQ?")
-"""The fields of SegmentCounts."""
+COUNTS: Final = struct.Struct(">qqqqQ?q")
+"""The fields of SegmentCounts, and the complement of the sum of the last two."""
 TOTALS: Final = struct.Struct(">qqqqQ")
 """The fields of DeviceTotals."""
 

@@ -115,6 +115,28 @@ def test_outdated_index_is_rebuilt(tmp_path):
     assert (report.index_damage, found) == ("it does not match the journal of the device", blobs(range(60)))
 
 
+def test_index_on_another_disk_is_rebuilt_after_the_device_was_restored(tmp_path):
+    device = filled(tmp_path / "device", indexes=tmp_path)
+    shutil.copytree(device.root, tmp_path / "backup", symlinks=True)
+    with opened(device) as store:
+        assert store.delete(name_of(3).blob_id)
+    shutil.rmtree(device.root)
+    (tmp_path / "backup").rename(device.root)
+    assert recovered_blobs(device)[1] == blobs(range(40))
+
+
+def test_damaged_end_of_the_indexed_part_does_not_truncate_a_segment(tmp_path):
+    device = filled(tmp_path / "device", 0)
+    with opened(device) as store:
+        put(store, range(3))
+        store.maintain()
+        failed = rebooted_copy(device, tmp_path / "failed")
+    with lmdb.open(str(failed.index), max_dbs=4) as env, env.begin(env.open_db(b"segments"), write=True) as txn:
+        [(key, value)] = txn.cursor()
+        txn.put(key, value[:32] + (6 * 4096).to_bytes(8) + value[40:])
+    assert recovered_blobs(failed)[1] == blobs(range(3))
+
+
 def test_deletions_without_space_for_a_checkpoint_survive_a_power_failure(tmp_path, monkeypatch):
     device = filled(tmp_path / "device", 300)
     with opened(device) as store, monkeypatch.context() as patched:
