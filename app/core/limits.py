@@ -147,6 +147,7 @@ WAL_RESERVE_BYTES: Final = 8 * MIB  # allocated behind the log: about 250 deleti
 WAL_READERS_SECONDS_MAX: Final = 0.05  # of that checkpoint for readers, before it is tried again later
 STANDBYS_MAX: Final = 3  # the parity of the widest default profile; each standby adds a sync to every commit
 COPY_SECONDS_MAX: Final = 10.0  # a commit waits for a standby, before that standby is ended
+SPIN_UP_SECONDS_MAX: Final = 30.0  # the first access to a hard disk that has spun down; 10 to 15 s are usual
 COPY_RESUME_SECONDS_MAX: Final = 60.0  # for applying the logs of a standby at a start or stop
 COPY_BYTES_PER_SECOND: Final = 64 * MIB  # of a new standby, and of what is applied to it
 COPY_RETRY_SECONDS: Final = 30.0  # between two attempts to create a standby on one disk
@@ -630,7 +631,6 @@ REPAIR_REPORT_SECONDS: Final = 1.0  # between two reports
 
 # Server backups and metadata checkpoints.
 
-SNAPSHOT_STEP_PAGES: Final = 4_096  # of the database, copied between two checks of the free space
 CHECKPOINTS_NEWEST: Final = 6  # kept, besides those below
 CHECKPOINT_DAYS: Final = 7  # of which the last checkpoint is kept
 CHECKPOINT_WEEKS: Final = 4  # likewise

@@ -4,9 +4,11 @@ import json
 import random
 import shutil
 import sqlite3
+import time
 from contextlib import closing
 from pathlib import Path
 
+from app.adapters.standby.lineage_notes import advance_position
 from tests.support.backups import (
     BUCKET,
     Objects,
@@ -31,7 +33,7 @@ def test_server_is_recovered_from_two_of_four_disks_without_its_data_directory(t
         server.stop()
     copies = [Path(path) for path in created["copies"]]
     assert len({copy.parents[1] for copy in copies}) == 3
-    flip_bit(copies[0] / "zapfs.db.zst", 100)
+    flip_bit(min(copies[0].glob("*.blocks")), 100)
     assert "2 of 3 copies intact" in zapfs(server, "checkpoint", "verify", code=1).stdout
     spare = next(disk for disk in tmp_path.glob("server-disk?") if not (disk / "checkpoints").exists())
     for lost in (server.data_dir, *tmp_path.glob("server-disk?/server"), spare, copies[1].parents[1]):
@@ -86,12 +88,12 @@ def test_damaged_database_is_reported_pauses_collection_and_displaces_no_checkpo
     with server:
         server.client().create_bucket(Bucket=BUCKET)
         put(server.client(), objects, "order", b"PAY 1000 to the bearer")
-        count = len(names())
-        wait_until(lambda: len(names()) >= count + 2)
-        assert metric(server, "zapfs_checkpoint_age_seconds") < float("inf")
+        stored = time.time()
+        wait_until(lambda: time.time() - metric(server, "zapfs_checkpoint_age_seconds") > stored)
         # As after a memory error: the wrong value is committed, so the checksums of the pages are right.
         with closing(sqlite3.connect(server.data_dir / "metadata" / "zapfs.db", timeout=30)) as db, db:
             db.execute("UPDATE content SET inline = ?", (b"PAY 9000 to the bearer",))
+            advance_position(db)
         wait_until(lambda: metric(server, "zapfs_database_integrity_failed"))
         good = names()
         wait_until(lambda: metric(server, "zapfs_checkpoint_failures_total") >= 2)

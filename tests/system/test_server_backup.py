@@ -184,7 +184,7 @@ def test_interrupted_backup_and_restore_resume_and_deletions_meanwhile_lose_noth
             put(client, objects, f"object {number}", chance.randbytes(MIB))
         assert "another server" in zapfs(server, "backup", "create", original.backup, code=1).stderr
         zapfs(server, "backup", "create", "--no-wait", destination)
-        wait_until(lambda: packs_of(destination))
+        wait_until(lambda: len(packs_of(destination)) > 1)  # the first one has the database
         server.kill()
         assert "no complete backup" in restore(server_at(tmp_path, "early"), destination, server, code=1).stderr
         server.arguments = [*server.arguments[:-1], "3MiB"]  # slow enough for garbage collection to overtake it

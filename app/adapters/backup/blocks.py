@@ -14,7 +14,7 @@ import gevent
 import zstandard
 from blake3 import blake3
 
-from app.adapters.backup.catalog import Block, Catalog
+from app.adapters.backup.catalog import Block, Catalog, NumberSet
 from app.adapters.backup.files import BackupFiles
 from app.adapters.cluster.local import RunBlocking
 from app.core import limits
@@ -27,6 +27,7 @@ _PACK: Final = re.compile(r"packs/[0-9a-f]{2}/([0-9a-f]{32})-([1-9]\d{0,8})\.pac
 _ENTRY: Final = struct.Struct(f">{KEY_BYTES}sII")  # key, stored length, length
 _SALT_BYTES: Final = 16  # two packs with the same blocks get different names
 _DAMAGE_FOLDER: Final = "damaged"
+_REREAD_PACKS: Final = 256  # cached indexes that a run reads again, at random, to notice a failing destination
 
 
 def key_of(data: bytes | memoryview) -> bytes:
@@ -60,20 +61,42 @@ class BlockStore:
         self._size = 0
         self._upload: Any = None
 
-    def load(self, progress: Progress) -> None:
-        """Fill the catalog from the index of every pack, and from the damage that verifications recorded."""
+    def load(self, progress: Progress, *, rereads_all: bool = False) -> None:
+        """Make the catalog match the packs of the destination, and the damage that verifications recorded. Of the
+        indexes that it has already, only a sample is read unless `rereads_all`."""
+        catalog, present = self.catalog, NumberSet()
+        cached = catalog.count_packs()
         for path, size in self._files.scan("packs"):
-            if match := _PACK.fullmatch(path):
+            if _PACK.fullmatch(path):
+                number, known_size = catalog.find_pack(path)
+                is_cached = number and size == known_size and not rereads_all
                 try:
-                    self.catalog.add_pack(path, self._read_index(path, size, match[1], int(match[2])))
+                    if not is_cached or int.from_bytes(self._random(4)) % max(1, cached) < _REREAD_PACKS:
+                        number = self._load_pack(path, size)
+                    present.add(number)
                 except (Corrupt, Missing):
                     self.unreadable_packs += 1
                 progress.advance(size)
+        for number, _ in catalog.packs():
+            if number not in present:
+                catalog.forget_pack(number)
+                progress.advance(0)
+        self._run(catalog.commit)
         for path, _ in self._files.scan(_DAMAGE_FOLDER):
             with suppress(Missing):
                 self.catalog.mark_damaged(path.removeprefix(f"{_DAMAGE_FOLDER}/"), _split(self._files.read(path)))
 
-    def _read_index(self, path: str, size: int, digest: str, length: int) -> list[Block]:
+    def _load_pack(self, path: str, size: int) -> int:
+        blocks, number = self._read_index(path, size), self.catalog.find_pack(path)[0]
+        if not number:
+            return self.catalog.add_pack(path, size, blocks)
+        self.catalog.require_index(number, blocks)
+        return number
+
+    def _read_index(self, path: str, size: int) -> list[Block]:
+        match = _PACK.fullmatch(path)
+        assert match is not None
+        digest, length = match[1], int(match[2])
         index = self._files.read(path, size - length, length) if length <= size else b""
         if blake3(index).hexdigest(16) != digest:
             raise Corrupt(f"the index of {path} is damaged")
@@ -125,7 +148,7 @@ class BlockStore:
         index = self._random(_SALT_BYTES) + b"".join(entries)
         digest = blake3(index).hexdigest(16)
         path = f"packs/{digest[:2]}/{digest}-{len(index)}.pack"
-        self.catalog.add_pack(path, self._blocks.values())
+        self.catalog.add_pack(path, self._size + len(index), self._blocks.values())
         self._upload = gevent.spawn(self._write, path, b"".join([*self._pieces, index]))
         self.written_bytes += self._size + len(index)
         self._blocks, self._pieces, self._size = {}, [], 0
@@ -143,10 +166,16 @@ class BlockStore:
             if error is not None:
                 raise error
 
-    def remove_pack(self, path: str) -> None:
-        """Delete a pack and its record of damage."""
+    def remove_pack(self, path: str) -> bool:
+        """Delete a pack and its record of damage, if its index confirms the catalog. False if that is unreadable."""
+        try:
+            self._load_pack(path, self.catalog.find_pack(path)[1])
+        except (Corrupt, Missing):
+            self.unreadable_packs += 1
+            return False
         self._files.remove(path)
         self._files.remove(f"{_DAMAGE_FOLDER}/{path}")
+        return True
 
     def record_damage(self) -> None:
         """Record `damaged` at the destination, so that the next backup copies these blocks again."""

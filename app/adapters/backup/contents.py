@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import NamedTuple, Protocol
 
 from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, encode_block, key_of
 from app.adapters.backup.files import private_opener
@@ -16,7 +16,14 @@ from app.core.errors import Corrupt
 from app.core.limits import FILE_BLOCK_BYTES, FILE_BLOCKS_AT_ONCE, REPACK_PACKS_AT_ONCE
 
 
-def store_file(blocks: BlockStore, file: BinaryIO, run: RunBlocking, progress: Progress) -> KeyTree:
+class Readable(Protocol):
+    """A file that is read once, from its beginning."""
+
+    def read(self, length: int, /) -> bytes:
+        """The next `length` bytes; fewer only at the end."""
+
+
+def store_file(blocks: BlockStore, file: Readable, run: RunBlocking, progress: Progress) -> KeyTree:
     """Store a file in blocks of a fixed size; only those that the destination lacks are compressed and written."""
     tree = KeyTreeWriter(blocks)
     while batch := run(_read_blocks, file):
@@ -28,9 +35,10 @@ def store_file(blocks: BlockStore, file: BinaryIO, run: RunBlocking, progress: P
     return tree.finish()
 
 
-def _read_blocks(file: BinaryIO) -> list[tuple[bytes, bytes]]:
-    pieces = (file.read(FILE_BLOCK_BYTES) for _ in range(FILE_BLOCKS_AT_ONCE))
-    return [(key_of(data), data) for data in pieces if data]
+def _read_blocks(file: Readable) -> list[tuple[bytes, bytes]]:
+    batch = file.read(FILE_BLOCK_BYTES * FILE_BLOCKS_AT_ONCE)
+    pieces = (batch[start : start + FILE_BLOCK_BYTES] for start in range(0, len(batch), FILE_BLOCK_BYTES))
+    return [(key_of(data), data) for data in pieces]
 
 
 def _encode_blocks(pieces: Sequence[bytes]) -> list[tuple[bytes, bytes, int]]:
@@ -126,11 +134,10 @@ def prune_backups(
         raise Corrupt(f"nothing was pruned: {unreadable[0]}. Restore the file, or delete it to discard that backup")
     complete = _kept([backup for backup in backups if backup.is_complete], retention)
     kept = complete + _kept([backup for backup in backups if not backup.is_complete], retention)
-    blocks.catalog.want_nothing()
     for backup in kept:
         try:
             for keys in _all_keys(blocks, backup):
-                blocks.catalog.want(keys)
+                blocks.catalog.keep(keys)
                 lock.renew()
                 progress.advance(0)
             if [backup] == complete[:1] and (problem := _problem(blocks, backup, blocks.catalog.has)):
@@ -154,14 +161,13 @@ def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress
     freed, sparse = 0, []
     for number, path in blocks.catalog.packs():
         used, size = (
-            sum(block.stored for block in blocks.catalog.wanted_in(number)),
+            sum(block.stored for block in blocks.catalog.kept_in(number)),
             blocks.catalog.stored_bytes(number),
         )
         progress.advance(size)
         if not used:
             lock.confirm()
-            blocks.remove_pack(path)
-            freed += size
+            freed += size if blocks.remove_pack(path) else 0
         elif used * 2 < size:
             sparse.append((number, path, size - used))
     for start in range(0, len(sparse), REPACK_PACKS_AT_ONCE):
@@ -175,7 +181,7 @@ def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[in
     known = blocks.catalog.last_pack()
     emptied = []
     for number, path, unused in packs:
-        wanted = blocks.catalog.wanted_in(number)
+        wanted = blocks.catalog.kept_in(number)
         found = blocks.read_from(path, wanted)
         if len(found) == len(wanted):
             for block, (key, data) in zip(wanted, found, strict=True):
@@ -183,11 +189,12 @@ def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[in
             emptied.append((path, unused))
     blocks.flush()
     for number, path in blocks.catalog.packs(after=known):
-        if len(blocks.read_from(path, wanted := blocks.catalog.wanted_in(number))) != len(wanted):
+        if len(blocks.read_from(path, wanted := blocks.catalog.blocks_in(number))) != len(wanted):
             blocks.record_damage()
             raise Corrupt(f"checksum mismatch after writing {path}; the packs that it should replace were kept")
-    for path, _ in emptied:
+    freed = 0
+    for path, unused in emptied:
         lock.confirm()
-        blocks.remove_pack(path)
+        freed += unused if blocks.remove_pack(path) else 0
     blocks.record_damage()
-    return sum(unused for _, unused in emptied)
+    return freed

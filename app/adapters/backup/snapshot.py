@@ -1,9 +1,8 @@
-"""Consistent copies of the live SQLite database, and what backups and checkpoints read from them."""
+"""What backups, checkpoints and restores read from an unchanging state of the SQLite database."""
 
-import shutil
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +13,7 @@ from app.core.backup.manifests import DatabaseSummary
 from app.core.callbacks import always_false
 from app.core.content_checks import verify_inline
 from app.core.errors import Corrupt, Full, Unavailable
-from app.core.limits import MIB, SNAPSHOT_STEP_PAGES, SQL_BUSY_SECONDS_MAX
+from app.core.limits import MIB
 from app.core.model import BlobId, Checksum, ChunkEntry
 
 DATABASE_NOTE: Final = "database"
@@ -48,35 +47,6 @@ def open_work_database(path: Path, *, durable: bool) -> sqlite3.Connection:
     return db
 
 
-def take_snapshot(database: Path, target: Path, reserve_bytes: int, should_stop: Callable[[], bool]) -> None:
-    """Copy the database page by page, as of one instant. Writers continue meanwhile. Blocks.
-
-    Raises Full rather than leave less than `reserve_bytes` free; Corrupt; Unavailable, also after `should_stop`."""
-    source = None
-    try:
-        with translating_sqlite_errors("the database"):
-            source = sqlite3.connect(read_only_uri(database), SQL_BUSY_SECONDS_MAX, isolation_level=None, uri=True)
-            source.execute("BEGIN")  # without an open read transaction, each commit would restart the copy
-            source.execute("SELECT count(*) FROM sqlite_master").fetchall()
-            ((page_bytes,),), ((pages,),) = (source.execute(f"PRAGMA page_{name}") for name in ("size", "count"))
-
-            def check(_status: int, remaining: int, _total: int) -> None:
-                if should_stop():
-                    raise Unavailable("the copy of the database was stopped")
-                if shutil.disk_usage(target.parent).free - remaining * page_bytes < reserve_bytes:
-                    raise Full(
-                        "the disk of the data directory does not have enough free space for a temporary copy of the "
-                        f"database ({pages * page_bytes // MIB + 1} MiB, in addition to disk_reserve_bytes)"
-                    )
-
-            check(0, pages, pages)
-            with closing(open_work_database(target, durable=False)) as copy:
-                source.backup(copy, pages=SNAPSHOT_STEP_PAGES, progress=check)
-    finally:
-        if source is not None:
-            source.close()
-
-
 def has_held_versions(db: sqlite3.Connection, schema: str = "main") -> bool:
     """Whether a database has the table of versions that only bucket snapshots hold; older backups do not."""
     return bool(db.execute(f"SELECT 1 FROM {schema}.sqlite_master WHERE name = 'obj_held'").fetchall())
@@ -91,19 +61,18 @@ def file_digest(path: Path) -> str:
     return hashing.hexdigest()
 
 
-class SqliteSnapshot:
-    """A copy of the database that does not change while it is open. Methods raise sqlite3.Error."""
+class DatabaseRows:
+    """Queries on a connection whose view of the database does not change. Methods raise sqlite3.Error."""
 
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self._db = sqlite3.connect(f"{read_only_uri(path)}&immutable=1", uri=True, check_same_thread=False)
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._db = db
 
     def close(self) -> None:
         self._db.close()
 
     def verify(self, should_stop: Callable[[], bool] = always_false) -> DatabaseSummary:
-        """Check every table, index and inline object. Blocks. Raises Corrupt, Unavailable, OSError."""
-        self._db.set_progress_handler(should_stop, _STEP_INSTRUCTIONS)
+        """Check every table, index and inline object. The summary has no digest. Blocks. Raises StoreError, OSError."""
+        self._db.set_progress_handler(lambda: self._is_interrupted(should_stop), _STEP_INSTRUCTIONS)
         try:
             with translating_sqlite_errors("the database"):
                 findings = [" ".join(str(line).split()) for (line,) in self._db.execute("PRAGMA integrity_check(3)")]
@@ -113,8 +82,18 @@ class SqliteSnapshot:
                 for table in tables:
                     self._verify_inline_objects(table)
                 return self._summary(tables)
+        except Unavailable:
+            self._require_space()  # SQLite reports an error in the handler only as an interruption
+            raise
         finally:
             self._db.set_progress_handler(None, 0)
+
+    def _is_interrupted(self, should_stop: Callable[[], bool]) -> bool:
+        self._require_space()
+        return should_stop()
+
+    def _require_space(self) -> None:
+        """Raises Full if keeping the view takes too much disk space."""
 
     def _verify_inline_objects(self, table: str) -> None:
         """SQLite's check does not cover values. Encrypted bytes cannot be verified without their keys."""
@@ -143,8 +122,8 @@ class SqliteSnapshot:
             raise Corrupt("the attributes of an object cannot be parsed") from error
         note = self._db.execute("SELECT document FROM note WHERE name = ?", (DATABASE_NOTE,)).fetchone()
         database_id = note[0].decode(errors="replace") if note else ""
-        size = self.path.stat().st_size
-        return DatabaseSummary(database_id, size, file_digest(self.path), objects, object_bytes, tiered)
+        ((size,),) = self._db.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size")
+        return DatabaseSummary(database_id, size, "", objects, object_bytes, tiered)
 
     def chunks(self) -> Iterator[ChunkEntry]:
         """Every chunk with data, by id. Those of incomplete multipart uploads are among them."""
@@ -158,3 +137,10 @@ class SqliteSnapshot:
     def is_released(self, blob_id: BlobId) -> bool:
         """Whether a blob was waiting for garbage collection."""
         return self._db.execute("SELECT 1 FROM blob_gc WHERE blob_id = ?", (blob_id,)).fetchone() is not None
+
+
+class SqliteSnapshot(DatabaseRows):
+    """A copy of the database that does not change while it is open."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(sqlite3.connect(f"{read_only_uri(path)}&immutable=1", uri=True, check_same_thread=False))

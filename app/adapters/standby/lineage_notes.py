@@ -8,7 +8,7 @@ from app.core.errors import Corrupt
 from app.core.lineage import Lineage
 
 _ID: Final = "database"  # a cluster that takes over the database uses the same note
-_POSITION: Final = "server/position"
+POSITION_NOTE: Final = "server/position"
 _RUNS: Final = "server/runs"
 _GET: Final = "SELECT document FROM note WHERE name = ?"
 
@@ -22,7 +22,7 @@ def read_lineage(db: sqlite3.Connection) -> Lineage:
     tables = {name for (name,) in db.execute("SELECT name FROM sqlite_master")}
     if not {"note", "lease"} <= tables:
         return Lineage()
-    database_id, position, runs = (db.execute(_GET, (name,)).fetchone() for name in (_ID, _POSITION, _RUNS))
+    database_id, position, runs = (db.execute(_GET, (name,)).fetchone() for name in (_ID, POSITION_NOTE, _RUNS))
     try:
         if position is None and runs is None:
             ((last_ms,),) = db.execute("SELECT coalesce(max(expires_ms), 0) FROM lease").fetchall()
@@ -37,7 +37,7 @@ def read_lineage(db: sqlite3.Connection) -> Lineage:
 def write_lineage(db: sqlite3.Connection, lineage: Lineage) -> None:
     """Store it, with the present schema version. The caller begins and commits the transaction."""
     runs = json.dumps({"runs": lineage.runs, "floor": lineage.floor, "schema": schema_version(db)})
-    notes = {_ID: lineage.database_id, _POSITION: str(lineage.position), _RUNS: runs}
+    notes = {_ID: lineage.database_id, POSITION_NOTE: str(lineage.position), _RUNS: runs}
     db.executemany(
         "REPLACE INTO note (name, document) VALUES (?, ?)", [(n, text.encode()) for n, text in notes.items()]
     )
@@ -51,8 +51,8 @@ def schema_version(db: sqlite3.Connection) -> int:
 def advance_position(db: sqlite3.Connection) -> int:
     """Count the open transaction; returns its position. Raises Corrupt and sqlite3.Error."""
     try:
-        position = int(db.execute(_GET, (_POSITION,)).fetchone()[0]) + 1
+        position = int(db.execute(_GET, (POSITION_NOTE,)).fetchone()[0]) + 1
     except (ValueError, TypeError) as error:
         raise Corrupt("the position of the database cannot be read") from error
-    db.execute("UPDATE note SET document = ? WHERE name = ?", (b"%d" % position, _POSITION))
+    db.execute("UPDATE note SET document = ? WHERE name = ?", (b"%d" % position, POSITION_NOTE))
     return position

@@ -14,6 +14,15 @@ _descriptors: dict[tuple[int, int], int] = {}
 """By device and inode. They are never closed: that would drop the locks that SQLite holds on the file."""
 
 
+def permanent_descriptor(path: str | os.PathLike[str]) -> int:
+    """A read-only descriptor of a file that SQLite locks. The caller must not close it. Raises OSError."""
+    found = os.stat(path)
+    key = found.st_dev, found.st_ino
+    if key not in _descriptors:
+        _descriptors[key] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    return _descriptors[key]
+
+
 class Committed(NamedTuple):
     """The commit and checkpoint progress of the write-ahead log.
 
@@ -32,12 +41,7 @@ class WalIndex:
 
     def __init__(self, database: str) -> None:
         """Open the WAL index of the database at the path `database`. Raises OSError."""
-        path = f"{database}-shm"
-        found = os.stat(path)
-        key = found.st_dev, found.st_ino
-        if key not in _descriptors:
-            _descriptors[key] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        self._fd = _descriptors[key]
+        self._fd = permanent_descriptor(f"{database}-shm")
         self._reader = CachedReader(_HEAD.size)
 
     def committed(self) -> Committed:

@@ -6,14 +6,15 @@ docs/internals/backup.md.
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from hashlib import sha256
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from app.core.errors import Corrupt, LaterRelease
 from app.core.model import iso_basic
 
 FORMAT: Final = 1
+CHECKPOINT_FORMAT: Final = 2  # 1: release 0.3.0, with the database in one file
 KEY_BYTES: Final = 31
 """A block's key: this much of the BLAKE3 hash of its bytes. The last byte of a chunk id may be a profile number."""
 T = TypeVar("T")
@@ -80,13 +81,24 @@ class BackupManifest:
     def decode(cls, document: bytes) -> "BackupManifest":
         """Raises Corrupt, LaterRelease."""
         trees = dict.fromkeys(("database_blocks", "control_blocks", "chunk_blocks"), KeyTree)
-        return _build(cls, document, {"database": DatabaseSummary, "counts": CopyCounts, **trees})
+        return _build(cls, decode_document(document), {"database": DatabaseSummary, "counts": CopyCounts, **trees})
+
+
+class Layer(NamedTuple):
+    """Blocks of the database that the checkpoint `name` wrote. `verified_ms`: when they were last read from disk."""
+
+    name: str
+    stored_bytes: int
+    created_ms: int
+    verified_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class CheckpointManifest:
     """One metadata checkpoint. `root_id`: the canonical id of the root account, which identifies the control state.
-    `devices`: device id by path. `files`: BLAKE3 of the other files, by name. `stored_bytes`: their sum."""
+    `devices`: device id by path. `files`: BLAKE3 of the other files, by name. `stored_bytes`: their sum.
+    `layers`: of the database, lowest first; none in format 1. These three may differ between the copies.
+    `duration_ms`: how long the database was read."""
 
     name: str
     sequence: int
@@ -98,11 +110,14 @@ class CheckpointManifest:
     devices: Mapping[str, str]
     files: Mapping[str, str]
     stored_bytes: int
+    layers: tuple[Layer, ...] = ()
+    duration_ms: int = 0
 
     @classmethod
     def decode(cls, document: bytes) -> "CheckpointManifest":
         """Raises Corrupt, LaterRelease."""
-        return _build(cls, document, {"database": DatabaseSummary})
+        found = _build(cls, decode_document(document, CHECKPOINT_FORMAT), {"database": DatabaseSummary})
+        return replace(found, layers=tuple(map(Layer._make, found.layers)))
 
 
 def copy_name(created_ms: int, sequence: int) -> str:
@@ -112,19 +127,19 @@ def copy_name(created_ms: int, sequence: int) -> str:
 
 def encode_manifest(manifest: BackupManifest | CheckpointManifest) -> bytes:
     """The stored form of a manifest."""
-    return encode_document(asdict(manifest))
+    return encode_document(asdict(manifest), CHECKPOINT_FORMAT if isinstance(manifest, CheckpointManifest) else FORMAT)
 
 
-def encode_document(content: Mapping[str, Any]) -> bytes:
+def encode_document(content: Mapping[str, Any], version: int = FORMAT) -> bytes:
     """JSON values with the format's version and a checksum."""
-    return json.dumps({"format": FORMAT, "sha256": _digest(content), "content": content}, indent=1).encode() + b"\n"
+    return json.dumps({"format": version, "sha256": _digest(content), "content": content}, indent=1).encode() + b"\n"
 
 
-def decode_document(document: bytes) -> dict[str, Any]:
+def decode_document(document: bytes, newest: int = FORMAT) -> dict[str, Any]:
     """The inverse of `encode_document`. Raises Corrupt, LaterRelease."""
     try:
         found = json.loads(document)
-        if found["format"] != FORMAT:
+        if found["format"] not in range(1, newest + 1):
             raise LaterRelease(f"it was written by a later release of ZapFS (format {found['format']})")
         if found["sha256"] != _digest(found["content"]):
             raise Corrupt("checksum mismatch")
@@ -137,8 +152,7 @@ def _digest(content: object) -> str:
     return sha256(json.dumps(content, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
 
 
-def _build(kind: Callable[..., T], document: bytes, nested: Mapping[str, Callable[..., object]]) -> T:
-    content = decode_document(document)
+def _build(kind: Callable[..., T], content: Mapping[str, Any], nested: Mapping[str, Callable[..., object]]) -> T:
     try:
         parts = {name: part(**content[name]) for name, part in nested.items()}
         return kind(**{**content, **parts, "master_keys": tuple(content["master_keys"])})

@@ -1,23 +1,27 @@
 """Creates metadata checkpoints in the manager process, on schedule and on request. See docs/backup.md."""
 
 import math
-import shutil
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from app.adapters.backup import checkpoints
+from app.adapters.backup.checkpoint_writer import BASE_AGE_MS_MAX, CopyPlan
 from app.adapters.backup.checkpoints import Checkpoint
 from app.adapters.backup.files import translating_os_errors
+from app.adapters.standby.lineage_notes import POSITION_NOTE
 from app.core import limits
 from app.core.backup.manifests import CheckpointManifest, copy_name
 from app.core.backup.retention import Retention
-from app.core.errors import Full, StoreError, Unavailable
+from app.core.errors import StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import IN, STANDARD
 from app.operations.backup import master_keys
+from app.operations.backup.checkpoint_copies import CheckpointCopies
 from app.operations.backup.source import MetadataCopy, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.credentials import root_account
@@ -30,6 +34,8 @@ from app.services.backup.jobs import BackupJob, BackupJobs
 
 T = TypeVar("T")
 _RETENTION: Final = Retention(limits.CHECKPOINTS_NEWEST, limits.CHECKPOINT_DAYS, limits.CHECKPOINT_WEEKS)
+_INTERVAL_PER_DURATION: Final = 50  # scheduled checkpoints read the database for about 2 % of the time
+_FREE_MS: Final = 10_000  # a shorter checkpoint does not extend the interval
 
 
 class Checkpoints:
@@ -42,28 +48,36 @@ class Checkpoints:
         self._log = source.running.log
         self._known: list[Checkpoint] | None = None
         self._failures = 0
+        self._stored_bytes = 0
+        self._failed_roots: set[Path] = set()
+        self._saved_state: object = None
+        self._unchanged_ms = 0
         self.jobs = BackupJobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("checkpoint failed", error))
 
     def step(self) -> None:
-        """Start a checkpoint if one is due."""
-        interval_ms = self._settings.checkpoint_interval_s * 1000
+        """Start a checkpoint if one is due and anything has changed. Raises StoreError."""
+        interval_ms = self._interval_s() * 1000
         last = self.jobs.recent[0] if self.jobs.recent else None
         if self.jobs.running is not None or not interval_ms:
             return
         if last is not None and not last.result:
-            is_due = not 0 <= now_ms() - last.finished_ms < min(interval_ms, limits.BACKUP_RETRY_SECONDS * 1000)
+            pause_ms = max(limits.BACKUP_RETRY_SECONDS * 1000, _pause_ms(last.finished_ms - last.started_ms))
+            if 0 <= now_ms() - last.finished_ms < min(interval_ms, pause_ms):
+                return
+        elif 0 <= now_ms() - self._last_ms() < interval_ms:
+            return
+        if self._saved_state == self._state() and 0 <= now_ms() - self._last_ms() < BASE_AGE_MS_MAX:
+            self._unchanged_ms = now_ms()
         else:
-            is_due = not 0 <= now_ms() - self._last_ms() < interval_ms
-        if is_due:
-            self.start()
+            self.start(verifies_all=False)
 
-    def start(self) -> BackupJob:
-        """Raises Conflict while a checkpoint is being created."""
-        return self.jobs.start("checkpoint", "", self._create)
+    def start(self, *, verifies_all: bool = True) -> BackupJob:
+        """Raises Conflict while a checkpoint is being created. `verifies_all`: see CopyPlan."""
+        return self.jobs.start("checkpoint", "", partial(self._create, verifies_all=verifies_all))
 
     def status(self) -> tuple[str, int, int]:
         """See Schedule."""
-        return "", self._settings.checkpoint_interval_s, self._last_ms()
+        return "", self._interval_s(), self._last_ms()
 
     def conditions(self) -> Iterator[Condition]:
         """See Schedule."""
@@ -74,29 +88,42 @@ class Checkpoints:
 
     def gauges(self) -> Readings:
         """Name -> (help, value)."""
-        last_ms = self._last_ms()
-        stored = sum(each.manifest.stored_bytes * len(each.copies) for each in self._known or ())
+        last_ms = max(self._last_ms(), self._unchanged_ms)
         return {
             "zapfs_checkpoint_age_seconds": (
-                "Seconds since the newest metadata checkpoint.",
+                "Seconds since the newest metadata checkpoint was created or found to be current.",
                 (now_ms() - last_ms) / 1000 if last_ms else math.inf,
             ),
             "zapfs_checkpoint_interval_seconds": (
                 "Seconds between metadata checkpoints; 0 without a schedule.",
-                self._settings.checkpoint_interval_s,
+                self._interval_s(),
             ),
             "zapfs_checkpoint_failures_total": ("Metadata checkpoints that failed.", self._failures),
-            "zapfs_checkpoint_bytes": ("Disk space of all metadata checkpoints.", stored),
+            "zapfs_checkpoint_bytes": ("Disk space of all metadata checkpoints.", self._stored_bytes),
             "zapfs_database_integrity_failed": (
                 "1 if the database failed the integrity check of the last checkpoint or backup.",
                 int(bool(self._source.damage)),
             ),
         }
 
+    def _own(self) -> list[Checkpoint]:
+        """Newest first. Only the first call reads the disks."""
+        known = self._list(self._source.running.offload) if self._known is None else self._known
+        return [each for each in known if self._is_own(each.manifest)]
+
     def _last_ms(self) -> int:
-        if self._known is None:
-            self._known = self._list(self._source.running.offload)
-        return next((each.manifest.created_ms for each in self._known if self._is_own(each.manifest)), 0)
+        return next((each.manifest.created_ms for each in self._own()), 0)
+
+    def _interval_s(self) -> int:
+        """The setting, extended for a database that takes long to read. One slow checkpoint does not count."""
+        duration_ms = min((each.manifest.duration_ms for each in self._own()[:2]), default=0)
+        configured = self._settings.checkpoint_interval_s
+        return configured and max(configured, _pause_ms(duration_ms) // 1000)
+
+    def _state(self) -> object:
+        """Changes with the contents of a checkpoint, and with the disks that can hold one."""
+        source = self._source
+        return source.note(POSITION_NOTE), source.cluster.state().version, source.sealer.key_ids, self._roots()
 
     def _is_own(self, manifest: CheckpointManifest) -> bool:
         return manifest.database.database_id == self._source.database_id
@@ -122,45 +149,64 @@ class Checkpoints:
             if device_id in working and self._disks.health(device_id).status == DEVICE_UP
         ]
 
-    def _list(self, offload: ThreadPool) -> list[Checkpoint]:
+    def _list(self, offload: ThreadPool, seconds: float = limits.DEVICE_CALL_SECONDS_MAX) -> list[Checkpoint]:
         folders = []
         for root in dict.fromkeys([*self._roots(), self._settings.data_dir]):
             with suppress(StoreError):
-                folders.append(_on_disk(offload, 0, checkpoints.read_folder, root))
-        return checkpoints.group_copies(folders)
+                folders.append(_on_disk(offload, seconds, checkpoints.read_folder, root))
+        self._stored_bytes = sum(checkpoints.used_bytes(folder.manifests.values()) for folder in folders)
+        self._known = checkpoints.group_copies(folders)
+        return self._known
+
+    def _targets(self) -> tuple[list[Path], int]:
+        """The disks in order of preference, and the number of copies: one more than object data survives disk
+        failures. A disk that has the previous checkpoint needs only the changes."""
+        roots, profile = self._roots(), self._source.cluster.state().placement.profile_for(STANDARD)
+        previous = {directory.parents[1] for newest in self._own()[:1] for directory in newest.copies}
+        roots.sort(key=lambda root: (root not in previous, root in self._failed_roots))
+        return roots, min(len(roots), max(2, 0 if profile is None else profile.parity + 1))
 
     # --- one checkpoint
 
-    def _create(self, job: BackupJob) -> None:
-        with self._source.workspace("checkpoint") as (directory, offload):
-            known = self._known = self._list(offload)
-            with self._source.copy(job, directory, offload) as copy:
-                job.progress.begin("compressing")
-                if shutil.disk_usage(directory).free - copy.database.file_bytes < self._settings.disk_reserve_bytes:
-                    raise Full(
-                        "the disk of the data directory does not have enough free space to compress the copy of the "
-                        "database"
-                    )
-                packed = offload.call(
-                    checkpoints.pack_files, copy.snapshot.path, self._small_files(copy), directory / "new"
-                )
-            copy.snapshot.path.unlink()
-            manifest = self._manifest(job, copy, known[0].manifest.sequence + 1 if known else 1, packed)
-            written, shortfall = self._write_copies(job, manifest, directory / "new", offload)
-            self._known = self._list(offload)
+    def _create(self, job: BackupJob, *, verifies_all: bool) -> None:
+        state, self._saved_state = self._state(), None  # before the snapshot, which has at least this state
+        with self._source.workspace("checkpoint") as (_, offload):
+            known = self._list(offload, limits.SPIN_UP_SECONDS_MAX)
+            sequence = known[0].manifest.sequence + 1 if known else 1
+            name, (roots, wanted) = copy_name(job.started_ms, sequence), self._targets()
+            # Twice the reserve stays free, so that a checkpoint never makes uploads fail.
+            space = 2 * self._settings.disk_reserve_bytes, self._settings.checkpoint_space_percent
+            plan = CopyPlan(name, job.started_ms, self._source.database_id, *space, verifies_all)
+            copies = CheckpointCopies(plan, job.should_stop)
+            try:
+                job.progress.begin("verifying the previous checkpoint")
+                offload.call(copies.prepare, roots, wanted)
+                written = self._write(job, sequence, copies, offload)
+            finally:
+                offload.call(copies.close)
+            self._failed_roots = (self._failed_roots | copies.failures.keys()) - written.keys()
+            self._list(offload)
             if written:
                 self._expire(offload)
-            self._known = self._list(offload)
-        if written:
-            job.result = {
-                "name": manifest.name,
-                "objects": copy.database.objects,
-                "bytes": manifest.stored_bytes,
-                "copies": [str((root / checkpoints.FOLDER / manifest.name).absolute()) for root in written],
-                "master_key": "included" if checkpoints.MASTER_KEY in manifest.files else "not included",
-            }
-        if shortfall:
-            raise Unavailable(shortfall)
+                self._list(offload)
+                job.result = _result(written)
+        problems = [f"earlier checkpoints are damaged ({each}); check that disk" for each in copies.damage]
+        if not written or len(written) < wanted or problems:
+            reasons = "; ".join([*copies.failures.values(), *problems]) or "no disk is up"
+            raise Unavailable(f"{len(written)} of {wanted} copies were written: {reasons}")
+        self._saved_state = state
+
+    def _write(
+        self, job: BackupJob, sequence: int, copies: CheckpointCopies, offload: ThreadPool
+    ) -> dict[Path, CheckpointManifest]:
+        began = time.monotonic()
+        with self._source.copy(job, offload) as copy:
+            job.progress.begin("writing", copy.database.file_bytes)
+            while count := offload.call(copies.copy_next, copy.snapshot.read):
+                job.progress.advance(count)
+        manifest = self._manifest(job, copy, sequence, int((time.monotonic() - began) * 1000))
+        job.progress.begin("verifying")
+        return offload.call(copies.finish, manifest, self._small_files(copy))
 
     def _small_files(self, copy: MetadataCopy) -> dict[str, bytes]:
         """As with a standby, a master key that the operator supplies is not copied."""
@@ -172,68 +218,48 @@ class Checkpoints:
                 files[checkpoints.MASTER_KEY] = master_keys.key_file_content(keys)
         return files
 
-    def _manifest(
-        self, job: BackupJob, copy: MetadataCopy, sequence: int, packed: tuple[Mapping[str, str], int]
-    ) -> CheckpointManifest:
+    def _manifest(self, job: BackupJob, copy: MetadataCopy, sequence: int, duration_ms: int) -> CheckpointManifest:
         root = root_account(copy.state)
         return CheckpointManifest(
             copy_name(job.started_ms, sequence),
             sequence,
             job.started_ms,
             copy.master_keys,
-            copy.database,
+            copy.summary(),
             "" if root is None else root.canonical_id,
             copy.state.version,
             {} if self._disks is None else dict(self._disks.known()),
-            *packed,
+            files={},
+            stored_bytes=0,
+            duration_ms=duration_ms,
         )
 
-    def _write_copies(
-        self, job: BackupJob, manifest: CheckpointManifest, packed: Path, offload: ThreadPool
-    ) -> tuple[list[Path], str]:
-        """Write one copy more than object data survives disk failures, taking turns among the disks. Returns where they
-        are, and why there are too few."""
-        roots, profile = self._roots(), self._source.cluster.state().placement.profile_for(STANDARD)
-        wanted = min(len(roots), max(2, 0 if profile is None else profile.parity + 1))
-        first = manifest.sequence * wanted % max(1, len(roots))
-        written: list[Path] = []
-        reasons = []
-        job.progress.begin("writing", manifest.stored_bytes * wanted)
-        for root in roots[first:] + roots[:first]:
-            if len(written) < wanted:
-                try:
-                    _on_disk(offload, manifest.database.file_bytes, self._write_copy, root, manifest, packed)
-                    written.append(root)
-                except StoreError as error:
-                    reasons.append(str(error))
-                job.progress.advance(manifest.stored_bytes if root in written else 0)
-        if written and len(written) == wanted:
-            return written, ""
-        return written, f"{len(written)} of {wanted} copies were written: {'; '.join(reasons) or 'no disk is up'}"
-
-    def _write_copy(self, root: Path, manifest: CheckpointManifest, packed: Path) -> None:
-        """Runs in a native thread. Twice the reserve stays free, so that a checkpoint never makes uploads fail."""
-        floor, percent = 2 * self._settings.disk_reserve_bytes, self._settings.checkpoint_space_percent
-        try:
-            checkpoints.write_copy(root, manifest, packed, floor)
-        except Full:  # the new checkpoint is verified, and the newest and oldest on this disk stay
-            checkpoints.thin_folder(root, self._is_own, percent, floor + manifest.stored_bytes)
-            checkpoints.write_copy(root, manifest, packed, floor)
-        checkpoints.thin_folder(root, self._is_own, percent, floor)
-
     def _expire(self, offload: ThreadPool) -> None:
-        own = [each for each in self._known or () if self._is_own(each.manifest)]
-        for checkpoint in checkpoints.expired(own, _RETENTION):
+        for checkpoint in checkpoints.expired(self._own(), _RETENTION):
+            seconds = limits.SPIN_UP_SECONDS_MAX + checkpoint.manifest.stored_bytes / limits.CHECKPOINT_BYTES_PER_S_MIN
             for directory in checkpoint.copies:
                 try:
-                    _on_disk(offload, checkpoint.manifest.stored_bytes, checkpoints.remove_copy, directory)
+                    _on_disk(offload, seconds, checkpoints.remove_copy, directory)
                 except StoreError as error:
                     self._log.write("warning", "checkpoint not deleted", reason=str(error))
 
 
-def _on_disk(offload: ThreadPool, size: int, function: Callable[..., T], path: Path, *more: Any) -> T:
-    """Call `function(path, *more)` with a time limit for `size` bytes: one hanging disk must not stop all
-    checkpoints."""
-    seconds = limits.DEVICE_CALL_SECONDS_MAX + size / limits.CHECKPOINT_BYTES_PER_S_MIN
+def _pause_ms(duration_ms: int) -> int:
+    return duration_ms * _INTERVAL_PER_DURATION if duration_ms > _FREE_MS else 0
+
+
+def _result(written: Mapping[Path, CheckpointManifest]) -> dict[str, Any]:
+    manifest = next(iter(written.values()))
+    return {
+        "name": manifest.name,
+        "objects": manifest.database.objects,
+        "bytes": manifest.stored_bytes,
+        "copies": [str((root / checkpoints.FOLDER / manifest.name).absolute()) for root in written],
+        "master_key": "included" if checkpoints.MASTER_KEY in manifest.files else "not included",
+    }
+
+
+def _on_disk(offload: ThreadPool, seconds: float, function: Callable[[Path], T], path: Path) -> T:
+    """Call `function(path)` with a time limit: one hanging disk must not stop all checkpoints."""
     with translating_os_errors(path.absolute()):
-        return offload.call(lambda: call_within(seconds, function, path, *more))
+        return offload.call(lambda: call_within(seconds, function, path))

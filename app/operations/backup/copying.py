@@ -1,4 +1,4 @@
-"""Writes one server backup: the chunks that the destination lacks, the database, the control state, the manifest."""
+"""Writes one server backup: the database, the control state, the chunks that the destination lacks, the manifest."""
 
 import io
 from collections.abc import Callable
@@ -43,21 +43,21 @@ class BackupWriter:
 
     def write(self, created_ms: int, sequence: int) -> BackupManifest:
         """Make every block durable, and return the manifest to commit. Raises StoreError, OSError, sqlite3.Error."""
-        counts = self._copy_chunks()
-        self._blocks.flush()  # metadata expires sooner than object data, so it gets packs of its own
+        counts, queued_bytes = self._queue_chunks()
         chunks = self._store_chunk_list()
         self._progress.begin("storing the database", self._copy.database.file_bytes)
-        with self._copy.snapshot.path.open("rb") as file:
-            database = contents.store_file(self._blocks, file, self._offload.call, self._progress)
+        database = contents.store_file(self._blocks, self._copy.snapshot, self._offload.call, self._progress)
+        self._copy.snapshot.close()  # the log grows while it is open, and object data may take days
         control = contents.store_file(self._blocks, io.BytesIO(self._copy.control), self._offload.call, Progress())
-        self._blocks.flush()
+        self._blocks.flush()  # metadata expires sooner than object data, so it gets packs of its own
+        counts = self._copy_chunks(counts, queued_bytes)
         return BackupManifest(
             name=copy_name(created_ms, sequence),
             sequence=sequence,
             created_ms=created_ms,
             release=version("zapfs"),
             master_keys=self._copy.master_keys,
-            database=self._copy.database,
+            database=self._copy.summary(),
             counts=replace(counts, written_bytes=self._blocks.written_bytes),
             database_blocks=database,
             control_blocks=control,
@@ -79,8 +79,7 @@ class BackupWriter:
                 self._progress.advance(0)
         return CopyCounts(chunks, chunk_bytes), queued_bytes
 
-    def _copy_chunks(self) -> CopyCounts:
-        counts, queued_bytes = self._queue_chunks()
+    def _copy_chunks(self, counts: CopyCounts, queued_bytes: int) -> CopyCounts:
         copied = copied_bytes = 0
         self._progress.begin("copying object data", queued_bytes)
         pool = Pool(limits.BACKUP_READS_AT_ONCE)

@@ -9,14 +9,13 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import gevent
 
 from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore
-from app.adapters.backup.catalog import Catalog
+from app.adapters.backup.catalog import cached_catalog
 from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
@@ -47,6 +46,7 @@ OWNER_NOTE: Final = "backup/owner"
 _HISTORY_NOTE: Final = "backup/to/"
 """Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began."""
 _BACKUP: Final = "backup"
+_CACHE_FOLDER: Final = "backup-cache"  # of the data directory
 
 
 class _Session(NamedTuple):
@@ -55,7 +55,6 @@ class _Session(NamedTuple):
     repository: Repository
     lock: DestinationLock
     blocks: BlockStore
-    directory: Path
     offload: ThreadPool
     damage_report: bytes
 
@@ -206,11 +205,10 @@ class ServerBackups:
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
         with self._session(job, destination, initialize=initialize) as session:
             backups = session.repository.list_backups().backups
-            with self._reads.held(now_ms()), self._source.copy(job, session.directory, session.offload) as copy:
+            with self._reads.held(now_ms()), self._source.copy(job, session.offload) as copy:
                 spend = self._pace(job, session.lock)
                 writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
                 manifest = writer.write(job.started_ms, backups[0].sequence + 1 if backups else 1)
-            copy.snapshot.path.unlink()
             session.lock.confirm()
             session.repository.commit(manifest)
             job.result = self._result(manifest)
@@ -274,19 +272,21 @@ class ServerBackups:
             own = self._settings.data_dir.stat()
             holder = f"{socket.gethostname()}:{self._settings.data_dir.absolute()} (inode {own.st_ino})"
             lock = DestinationLock(repository.files, holder, job.job_id, now_ms)
+            is_scheduled = job.destination == self._settings.server_backup_to
+            cache = self._settings.data_dir / _CACHE_FOLDER / ("scheduled.db" if is_scheduled else "other.db")
             with (
                 lock.held(),
-                closing(Catalog(directory / "catalog.db")) as catalog,
+                cached_catalog(directory / "catalog.db", cache) as catalog,
                 closing(BlockStore(repository.files, catalog, offload.call, os.urandom)) as blocks,
             ):
                 blocks.before_write = lock.renew
                 job.progress.begin("reading the destination")
                 damage_report = repository.damage_report()
-                blocks.load(job.progress)
+                blocks.load(job.progress, rereads_all=bool(damage_report))
                 if blocks.unreadable_packs:
                     reason = f"{repository.name}: run `zapfs backup verify`"
                     self._log.write("warning", "backup packs unreadable", count=blocks.unreadable_packs, reason=reason)
-                yield _Session(repository, lock, blocks, directory, offload, damage_report)
+                yield _Session(repository, lock, blocks, offload, damage_report)
 
     @contextmanager
     def _open(

@@ -1,14 +1,16 @@
-"""Verified copies of a running server's database and control state, for checkpoints and backups."""
+"""Verified snapshots of a running server's database and control state, for checkpoints and backups."""
 
 import os
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 from app.adapters.backup.files import translating_os_errors
-from app.adapters.backup.snapshot import DATABASE_NOTE, SqliteSnapshot, take_snapshot, translating_sqlite_errors
+from app.adapters.backup.live_snapshot import LiveSnapshot
+from app.adapters.backup.snapshot import DATABASE_NOTE, translating_sqlite_errors
 from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import DatabaseSummary
@@ -27,16 +29,20 @@ from app.services.lookups import read_note
 
 
 class MetadataCopy(NamedTuple):
-    """A copy of the database and the control state.
+    """A snapshot of the database and the control state.
 
     `control`: the encrypted backup of `state`. `master_keys`: ids of the keys that it needs.
     """
 
-    snapshot: SqliteSnapshot
+    snapshot: LiveSnapshot
     database: DatabaseSummary
     state: ClusterState
     control: bytes
     master_keys: tuple[str, ...]
+
+    def summary(self) -> DatabaseSummary:
+        """`database` with its digest, after the whole snapshot was read."""
+        return replace(self.database, digest=self.snapshot.digest)
 
 
 class BackupProcess(NamedTuple):
@@ -49,7 +55,7 @@ class BackupProcess(NamedTuple):
 
 
 class MetadataSource:
-    """Makes verified copies of a running server's metadata.
+    """Makes verified snapshots of a running server's metadata.
 
     `damage`: why the database failed its last check, "" if it passed.
     """
@@ -83,23 +89,20 @@ class MetadataSource:
                 offload.call(shutil.rmtree, directory, True)
 
     @contextmanager
-    def copy(self, job: BackupJob, directory: Path, offload: ThreadPool) -> Iterator[MetadataCopy]:
-        """Copy and verify the database. Raises StoreError; damage is also reported, and pauses garbage collection."""
-        path = directory / "zapfs.db"
+    def copy(self, job: BackupJob, offload: ThreadPool) -> Iterator[MetadataCopy]:
+        """Open and verify a snapshot. Raises StoreError; damage is also reported, and pauses garbage collection."""
         if self._file is None:
             raise Conflict("the database of metadata_url must be backed up with `zapfs database backup`")
-        with self._reporting_damage():
-            job.progress.begin("copying the database")
+        with self._reporting_damage(), translating_sqlite_errors("the database"):
+            job.progress.begin("checking the database")
             if not os.path.samestat(self._directory.database.stat(), self._file):
                 raise Corrupt("the database file was replaced while the server was running")
-            reserve = self.settings.disk_reserve_bytes
-            offload.call(take_snapshot, self._directory.database, path, reserve, job.should_stop)
-        # After the database, so that the state has every account, key and profile that the database refers to.
-        state, keys = self.cluster.state(), self.sealer.key_ids
-        control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
-        with closing(SqliteSnapshot(path)) as snapshot:
+            snapshot = offload.call(LiveSnapshot, self._directory.database, self.settings.disk_reserve_bytes)
+        with closing(snapshot):
+            # After the database, so that the state has every account, key and profile that the database refers to.
+            state, keys = self.cluster.state(), self.sealer.key_ids
+            control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
             with self._reporting_damage():
-                job.progress.begin("checking the database")
                 summary = offload.call(snapshot.verify, job.should_stop)
                 if summary.database_id != self.database_id:
                     raise Corrupt(f"its id changed from {self.database_id} to {summary.database_id or 'none'}")

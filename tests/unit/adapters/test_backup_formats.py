@@ -5,26 +5,24 @@ import os
 import random
 import shutil
 import sqlite3
-from contextlib import closing
-from dataclasses import replace
+from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from app.adapters.backup import checkpoints, contents
+from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, key_of
-from app.adapters.backup.catalog import Catalog
+from app.adapters.backup.catalog import Catalog, cached_catalog
 from app.adapters.backup.files import DirectoryFiles
 from app.adapters.backup.repository import DestinationLock, Repository
-from app.adapters.backup.snapshot import SqliteSnapshot, file_digest, take_snapshot
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.core import limits
 from app.core.backup.destination import parse_destination
-from app.core.backup.manifests import BackupManifest, CheckpointManifest, CopyCounts, DatabaseSummary, encode_manifest
+from app.core.backup.manifests import BackupManifest, CopyCounts, DatabaseSummary, encode_manifest
 from app.core.backup.progress import Progress
 from app.core.backup.retention import Retention, retained
 from app.core.errors import Conflict, Corrupt, Full, LaterRelease, Unavailable
-from migrations.run import migrate_sqlite
 
 HOUR_MS = 3_600_000
 SUMMARY = DatabaseSummary("own", 0, "", 0, 0, 0)
@@ -197,33 +195,48 @@ def test_manifest_of_a_later_release_is_refused_as_such(destination):
         BackupManifest.decode(document.replace(b'"format": 1', b'"format": 2'))
 
 
-def test_snapshot_with_a_damaged_index_or_without_room_is_refused(tmp_path):
-    database, copy = tmp_path / "zapfs.db", tmp_path / "copy.db"
-    migrate_sqlite(database)
-    with closing(sqlite3.connect(database, isolation_level=None)) as db:
-        db.execute("INSERT INTO content VALUES (?, 0, 0, 0, 0, x'', NULL)", (b"a reference id..",))
-    with pytest.raises(Full, match="enough free space"):
-        take_snapshot(database, copy, shutil.disk_usage(tmp_path).total, bool)
-    database.write_bytes(database.read_bytes().replace(b"a reference id..", b"a reference id.,", 1))
-    take_snapshot(database, copy, 0, bool)
-    with closing(SqliteSnapshot(copy)) as snapshot, pytest.raises(Corrupt, match="missing from index"):
-        snapshot.verify()
+@contextmanager
+def cached_blocks(destination, **options):
+    """The blocks as a server loads them, and how many files that read."""
+    files = Mock(wraps=destination.repository.files)
+    with cached_catalog(destination.work / "work.db", destination.work / "cache.db") as catalog:
+        blocks = BlockStore(files, catalog, run, os.urandom)
+        blocks.load(Progress(), **options)
+        yield blocks, files.read.call_count
 
 
-def test_short_space_thins_checkpoints_but_spares_newest_oldest_and_foreign_ones(tmp_path):
-    (tmp_path / "db").write_bytes(b"database")
-    summary = replace(SUMMARY, digest=file_digest(tmp_path / "db"))
-    packed = checkpoints.pack_files(tmp_path / "db", {}, tmp_path / "new")
-    manifests = [CheckpointManifest(f"c{n}", n, n * HOUR_MS, (), summary, "", 0, {}, *packed) for n in range(8)]
-    manifests[3] = replace(manifests[3], database=replace(summary, database_id="foreign"))
-    for manifest in manifests[:-1]:
-        checkpoints.write_copy(tmp_path, manifest, tmp_path / "new", 0)
-    everything = shutil.disk_usage(tmp_path).total
-    with pytest.raises(Full):
-        checkpoints.write_copy(tmp_path, manifests[-1], tmp_path / "new", everything)
-    with pytest.raises(Corrupt):
-        checkpoints.write_copy(tmp_path, replace(manifests[-1], database=SUMMARY), tmp_path / "new", 0)
-    checkpoints.thin_folder(tmp_path, lambda each: each.database.database_id == "own", 5, 0)
-    assert len(os.listdir(tmp_path / "checkpoints")) == 7
-    checkpoints.thin_folder(tmp_path, lambda each: each.database.database_id == "own", 5, everything)
-    assert sorted(os.listdir(tmp_path / "checkpoints")) == ["c0", "c3", "c6"]
+@pytest.fixture
+def cached(destination, monkeypatch):
+    """Has one pack, whose index is cached and not in the sample."""
+    monkeypatch.setattr("app.adapters.backup.blocks._REREAD_PACKS", 0)
+    destination.back_up(1, [b"shared"])
+    with cached_blocks(destination):
+        return destination
+
+
+def test_only_the_indexes_of_unknown_packs_are_read(cached):
+    cached.back_up(2, [b"new"])
+    for expected in (1, 0):
+        with cached_blocks(cached) as (blocks, reads):
+            assert (reads, blocks.read(key_of(b"shared")), blocks.read(key_of(b"new"))) == (expected, b"shared", b"new")
+    (cached.work / "cache.db").write_bytes(b"damaged" * 1000)
+    with cached_blocks(cached) as (_, reads):
+        assert reads == 2
+
+
+@pytest.mark.parametrize("how", ["deleted", "truncated", "reported"])
+def test_cache_does_not_vouch_for_a_lost_pack(cached, how):
+    (pack,) = cached.root.glob("packs/*/*")
+    pack.unlink() if how == "deleted" else pack.write_bytes(pack.read_bytes()[:-1] + b"?" * (how == "reported"))
+    with cached_blocks(cached, rereads_all=how == "reported") as (blocks, _):
+        assert not blocks.has(key_of(b"shared"))
+
+
+def test_damaged_cache_does_not_make_a_prune_delete_a_needed_pack(cached):
+    cached.back_up(2, [b"shared", b"other"], b"second", missing=1)
+    cached.back_up(3, [], b"third")
+    cache = cached.work / "cache.db"
+    cache.write_bytes(cache.read_bytes().replace(key_of(b"shared"), key_of(b"shared")[:-1] + b"?"))
+    with pytest.raises(sqlite3.Error), cached_blocks(cached) as (blocks, _), (lock := cached.lock()).held():
+        contents.prune_backups(cached.repository, blocks, lock, ONLY_NEWEST, Progress())
+    assert (cached.problems(), cache.exists()) == ({"b3": "", "b2": ""}, False)

@@ -7,7 +7,8 @@ from contextlib import closing
 import pytest
 
 from app.adapters.backup.chunk_map import ChunkMap, NamedObject, newer_objects
-from app.adapters.backup.snapshot import SqliteSnapshot, take_snapshot
+from app.adapters.backup.live_snapshot import LiveSnapshot
+from app.adapters.backup.snapshot import SqliteSnapshot
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.sqlite import ReadOnlyDatabase
 from app.adapters.metadata.store import SqlStore
@@ -51,7 +52,8 @@ def collect(zapfs):
 
 
 def copy_of(tmp_path, name, script=""):
-    take_snapshot(tmp_path / "zapfs.db", tmp_path / name, 0, bool)
+    with closing(LiveSnapshot(tmp_path / "zapfs.db", 0)) as snapshot:
+        (tmp_path / name).write_bytes(snapshot.read(1 << 30))
     with closing(sqlite3.connect(tmp_path / name)) as db:
         db.executescript(script)
     return tmp_path / name
