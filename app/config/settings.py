@@ -95,6 +95,14 @@ class Settings(SignInSettings):
         "Existing directory on an SSD for the indexes of the devices. By default, each device stores its own index; "
         "see docs/sizing.md.",
     )
+    standby_dirs: tuple[str, ...] = _setting(
+        (ADDRESSES, (SERVER,)),
+        form.paths,
+        (),
+        "PATH,...",
+        "Existing directories, one per SSD, that are preferred to the devices for the standbys of the database. "
+        "See docs/disks.md.",
+    )
     s3_bind: Bind = _setting(
         (ADDRESSES, _S3),
         form.bind,

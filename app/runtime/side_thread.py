@@ -37,8 +37,8 @@ class SideCall(Generic[T]):
         except BaseException as error:  # noqa: BLE001 - raised in the thread that waits
             self._answers.put((None, error))
 
-    def wait(self, seconds: float) -> T:
-        """The result; raises the function's exception, and TimeoutError after `seconds`. Called once."""
+    def wait(self, seconds: float | None) -> T:
+        """The result; raises the function's exception, and TimeoutError after `seconds`, which allows a retry."""
         try:
             result, error = self._answers.get(timeout=seconds)
         except _Empty:
@@ -93,6 +93,16 @@ def call_all(seconds: float, functions: Iterable[Callable[[], object]], *ignored
     for call in calls:
         with suppress(OSError, *ignored):
             call.wait(max(0.0, deadline - time.monotonic()))
+
+
+def map_concurrently(function: Callable[[Any], T], items: Iterable[Any]) -> list[T]:
+    """Call the function for all items at the same time, without a timeout. Raises the first exception."""
+    calls = []
+    for item in items:
+        thread = SideThread()
+        calls.append(thread.begin(function, item))
+        thread.close()
+    return [call.wait(None) for call in calls]
 
 
 _probes: dict[Path, SideCall[None]] = {}

@@ -129,9 +129,7 @@ class World:
         assert [standby.phase for standby in found] == [COMPLETE] * 2
         for standby in found:
             with closing(LogFiles(Path(standby.target, "metadata"))) as files:
-                for log in files.finished():
-                    if log.number < standby.log:
-                        files.apply(log)
+                files.apply([log for log in files.finished() if log.number < standby.log])
 
     def replace_standby(self) -> None:
         standby = self.chance.choice(read_link(self.database).standbys)

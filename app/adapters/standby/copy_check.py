@@ -8,7 +8,7 @@ Manual: docs/internals/standbys.md.
 
 import os
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
@@ -24,31 +24,27 @@ _TRUNK: Final = struct.Struct(f">{PAGE_BYTES // 4}I")  # of the list of free pag
 _FIRST_TRUNK: Final = slice(32, 36)
 _UNUSED_PAGE: Final = (1 << 30) // PAGE_BYTES + 1  # SQLite locks bytes there and stores nothing
 
-Spend = Callable[[int], object]
-"""Called with the number of bytes read, and may wait."""
 
-
-def verify_database(database: Path, spend: Spend = bool) -> str:
+def verify_database(database: Path) -> str:
     """Verify all pages of a database against their checksums. Raises OSError, Corrupt."""
     with closing(PageScrub(database, partial(commits_stopped, database))) as scrub:
-        return _verify_pages(scrub, spend, set())
+        return _verify_pages(scrub, set())
 
 
-def verify_standby(target: Path, spend: Spend = bool) -> str:
+def verify_standby(target: Path) -> str:
     """Verify all pages of the standby in a directory, except those that a finished log replaces. The caller has the
     lock of its logs. Raises OSError, Corrupt."""
     directory = target / DATABASE_FOLDER
     with ExitStack() as files:
         finished = files.enter_context(closing(LogFiles(directory))).finished()
         replaced = {page for log in finished for page, _ in _open_log(files, directory / log.name, log.frames).heads}
-        return _verify_pages(files.enter_context(closing(PageScrub(directory / DATABASE))), spend, replaced)
+        return _verify_pages(files.enter_context(closing(PageScrub(directory / DATABASE))), replaced)
 
 
-def _verify_pages(scrub: PageScrub, spend: Spend, ignored: set[int]) -> str:
+def _verify_pages(scrub: PageScrub, ignored: set[int]) -> str:
     damaged = 0
     for step in steps(scrub.pages()):
         damaged += len(set(scrub.damaged(step)) - ignored)
-        spend(len(step) * PAGE_BYTES)
     return describe_damage(damaged)
 
 
@@ -57,8 +53,9 @@ def describe_damage(pages: int) -> str:
     return f"is damaged ({pages} of its pages failed the checksum test)" if pages else ""
 
 
-def verify_logs(database: Path, target: Path) -> str:
-    """Verify the logs of a standby against their digests. The caller has their lock. Raises OSError."""
+def verify_logs(database: Path, target: Path, on_log: Callable[[Collection[int]], object] | None = None) -> str:
+    """Verify the logs of a standby against their digests. `on_log` gets the pages of each. The caller has their lock.
+    Raises OSError."""
     directory = target / DATABASE_FOLDER
     try:
         with ExitStack() as files:
@@ -68,9 +65,13 @@ def verify_logs(database: Path, target: Path) -> str:
                 standby = next((one for one in read_link(database).standbys if one.target == str(target)), None)
                 if standby and standby.frames and all(log.number != standby.log for log in finished):
                     logs.append((CURRENT, standby.frames, standby.digest))
-                opened = [files.enter_context((directory / name).open("rb", buffering=0)) for name, _, _ in logs]
-            for file, (name, frames, digest) in zip(opened, logs, strict=True):
-                verify_log(file.fileno(), frames, digest, name)
+                current = {name: _open(files, directory / name) for name, _, _ in logs if name == CURRENT}
+            for name, frames, digest in logs:
+                with ExitStack() as one:
+                    fd = current[name] if name in current else _open(one, directory / name)
+                    verify_log(fd, frames, digest, name)
+                    if on_log is not None:
+                        on_log([page for page, _ in frame_heads(fd)[:frames]])
     except Corrupt as error:
         return f"is damaged ({error})"
     return ""
@@ -83,14 +84,14 @@ class _Log(NamedTuple):
     heads: list[tuple[int, int]]
 
 
-def compare_standby(database: Path, target: Path, spend: Spend = bool) -> str:
+def compare_standby(database: Path, target: Path) -> str:
     """Compare a standby with the database. No log may be applied to it meanwhile. Raises OSError.
 
     First the files are compared while changes continue, then what differed, and all that is in logs, while commits
     wait. After a crash either side may have one more commit, which was not acknowledged.
     """
     directory = target / DATABASE_FOLDER
-    suspects = _different_pages(database, directory / DATABASE, spend)
+    suspects = _different_pages(database, directory / DATABASE)
     with ExitStack() as files, commits_stopped(database):
         logs = files.enter_context(closing(LogFiles(directory)))
         theirs = [_open_log(files, directory / log.name, log.frames) for log in logs.finished()]
@@ -128,7 +129,7 @@ def _open_log(files: ExitStack, path: Path, frames: int | None = None) -> _Log:
     return _Log(-1, [])
 
 
-def _different_pages(database: Path, standby: Path, spend: Spend) -> set[int]:
+def _different_pages(database: Path, standby: Path) -> set[int]:
     """The pages that differ in the two files, or are in the first one only."""
     found: set[int] = set()
     size = STEP_PAGES * PAGE_BYTES
@@ -143,7 +144,6 @@ def _different_pages(database: Path, standby: Path, spend: Spend) -> set[int]:
                     if one[begin : begin + PAGE_BYTES] != two[begin : begin + PAGE_BYTES]
                 }
             page += STEP_PAGES
-            spend(len(one))
     return found
 
 

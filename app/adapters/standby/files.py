@@ -6,20 +6,21 @@ Manual: docs/internals/standbys.md.
 """
 
 import os
+import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from app.adapters.standby.link import COMPLETE, ENDING, CopyLink, commits_stopped
 from app.adapters.standby.records import end_standbys
-from app.adapters.standby.witness import Evidence, write_evidence
+from app.adapters.standby.witness import Evidence, await_standby, write_evidence
 from app.core.cluster import ClusterState
 from app.core.errors import Unavailable
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Witness
 from app.runtime.durable_files import write_durably, write_whole
-from app.runtime.side_thread import call_within
+from app.runtime.side_thread import SideThread
 
 CONTROL_STATE: Final = "cluster"
 SECRETS: Final = "secrets"
@@ -45,6 +46,12 @@ def control_witness(state: ClusterState, run: str) -> Witness:
     """The evidence for a control state."""
     root = next((account.canonical_id for account in state.accounts.values() if account.root), "none")
     return Witness(root, run, state.version)
+
+
+def small_files(root: Path) -> list[Path]:
+    """The paths whose attributes change with the small files of a data directory or standby, apart from overwritten
+    secrets."""
+    return [root / name for name in (SECRETS, *_ROOT_FILES, *(f"{CONTROL_STATE}/{each}" for each in CLUSTER_FILES))]
 
 
 class _Change(NamedTuple):
@@ -115,10 +122,14 @@ class ServerFiles:
         copied = self._copied[attempt]
         changes = self._changes(copied)
         try:
-            if SECRETS in self._folders:
-                changes += self._removed_secrets(call_within(COPY_SECONDS_MAX, os.listdir, target / SECRETS))
-            if changes:
-                call_within(COPY_SECONDS_MAX, _write, target, changes)
+            with closing(SideThread()) as thread:
+                if SECRETS in self._folders:
+                    listing = thread.begin(lambda: [path.name for path in (target / SECRETS).iterdir()])
+                    changes += self._removed_secrets(
+                        await_standby(listing, self._root, time.monotonic(), COPY_SECONDS_MAX)
+                    )
+                if changes:
+                    await_standby(thread.begin(_write, target, changes), self._root, time.monotonic(), COPY_SECONDS_MAX)
         except OSError:
             return False
         copied.update({(change.folder, change.name): change.signature for change in changes})

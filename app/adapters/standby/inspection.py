@@ -16,7 +16,7 @@ from app.adapters.standby.copy_check import describe_damage
 from app.adapters.standby.lineage_notes import read_lineage, schema_version
 from app.adapters.standby.link import boot_id, link_path, read_fault
 from app.adapters.standby.log_files import LogFiles
-from app.adapters.standby.page_scrub import PageScrub, steps
+from app.adapters.standby.page_scrub import POSITION_FILE, PageScrub, steps
 from app.adapters.standby.page_sums import CLEAN, PageSums, SumsHead, SumsRecorder
 from app.adapters.standby.wal_frames import PAGE_BYTES, page_checksum
 from app.adapters.standby.wal_index import read_index
@@ -96,6 +96,8 @@ def inspect_database(database: Path, witnesses: Sequence[Witness] = ()) -> Inspe
         if os.path.exists(link_path(database)):  # a standby has none, and is dropped when a write to it fails
             reconcile_cache(database, had_fault=had_fault)
         with closing(LogFiles(database.parent)) as logs:
+            if logs.finished():
+                logs.lock(wait=True)  # a stop or the upkeep may still be applying them
             logs.settle()
         if not database.stat().st_size:  # SQLite would delete the log
             return replace(found, problem="is empty")
@@ -175,6 +177,7 @@ def has_valid_sums(database: Path, lineage: Lineage) -> bool:
 def learn_again(database: Path, lineage: Lineage, pages: int) -> None:
     """Forget all checksums of a database that is not in use, and compute those of its log and its first START_PAGES.
     Raises OSError, Corrupt."""
+    database.with_name(POSITION_FILE).unlink(missing_ok=True)  # so that the scrub computes the others
     with closing(PageSums(database, create=True)) as sums:
         sums.clear(SumsHead(boot_id().encode(), lineage.witness.run.encode(), lineage.position, pages=pages))
     record_log(database)

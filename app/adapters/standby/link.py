@@ -139,6 +139,11 @@ class CopyLink:
         write_cached(self._fd, _HEAD.pack(zlib.crc32(text), len(text)) + text, 0)
         self._last = text, state
 
+    def sync(self) -> None:
+        """Make the state durable in a file of its full size, so that a power failure does not truncate a later one."""
+        os.ftruncate(self._fd, _BYTES)
+        os.fsync(self._fd)
+
     def set_fault(self, fault: str, detail: str) -> None:
         """Stop the commits of all processes until the next start. The first fault is kept."""
         state = self.read()

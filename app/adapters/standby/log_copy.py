@@ -119,7 +119,7 @@ class LogCopy:
                     self._copiers[standby.attempt] = _Copier(self._log)
                 copier = self._copiers[standby.attempt]
                 calls.append((standby.attempt, copier.thread.begin(copier.copy, standby, head)))
-        deadline = time.monotonic() + COPY_SECONDS_MAX
+        began = time.monotonic()
         try:
             os.fdatasync(self._log)
         except OSError as error:
@@ -127,7 +127,7 @@ class LogCopy:
             raise
         for attempt, call in calls:
             try:
-                state = state.with_standby(call.wait(max(0.0, deadline - time.monotonic())))
+                state = state.with_standby(witness.await_standby(call, self._directory, began, COPY_SECONDS_MAX))
             except (OSError, Corrupt):
                 failed.append(attempt)
         if calls:

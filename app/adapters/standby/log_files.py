@@ -11,8 +11,8 @@ Manual: docs/internals/standbys.md.
 import fcntl
 import os
 import re
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -29,6 +29,8 @@ SPARE: Final = "spare.log"
 _FINISHED: Final = re.compile(r"(\d{10})-(\d+)(?:-([0-9a-f]{16}))?\.log")
 _PAGES_PER_SYNC: Final = 1_024  # so that a commit's sync never waits for more
 _COPY_BYTES: Final = 4 << 20
+_PASS_FRAMES: Final = 1 << 18  # merged in one pass: 1 GiB of logs, and up to 70 MiB of memory
+_PASS_LOGS_MAX: Final = 64  # open at once
 
 
 class FinishedLog(NamedTuple):
@@ -109,20 +111,36 @@ class LogFiles:
         logs = [FinishedLog(int(one[1]), int(one[2]), one[0], int(one[3], 16) if one[3] else None) for one in found]
         return sorted(logs, key=lambda log: log.number)
 
-    def apply(self, log: FinishedLog, spend: Callable[[int], object] = do_nothing) -> None:
-        """Verify a log, copy the newest version of each page into the database, durably, then remove the log. Can be
-        repeated.
+    def apply(self, logs: Sequence[FinishedLog], spend: Callable[[int], object] = do_nothing) -> None:
+        """Verify the oldest logs, copy their pages into the database, durably, then remove them. Can be repeated.
 
-        `spend` is called after each sync with the number of bytes, and may wait. Raises Corrupt too, before any change.
+        Logs are merged, so that each page is written once and in file order: the further a slow disk falls behind, the
+        less work it has per commit. `spend` is called with the number of bytes written, and may wait. Raises Corrupt
+        too, before any page of the damaged log is written.
         """
-        with (
-            open(log.name, "rb", buffering=0, opener=self._open) as source,
-            open(DATABASE, "r+b", buffering=0, opener=self._open) as database,
-        ):
-            size, newest = verify_log(source.fileno(), log.frames, log.digest, log.name)
-            for count, (page, (frame, _)) in enumerate(sorted(newest.items()), 1):
-                data = os.pread(source.fileno(), PAGE_BYTES, page_offset(frame))
-                write_whole(database.fileno(), data, (page - 1) * PAGE_BYTES)
+        merged: list[FinishedLog] = []
+        for log in logs:
+            merged.append(log)
+            if log is logs[-1] or len(merged) == _PASS_LOGS_MAX or sum(each.frames for each in merged) >= _PASS_FRAMES:
+                self._write_pages(merged, spend)
+                while merged:
+                    self._remove(merged.pop(0))
+
+    def _write_pages(self, logs: Sequence[FinishedLog], spend: Callable[[int], object]) -> None:
+        newest: dict[int, tuple[int, int, int]] = {}
+        with ExitStack() as files:
+            database = files.enter_context(open(DATABASE, "r+b", buffering=0, opener=self._open))
+            for log in logs:
+                source = files.enter_context(open(log.name, "rb", buffering=0, opener=self._open)).fileno()
+                size, versions = verify_log(source, log.frames, log.digest, log.name)
+                newest.update((page, (source, *version)) for page, version in versions.items())
+                spend(1)  # shows progress
+            pages = sorted(page for page in newest if page <= size)
+            for count, page in enumerate(pages, 1):
+                source, frame, _ = newest[page]
+                write_whole(
+                    database.fileno(), os.pread(source, PAGE_BYTES, page_offset(frame)), (page - 1) * PAGE_BYTES
+                )
                 if count % _PAGES_PER_SYNC == 0:
                     os.fdatasync(database.fileno())
                     spend(_PAGES_PER_SYNC * PAGE_BYTES)
@@ -130,9 +148,12 @@ class LogFiles:
             database.truncate(size * PAGE_BYTES)
             os.fdatasync(database.fileno())
         with suppress(FileNotFoundError), closing(PageSums(DATABASE, dir_fd=self._fd)) as sums:  # none in 0.2.0
-            sums.put({page: checksum for page, (_, checksum) in newest.items()})
+            sums.put({page: newest.pop(page)[2] for page in pages})
             sums.forget(range(size + 1, max(before, (sums.head() or SumsHead()).pages) + 1))
             sums.write_head(SumsHead(pages=size))
+
+    def _remove(self, log: FinishedLog) -> None:
+        """Durably and oldest first: a log that outlived a newer one would bring back old pages."""
         if SPARE in os.listdir(self._fd):
             os.unlink(log.name, dir_fd=self._fd)
         else:
@@ -143,8 +164,7 @@ class LogFiles:
         """Give a standby the layout of a database after a crash: apply the finished logs, and make the current one
         SQLite's log, whose end may be torn. No other process may use the standby. Can be repeated, and does nothing
         for a database that is no standby. Raises Corrupt too."""
-        for log in self.finished():
-            self.apply(log)
+        self.apply(self.finished())
         names = set(os.listdir(self._fd))
         if SPARE in names:
             os.unlink(SPARE, dir_fd=self._fd)

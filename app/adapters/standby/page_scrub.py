@@ -11,13 +11,14 @@ from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, 
 from pathlib import Path
 from typing import Final
 
-from app.adapters.standby.page_sums import Entry, PageSums, SumsHead
+from app.adapters.standby.page_sums import CLEAN, Entry, PageSums, SumsHead
 from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, page_checksum, page_offset
 from app.adapters.standby.wal_index import Committed, read_index
 from app.adapters.standby.writeback import read_from_disk
 from app.core.errors import Corrupt
 
 STEP_PAGES: Final = 1_024  # read at once
+POSITION_FILE: Final = "scrub.json"  # beside the database
 Lock = Callable[[], AbstractContextManager[object]]
 
 
@@ -63,6 +64,16 @@ class PageScrub:
                     confirmed = self._mismatches({page: entries[page] for page in suspects & entries.keys()}, committed)
                     found += sorted(confirmed - self._unrecorded(committed))
         return found
+
+    def is_known(self) -> bool:
+        """Whether the checksums are those of a standby or a stopped server, and the last pages have theirs. They are
+        learned in order, so few others can be missing."""
+        last = self.pages()[-STEP_PAGES:]
+        return self._head().boot == CLEAN and len(self._sums.entries(last)) == len(last)
+
+    def differing(self, pages: range, checksums: dict[int, int]) -> set[int]:
+        """Those of these pages whose newest version is known to have another checksum."""
+        return {page for page, entry in self._sums.entries(pages).items() if checksums[page] != entry.checksum}
 
     def learn(self, pages: range) -> None:
         """Record the unknown checksums among these pages from the database file."""

@@ -30,6 +30,7 @@ from app.adapters.standby.wal_frames import (
 )
 from app.adapters.standby.wal_index import Committed
 from app.core.errors import Corrupt
+from app.runtime import disk_space
 from app.runtime.cached_io import CachedReader
 from app.runtime.durable_files import write_whole
 
@@ -48,6 +49,7 @@ _CHECK: Final = 0xA5F5_0000  # above any page number, so that an entry of zeros 
 _LOW_32: Final = (1 << 32) - 1
 _MAPPED_FRAMES: Final = 1_024  # 4 MiB; mapped pages count as memory of the process
 _GROW_BYTES: Final = 64 << 10
+START_BYTES: Final = 1 << 20  # the entries of 256 MiB; a start reads and writes no more of the file
 
 
 class SumsHead(NamedTuple):
@@ -108,8 +110,15 @@ class PageSums:
 
     def clear(self, head: SumsHead) -> None:
         """Forget every checksum. The space stays allocated."""
-        for begin in range(0, size := os.fstat(self.fd).st_size, _GROW_BYTES):
-            write_whole(self.fd, bytes(min(_GROW_BYTES, size - begin)), begin)
+        size = os.fstat(self.fd).st_size
+        write_whole(self.fd, bytes(min(size, START_BYTES)), 0)
+        if size > START_BYTES:
+            os.ftruncate(self.fd, START_BYTES)
+            try:
+                disk_space.allocate(self.fd, START_BYTES, size - START_BYTES)
+            except OSError as error:  # `reserve` extends the file when there is space again
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
         self.write_head(head)
 
     def entries(self, pages: range) -> dict[int, Entry]:

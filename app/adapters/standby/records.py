@@ -33,11 +33,13 @@ class Place:
 
     `path`: absolute. `is_mounted`: whether it was on another file system than `/`; an empty directory there that is
     on `/` is a mount point without its disk. `is_device`: False for the configured data directory.
+    `is_preferred`: it is in one of `standby_dirs`, which is like a device without object data.
     """
 
     path: str
     is_mounted: bool
     is_device: bool = True
+    is_preferred: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +98,8 @@ def read_record(directory: Path) -> FoundRecord | None:
 
 def _decode_place(found: Mapping[str, Any]) -> Place:
     path = str(found["path"])
-    return Place(path, bool(found["is_mounted"]), bool(found.get("is_device", path.endswith("/server"))))
+    is_device = bool(found.get("is_device", path.endswith("/server")))
+    return Place(path, bool(found["is_mounted"]), is_device, bool(found.get("is_preferred")))
 
 
 def write_record(directory: Path, place: str, record: ServerRecord) -> None:

@@ -3,7 +3,7 @@
 1. From some commit on, SQLite's log is copied, first the whole of it as it is then.
 2. The database file is copied byte by byte. A page that changes meanwhile may be copied old, new or half: it is in the
    copied logs, which are applied later.
-3. The database is verified against its checksums, and the standby is compared with it.
+3. Each page must match its checksum as it is copied, or else be in those logs, which are verified too.
 4. The standby is declared complete: from then on no commit is acknowledged without it.
 
 The process that does this must not use SQLite for the same database: closing the file drops the locks that SQLite
@@ -12,37 +12,34 @@ holds.
 Manual: docs/internals/standbys.md.
 """
 
-import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
-from app.adapters.standby.copy_check import compare_standby, verify_database
+from app.adapters.standby.copy_check import describe_damage, verify_logs
+from app.adapters.standby.file_copy import FileCopy, create_folder
 from app.adapters.standby.inspection import INCOMPLETE
 from app.adapters.standby.link import COMPLETE, DAMAGED, SEEDING, CopyLink, StandbyLink, commits_stopped
 from app.adapters.standby.log_copy import LogCopy
-from app.adapters.standby.log_files import DATABASE, DATABASE_FOLDER
-from app.adapters.standby.page_scrub import STEP_PAGES
-from app.adapters.standby.page_sums import PageSums, SumsHead
+from app.adapters.standby.log_files import DATABASE_FOLDER
+from app.adapters.standby.page_scrub import STEP_PAGES, PageScrub
 from app.adapters.standby.wal_frames import PAGE_BYTES, page_checksum
 from app.core.errors import Corrupt, Unavailable
-from app.runtime.durable_files import sync_directory, write_whole
+from app.runtime.durable_files import sync_directory
 
 
 def seed_standby(
     database: Path, place: str, target: Path, complete: Callable[[], object], spend: Callable[[int], object]
 ) -> None:
-    """Create a standby of `database` in the directory `target`, which must have no folder `metadata`.
+    """Create a standby of `database` in the directory `target`, whose folder `metadata` is absent or incomplete.
 
     `complete` is called at the end while no commit can happen: it copies what else belongs to the server, and records
     that the standby is complete. `spend` is called with the number of bytes read, and may wait. Raises OSError,
     Corrupt, Unavailable when the standby was ended meanwhile, and what `complete` raises.
     """
     directory = target / DATABASE_FOLDER
-    directory.mkdir(mode=0o700)  # without parents, so that a disk that has vanished is not created again
-    (directory / INCOMPLETE).touch()
-    sync_directory(directory)
-    sync_directory(target)
+    create_folder(directory)
     with closing(CopyLink(database)) as link:
         with commits_stopped(database):
             attempt = link.read().attempts + 1
@@ -50,8 +47,7 @@ def seed_standby(
         try:
             with commits_stopped(database):
                 ship_commits(database)
-            _copy_file(database, directory / DATABASE, spend)
-            _verify(database, target, link, spend)
+            _verify_logs(database, target, _copy_file(database, directory, link, spend), spend)
             with commits_stopped(database):
                 ship_commits(database)
                 standby = link.read().find(attempt)
@@ -75,31 +71,41 @@ def ship_commits(database: Path) -> None:
             copy.ship()
 
 
-def _verify(database: Path, target: Path, link: CopyLink, spend: Callable[[int], object]) -> None:
-    problem = verify_database(database, spend)
-    if problem:
-        with commits_stopped(database):
-            link.set_fault(DAMAGED, f"it {problem}")
-        raise Corrupt(f"the database {problem}")
-    problem = compare_standby(database, target, spend)
-    if problem:
-        raise Corrupt(f"the new standby {problem}")
-
-
-def _copy_file(source: Path, target: Path, spend: Callable[[int], object]) -> None:
-    """Copy the file, and record the checksums of what was copied."""
-    pages = 0
+def _copy_file(database: Path, directory: Path, link: CopyLink, spend: Callable[[int], object]) -> set[int]:
+    """Copy and verify the file. Returns the pages of which the database has a newer version."""
+    outdated: set[int] = set()
     with (
-        source.open("rb") as old,
-        target.open("wb", buffering=0) as new,
-        closing(PageSums(target, create=True)) as sums,
+        database.open("rb") as source,
+        closing(PageScrub(database, partial(commits_stopped, database))) as scrub,
+        closing(FileCopy(directory, spend)) as copy,
     ):
-        while piece := memoryview(old.read(STEP_PAGES * PAGE_BYTES)):
-            write_whole(new.fileno(), piece)
-            os.fdatasync(new.fileno())
-            begins = enumerate(range(0, len(piece) - PAGE_BYTES + 1, PAGE_BYTES), pages + 1)
-            sums.put({page: page_checksum(piece[begin : begin + PAGE_BYTES]) for page, begin in begins})
-            pages += len(piece) // PAGE_BYTES
-            spend(len(piece))
-        os.fsync(new.fileno())
-        sums.write_head(SumsHead(pages=pages))
+        damaged: list[int] = []
+        while not damaged and copy.pages % STEP_PAGES == 0:
+            piece = memoryview(source.read(STEP_PAGES * PAGE_BYTES))
+            step = range(copy.pages + 1, copy.pages + 1 + len(piece) // PAGE_BYTES)
+            if not step:
+                break
+            checksums = {page: page_checksum(piece[at * PAGE_BYTES :][:PAGE_BYTES]) for at, page in enumerate(step)}
+            if differing := scrub.differing(step, checksums):
+                damaged = scrub.damaged(range(min(differing), max(differing) + 1))
+                outdated |= differing
+            copy.append(piece[: len(step) * PAGE_BYTES], checksums)
+        if problem := describe_damage(len(damaged or scrub.damaged(scrub.pages()[copy.pages :]))):
+            with commits_stopped(database):
+                link.set_fault(DAMAGED, f"it {problem}")
+            raise Corrupt(f"the database {problem}")
+        copy.finish()
+    return outdated
+
+
+def _verify_logs(database: Path, target: Path, outdated: set[int], spend: Callable[[int], object]) -> None:
+    def on_log(pages: Collection[int]) -> None:
+        outdated.difference_update(pages)
+        spend(len(pages))  # shows progress
+
+    with commits_stopped(database):
+        ship_commits(database)
+    if problem := verify_logs(database, target, on_log):
+        raise Corrupt(f"the new standby {problem}")
+    if outdated:
+        raise Corrupt(f"the new standby differs from the database in {len(outdated)} of its pages")

@@ -8,16 +8,21 @@ Manual: docs/internals/standbys.md.
 """
 
 import os
+import time
 import zlib
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
+from app.core.limits import SPIN_UP_SECONDS_MAX
 from app.core.lineage import Witness
 from app.runtime.cached_io import write_cached
 from app.runtime.durable_files import sync_directory
+from app.runtime.side_thread import SideCall
 
 WITNESS_FILE: Final = "position"
 _LINE_BYTES: Final = 512
+_SPIN_DOWN_SECONDS_MIN: Final = 60
+T = TypeVar("T")
 
 
 class Evidence(NamedTuple):
@@ -65,6 +70,18 @@ def open_witness(directory: Path) -> int:
 def note_commit(fd: int, witness: Witness) -> None:
     """Write the line of the database without a sync; it survives the death of the process. Raises OSError."""
     write_cached(fd, _encode(witness), 0)
+
+
+def await_standby(call: SideCall[T], directory: Path, began: float, seconds: float) -> T:
+    """Wait for a call to a standby until `seconds` after the monotonic time `began`. The wait is longer if the witness
+    of the data directory shows that the server was idle, so that the disk may have spun down. Raises as the call."""
+    try:
+        return call.wait(max(0.0, began + seconds - time.monotonic()))
+    except TimeoutError:
+        os.utime(directory)  # the present time by the clock of that file system
+        if directory.stat().st_mtime - (directory / WITNESS_FILE).stat().st_mtime < _SPIN_DOWN_SECONDS_MIN:
+            raise
+    return call.wait(max(0.0, began + SPIN_UP_SECONDS_MAX - time.monotonic()))
 
 
 def _encode(witness: Witness) -> bytes:

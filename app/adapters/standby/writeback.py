@@ -17,7 +17,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from app.adapters.standby.page_sums import SUFFIX, PageSums
+from app.adapters.standby.page_sums import START_BYTES, SUFFIX, PageSums
 from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, log_bytes, page_checksum
 from app.runtime.durable_files import write_whole
 
@@ -55,7 +55,10 @@ def reconcile_cache(database: Path, *, had_fault: bool) -> None:
     if frames:
         _rewrite_differences(log, log_bytes(len(frames)), _any_page)
     if sums.exists():
-        _rewrite_differences(sums, sums.stat().st_size, _any_page)
+        with sums.open("rb", buffering=0) as file:  # no run syncs it, so its writeback errors are still unreported
+            is_suspect = not _flush(file.fileno()) or had_fault
+        size = sums.stat().st_size
+        _rewrite_differences(sums, size if is_suspect else min(size, START_BYTES), _any_page)
         if had_fault:
             _repair_pages(database, {page for page, _ in frames})
     if frames:
@@ -85,25 +88,28 @@ def _rewrite_differences(path: Path, length: int, is_needed: Callable[[int, byte
         fd = file.fileno()
         _flush(fd)
         for begin in range(0, length, _STEP_BYTES):
-            cached = _read_pages(fd, begin)
+            cached = _read_pages(fd, begin, length)
             os.posix_fadvise(fd, begin, _STEP_BYTES, os.POSIX_FADV_DONTNEED)
-            stored = _read_pages(fd, begin)
+            stored = _read_pages(fd, begin, length)
             for offset, data in cached.items():
-                if offset < length and data != stored.get(offset) and is_needed(offset // PAGE_BYTES + 1, data):
+                if data != stored.get(offset) and is_needed(offset // PAGE_BYTES + 1, data):
                     write_whole(fd, data, offset)
         os.fdatasync(fd)
 
 
-def _read_pages(fd: int, begin: int) -> dict[int, bytes]:
+def _read_pages(fd: int, begin: int, end: int) -> dict[int, bytes]:
     """The readable pages of one step, by offset. Writing an unreadable page may repair its sector."""
     pages = {}
-    for offset in range(begin, min(begin + _STEP_BYTES, os.fstat(fd).st_size), PAGE_BYTES):
+    for offset in range(begin, min(begin + _STEP_BYTES, end, os.fstat(fd).st_size), PAGE_BYTES):
         with suppress(OSError):
             pages[offset] = os.pread(fd, PAGE_BYTES, offset)
     return pages
 
 
-def _flush(fd: int) -> None:
-    """Make all pages clean, so that they can be evicted. The callers assume that any write has failed."""
-    with suppress(OSError):
+def _flush(fd: int) -> bool:
+    """Make all pages clean, so that they can be evicted. False if a writeback error was reported."""
+    try:
         os.fdatasync(fd)
+    except OSError:
+        return False
+    return True

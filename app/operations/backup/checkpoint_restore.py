@@ -208,7 +208,8 @@ def _stage_control_state(
     checkpoint's has the present layout of the disks, and does not revive deleted access keys."""
     manifest, source = chosen[0].manifest, chosen[1]
     stage = DataDir(settings.data_dir / _STAGE)
-    standbys = [path.parent for device in settings.devices for path in Path(device).glob("server/cluster")]
+    disks = *settings.devices, *settings.standby_dirs
+    standbys = [path.parent for disk in disks for path in Path(disk).glob("server/cluster")]
     places = list(dict.fromkeys([current, settings.data_dir, *standbys]))
     key_sets = _key_sets(settings, request.keys, [*(place / _KEY for place in places), source / checkpoints.MASTER_KEY])
     surviving = _surviving_states(places, manifest.root_id, request)

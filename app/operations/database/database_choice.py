@@ -21,7 +21,7 @@ from app.operations.node import data_dir
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
 from app.operations.node.server_places import FOLDER, Survey, survey_places
 from app.operations.options import NodeOptions
-from app.runtime.side_thread import call_within, require_writable
+from app.runtime.side_thread import call_within, map_concurrently, require_writable
 
 RECOVERY_PAGE: Final = "docs/recovery.md"
 
@@ -47,6 +47,10 @@ class Start:
 def choose_database(settings: NodeOptions, without: Path | None = None) -> Start:
     """Lock and examine every copy that is on record, and choose the newest intact one. `without`: a directory whose
     disk has failed. Raises CannotStart if none can be trusted."""
+    if settings.standby_dirs and not settings.devices:
+        raise InvalidSetting(
+            "standby_dirs requires `devices`: objects in the data directory would be lost with its disk"
+        )
     survey = survey_places(settings, without)
     locks: dict[Path, int] = {}
     try:
@@ -56,7 +60,9 @@ def choose_database(settings: NodeOptions, without: Path | None = None) -> Start
             _require_quorum(survey)
         if survey.record is None and _is_new(survey):
             return Start(survey, survey.primary, locks.pop(survey.primary), None)
-        found |= {path: inspect_database(DataDir(path).database, survey.witnesses) for path in locks}
+        found |= map_concurrently(
+            lambda path: (path, inspect_database(DataDir(path).database, survey.witnesses)), locks
+        )
         found = _compare_copies(found)
         directory = _best(survey, found)
         standbys = tuple(path for path, each in found.items() if path != directory and not each.problem)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,7 @@ from app.adapters.standby.link import (
     COMPLETE,
     DAMAGED,
     DETAIL_CHARS_MAX,
+    DISK_FAILED,
     CopyLink,
     LinkState,
     StandbyLink,
@@ -43,7 +45,7 @@ from app.adapters.standby.witness import Evidence, copy_evidence, read_evidence,
 from app.adapters.standby.writeback import evict_database
 from app.core.errors import StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
-from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX
+from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX, SPIN_UP_SECONDS_MAX
 from app.core.lineage import Lineage, Witness
 from app.operations.clock import now_ms
 from app.operations.database import state_files
@@ -53,12 +55,14 @@ from app.operations.node.data_dir import DataDir, tolerating_full_disk
 from app.operations.options import NodeOptions
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime.durable_files import sync_directory
-from app.runtime.side_thread import call_all, call_within
+from app.runtime.side_thread import call_all, call_within, map_concurrently
 from app.services.backup.isolation import ISOLATION_NOTE
 from migrations.run import migrate_sqlite
 
 Say = Callable[[str], object]
 _FAILURES: Final = (OSError, StoreError, sqlite3.Error)
+_FRAMES_PER_SECOND_MIN: Final = 50  # of a log that is applied twice, with one seek of a hard disk for each page
+_BACKLOG_SECONDS: Final = 10.0  # for applying logs at a stop; the next start applies the rest
 
 
 def new_id() -> str:
@@ -119,7 +123,8 @@ def begin_run(start: Start, say: Say) -> int:
         head = head._replace(run=lineage.witness.run.encode(), position=lineage.position)
         with closing(PageSums(database)) as sums:
             sums.write_head(head)
-        standbys = [path for path in start.standbys if _try_catch_up(database, head, path, say)]
+        is_current = map_concurrently(lambda path: _try_catch_up(database, head, path, say), start.standbys)
+        standbys = list(compress(start.standbys, is_current))
         server_places.register(_recorded(start), start.directory, standbys, new_id)
     if notice := _kept_log_notice(start.directory):
         say(f"warning: {notice}")
@@ -251,8 +256,9 @@ def pause_collection(db: sqlite3.Connection, reason: str) -> None:
 def _try_catch_up(database: Path, head: SumsHead, standby: Path, say: Say) -> bool:
     """Whether a standby could be given SQLite's log, which has all that it lacks."""
     has_log = bool(read_index(database).frames)
+    seconds = COPY_RESUME_SECONDS_MAX + head.frames / _FRAMES_PER_SECOND_MIN
     try:
-        call_within(COPY_RESUME_SECONDS_MAX, _catch_up, Path(f"{database}-wal") if has_log else None, head, standby)
+        call_within(seconds, _catch_up, Path(f"{database}-wal") if has_log else None, head, standby)
     except _FAILURES as error:
         say(f"warning: the standby in {standby} is not used: {error}")
         return False
@@ -293,6 +299,7 @@ def write_link(directory: Path, witness: Witness, corruption: str = "") -> None:
         state = state.with_standby(StandbyLink(place, str(found.record.path_of(place)), attempt, COMPLETE))
     with closing(CopyLink(database, create=True)) as link:
         link.write(state._replace(detail=corruption[:DETAIL_CHARS_MAX]))
+        link.sync()  # an unreadable link counts as a fault, after which a start verifies the whole database
     Path(f"{database}.copy").unlink(missing_ok=True)  # the link of release 0.2.0
 
 
@@ -326,8 +333,8 @@ def spread_evidence(directory: Path) -> None:
 
 
 def end_run(directory: Path) -> None:
-    """After a clean stop: make checksums and witnesses durable, and leave each standby as a plain database file. Does
-    nothing that the next start needs. Raises OSError, StoreError, sqlite3.Error."""
+    """After a clean stop: make checksums and witnesses durable, and leave each standby as a plain database file if that
+    takes seconds. Does nothing that the next start needs. Raises OSError, StoreError, sqlite3.Error."""
     database = DataDir(directory).database
     with closing(CopyLink(database)) as link:
         state, evidence = link.read(), read_evidence(directory)
@@ -336,23 +343,48 @@ def end_run(directory: Path) -> None:
         write_evidence(directory, evidence)
         spread_evidence(directory)
         with closing(PageSums(database)) as sums:
-            if (head := sums.head()) is not None:
-                sums.write_head(head._replace(boot=CLEAN))
+            try:
+                if (head := sums.head()) is not None:
+                    sums.write_head(head._replace(boot=CLEAN))
+            except OSError as error:
+                link.set_fault(DISK_FAILED, str(error))  # the next start would not see the error
+                raise
         if read_index(database).frames:
             return
-        for standby in state.standbys:
-            if standby.phase != COMPLETE or not _try_fold(Path(standby.target), evidence.database):
-                records.end_standbys(directory, link, standby.attempt)
-    write_link(directory, evidence.database)
+        kept = map_concurrently(partial(_close_standby, witness=evidence.database), state.standbys)
+        failed = (standby.attempt for standby, is_kept in zip(state.standbys, kept, strict=True) if not is_kept)
+        records.end_standbys(directory, link, *failed)
+        closed = (one._replace(log=one.log + 1, salts=0, frames=0, digest=0) for one in compress(state.standbys, kept))
+        link.write(state._replace(detail="", standbys=tuple(closed)))
 
 
-def _try_fold(standby: Path, witness: Witness) -> bool:
+def _close_standby(standby: StandbyLink, witness: Witness) -> bool:
+    """Finish the current log and apply the backlog. Returns whether the standby is still complete."""
+    database = DataDir(Path(standby.target)).database
+
+    def finish() -> None:
+        with closing(LogFiles(database.parent)) as logs:
+            if standby.frames:
+                logs.begin(standby.log, standby.frames, standby.digest)
+
+    def apply() -> None:
+        with closing(LogFiles(database.parent)) as logs:
+            logs.lock(wait=True)  # this thread may outlive the lock of the data directory
+            logs.apply(logs.finished())
+
     def fold() -> bool:
-        found = inspect_database(DataDir(standby).database, [witness])
+        found = inspect_database(database, [witness])
         if not found.problem:
-            fold_log(found.database)
+            fold_log(database)
         return not found.problem
 
+    if standby.phase != COMPLETE:
+        return False
     with suppress(*_FAILURES):
+        call_within(SPIN_UP_SECONDS_MAX, finish)
+        try:
+            call_within(_BACKLOG_SECONDS, apply)
+        except TimeoutError:  # its logs have every commit, and the exit of this process is like any other crash
+            return True
         return call_within(COPY_RESUME_SECONDS_MAX, fold)
     return False

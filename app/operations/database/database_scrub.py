@@ -10,6 +10,7 @@ import errno
 import os
 import shutil
 import threading
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import cache, partial
@@ -21,11 +22,11 @@ from app.adapters.standby.copy_check import describe_damage
 from app.adapters.standby.link import DAMAGED, DISK_FAILED, CopyLink, commits_stopped, link_path
 from app.adapters.standby.page_scrub import PageScrub
 from app.adapters.standby.page_sums import SUFFIX
-from app.adapters.standby.witness import WITNESS_FILE
+from app.adapters.standby.witness import WITNESS_FILE, read_evidence
 from app.core.errors import Corrupt, StoreError
-from app.core.limits import SCRUB_PAGES_PER_SECOND
 from app.operations.clock import now_ms
 from app.operations.database import database_run, state_files
+from app.operations.database.scrub_schedule import Activity, ScrubSchedule
 from app.operations.database.state_files import MASTER_KEY
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
@@ -37,7 +38,6 @@ _DISK_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ, errno.EBADMSG, er
 _STEP_SECONDS: Final = 1.0
 _REPORT_MS: Final = 60_000  # between two reports that differ only in their time
 _END_SECONDS: Final = 3.0  # the thread may hang in a call to a disk
-_LEARN_PAGES: Final = 16 * SCRUB_PAGES_PER_SECOND  # per second, until every page has a checksum
 
 Say = Callable[[str], object]
 
@@ -140,8 +140,11 @@ class DatabaseScrub:
         self._small = SmallFiles(settings)
         self._spreading: dict[Path, tuple[SideThread, SideCall[None]]] = {}
         self._set_aside: dict[Path, list[Path]] = {}
-        self._next_page = self._learned = self._record_number = 0
-        self._report = ScrubReport(notice)
+        self._record_number = 0
+        self._activity = Activity()
+        self._witness_activity: dict[Path, Activity] = defaultdict(Activity)
+        self._schedule = ScrubSchedule(self._directory.database, settings.scrub_window)
+        self._report = ScrubReport(notice, verified_ms=self._schedule.verified_ms)
         self._written: ScrubReport | None = None
         self._ending = threading.Event()
         self._thread = threading.Thread(target=self._run, name="scrub", daemon=True)
@@ -193,6 +196,9 @@ class DatabaseScrub:
                 break
         if self.damage:
             self._set_fault(DAMAGED, self.damage)
+        else:
+            with suppress(OSError):  # the next run repeats a minute of the pass
+                self._schedule.save()
 
     def _set_fault(self, fault: str, detail: str) -> None:
         """If the link cannot be written, commits fail too, and DatabaseWatch notices the disk."""
@@ -201,13 +207,21 @@ class DatabaseScrub:
             link.set_fault(fault, detail)
 
     def _verify_disk(self) -> str:
-        """As `_verify_pages`, but a failed sync or read also stops the commits."""
+        """As `_verify_pages`, but a failed sync or read also stops the commits. Leaves an idle disk alone."""
+        database = self._directory.database
+        if (
+            not self._activity.step(Path(f"{database}{each}") for each in ("", "-wal", SUFFIX))
+            and not self._schedule.is_due()
+        ):
+            self._schedule.save()
+            return ""
         is_synced = False
         try:
             self._held.sync_database()
             is_synced = True
             return self._verify_pages()
         except OSError as error:
+            self._activity.steps_left += 1  # so that the problem stays reported
             if not is_synced or error.errno in _DISK_ERRORS:
                 self._set_fault(DISK_FAILED, f"{'reading' if is_synced else 'writing'} the database: {error.strerror}")
             raise
@@ -241,24 +255,15 @@ class DatabaseScrub:
     def _verify_pages(self) -> str:
         database = self._directory.database
         with closing(PageScrub(database, partial(commits_stopped, database))) as scrub:
-            pages = scrub.pages()
-            if self._learned < len(pages):
-                scrub.learn(pages[self._learned : self._learned + _LEARN_PAGES])
-                self._learned += _LEARN_PAGES
-            step = pages[self._next_page : self._next_page + SCRUB_PAGES_PER_SECOND]
-            if damaged := scrub.damaged(pages[:1]) or scrub.damaged(
-                step
-            ):  # a replaced file nearly always differs there
+            if damaged := self._schedule.step(scrub):
                 return f"the database {database} {describe_damage(len(damaged))}"
-            scrub.learn(step)
-        self._next_page += SCRUB_PAGES_PER_SECOND
-        if self._next_page >= len(pages):
-            self._next_page, self._report = 0, self._report._replace(verified_ms=now_ms())
+        self._report = self._report._replace(verified_ms=self._schedule.verified_ms)
         return ""
 
     def _spread_evidence(self) -> None:
         """Each directory has a thread of its own; one that hangs is left alone until it responds."""
         root = self._directory.root
+        state = read_evidence(root), self._record_number  # before the tasks read them
         tasks = database_run.evidence_tasks(root)
         tasks[root] = partial(_sync, root / WITNESS_FILE)
         for path, task in tasks.items():
@@ -270,11 +275,13 @@ class DatabaseScrub:
                 continue
             except (OSError, StoreError):
                 pass  # the disk's own status reports it
-            self._spreading[path] = thread, thread.begin(self._run_task, path, task)
+            self._spreading[path] = thread, thread.begin(self._run_task, path, task, state)
 
-    def _run_task(self, path: Path, task: Callable[[], object]) -> None:
-        self._set_aside[path] = set_aside.folders_in(path)
-        task()
+    def _run_task(self, path: Path, task: Callable[[], object], state: object) -> None:
+        watched = (path / name for name in (WITNESS_FILE, records.RECORD_FILE, set_aside.FOLDER))
+        if self._witness_activity[path].step(watched, state):
+            self._set_aside[path] = set_aside.folders_in(path)
+            task()
 
     def _write_report(self) -> None:
         kept = tuple(sorted(str(folder) for folders in list(self._set_aside.values()) for folder in folders))

@@ -3,23 +3,28 @@
 import time
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.standby import records
 from app.adapters.standby.copy_check import describe_damage, verify_logs
-from app.adapters.standby.files import FOLDERS, ROOT, SECRETS
+from app.adapters.standby.files import FOLDERS, ROOT, SECRETS, small_files
 from app.adapters.standby.link import COMPLETE, StandbyLink, commits_stopped, read_link
-from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
+from app.adapters.standby.log_files import CURRENT, DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_scrub import PageScrub
+from app.adapters.standby.page_sums import SUFFIX
 from app.core.callbacks import do_nothing
 from app.core.errors import StoreError
 from app.core.limits import COPY_AT_START_BYTES_MAX, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX, SCRUB_PAGES_PER_SECOND
 from app.operations.database import standbys
+from app.operations.database.scrub_schedule import Activity, ScrubSchedule
 from app.operations.database.standbys import StandbyTarget
+from app.operations.database.state_files import CHECKED
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
+from app.runtime.side_thread import map_concurrently
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.log import Log
 
@@ -35,9 +40,16 @@ def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object], *, cr
         return
     with closing(standbys.server_files(settings, *FOLDERS)) as files:
         files.copy_changes()
-    if not create or directory.database.stat().st_size > COPY_AT_START_BYTES_MAX:
+    if not create:
         return
-    targets = standbys.choose_targets(directory, StateFileFollower(directory.cluster).state())
+    state = StateFileFollower(directory.cluster).state()
+    targets = standbys.choose_targets(directory, state)
+    used = {directory.root.parent, *(target.path.parent for target in targets)}
+    unused = [each for each in settings.standby_dirs if Path(each) not in used]
+    if unused and len(settings.standby_dirs) - len(unused) < standbys.standbys_wanted(state):
+        warn(f"warning: no standby in {', '.join(unused)}: each of standby_dirs must exist on a separate file system")
+    if directory.database.stat().st_size > COPY_AT_START_BYTES_MAX:
+        return
     present = {standby.place for standby in read_link(directory.database).standbys}
     if not targets and not present:
         warn("warning: no other disk is available: the database, accounts and keys are on one disk only")
@@ -55,6 +67,14 @@ def _kept_notice(target: StandbyTarget, kept: Path) -> str:
     )
 
 
+class _Outcome(NamedTuple):
+    """Of one step on a standby. `is_active`: its disk was used. `is_last`: it rests from now on, unless it changes."""
+
+    problem: str = ""
+    is_active: bool = False
+    is_last: bool = False
+
+
 class StandbyUpkeep:
     """Applies the logs of complete standbys, and ends those that are gone or damaged. Commits notice neither: the files
     that they have open can still be written."""
@@ -64,46 +84,50 @@ class StandbyUpkeep:
         self._directory = DataDir(settings.data_dir)
         self._log = log
         self._files = standbys.server_files(settings, SECRETS, ROOT)
-        self._next_page: dict[int, int] = {}
+        self._own_files = Activity()
+        self._watched: dict[int, tuple[Activity, ScrubSchedule]] = {}
         self._next_files: dict[int, float] = {}
 
     def step(self, throttle: Throttle) -> None:
-        """One second's work. Raises OSError and StoreError when the disk of the database fails."""
-        for standby in read_link(self._directory.database).standbys:
-            if standby.phase != COMPLETE:
-                continue
-            try:
-                problem = self._maintain(standby, throttle)
-            except (OSError, StoreError) as error:
-                problem = f"cannot be used ({error})"
+        """One second's work, on all standbys at once. Raises OSError and StoreError when the disk of the database
+        fails."""
+        complete = [each for each in read_link(self._directory.database).standbys if each.phase == COMPLETE]
+        outcomes = map_concurrently(partial(self._maintain, throttle=throttle), complete)
+        for standby, outcome in zip(complete, outcomes, strict=True):
+            problem = outcome.problem
+            if outcome.is_last:
+                self._next_files.pop(standby.attempt, None)
+            if outcome.is_active and not problem:
+                try:
+                    problem = self._verify_files(standby)
+                except (OSError, StoreError) as error:
+                    problem = f"cannot be used ({error})"
             if problem and read_link(self._directory.database).find(standby.attempt):  # else it was retired meanwhile
                 standbys.end_standby(self._directory, standby.attempt)
                 reason = f"the standby in {standby.target} {problem}; a new one will be created"
                 self._log.write("error", "standby failed", reason=reason)
-        self._files.copy_changes()
+        if self._own_files.step([*small_files(self._directory.root), *sorted(self._directory.secrets.glob("*"))]):
+            self._files.copy_changes()
 
-    def _maintain(self, standby: StandbyLink, throttle: Throttle) -> str:
+    def _maintain(self, standby: StandbyLink, throttle: Throttle) -> _Outcome:
         target = Path(standby.target)
-        found = records.read_record(target)
-        if found is None or found.place != standby.place:
-            return "is gone"
-        with closing(LogFiles(target / DATABASE_FOLDER)) as logs:
-            if not logs.lock(wait=False):  # fsck is reading it
-                return ""
-            for log in logs.finished():
-                if log.number < standby.log:
-                    logs.apply(log, throttle.spend)
-            if logs.finished():  # its pages may be half applied
-                return ""
-            return self._verify_pages(standby) or self._verify_files(standby)
-
-    def _verify_pages(self, standby: StandbyLink) -> str:
-        with closing(PageScrub(DataDir(Path(standby.target)).database)) as scrub:
-            begin, pages = self._next_page.get(standby.attempt, 0), scrub.pages()
-            end = begin + SCRUB_PAGES_PER_SECOND
-            self._next_page[standby.attempt] = end if end < len(pages) else 0
-            scrub.learn(pages[begin:end])
-            return describe_damage(len(scrub.damaged(pages[begin:end])))
+        database = DataDir(target).database
+        if standby.attempt not in self._watched:
+            self._watched[standby.attempt] = Activity(), ScrubSchedule(database, self._settings.scrub_window)
+        activity, schedule = self._watched[standby.attempt]
+        paths = [database, Path(f"{database}{SUFFIX}"), database.with_name(CURRENT), *small_files(target)]
+        paths += [target / name for name in (records.RECORD_FILE, *CHECKED)]
+        try:
+            if not activity.step(paths, standby) and not schedule.is_due():
+                schedule.save()
+                return _Outcome()
+            problem = _apply_and_verify(standby, schedule, throttle)
+        except (OSError, StoreError) as error:
+            problem = f"cannot be used ({error})"
+        if problem is None:
+            activity.steps_left += 1
+            return _Outcome()
+        return _Outcome(problem, is_active=True, is_last=activity.steps_left == 1)
 
     def _verify_files(self, standby: StandbyLink) -> str:
         now, target = time.monotonic(), Path(standby.target)
@@ -116,7 +140,24 @@ class StandbyUpkeep:
             with commits_stopped(self._directory.database):  # the files may have been changing
                 if problem := standbys.files_problem(self._settings, self._directory.root, target):
                     return problem
-        return verify_logs(self._directory.database, target)
+        with closing(LogFiles(target / DATABASE_FOLDER)) as logs:
+            return verify_logs(self._directory.database, target) if logs.lock(wait=False) else ""
+
+
+def _apply_and_verify(standby: StandbyLink, schedule: ScrubSchedule, throttle: Throttle) -> str | None:
+    """Returns the problem of a standby, "" for none, and None if it cannot be verified now."""
+    target = Path(standby.target)
+    found = records.read_record(target)
+    if found is None or found.place != standby.place:
+        return "is gone"
+    with closing(LogFiles(target / DATABASE_FOLDER)) as logs:
+        if not logs.lock(wait=False):  # fsck is reading it
+            return None
+        logs.apply([log for log in logs.finished() if log.number < standby.log], throttle.spend)
+        if logs.finished():  # its pages may be half applied
+            return None
+        with closing(PageScrub(DataDir(target).database)) as scrub:
+            return describe_damage(len(schedule.step(scrub)))
 
 
 class StandbyPlacement:

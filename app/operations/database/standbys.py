@@ -60,8 +60,8 @@ def standbys_wanted(state: ClusterState) -> int:
 
 def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[Path] = ()) -> list[StandbyTarget]:
     """Where the standbys belong: each on a file system of its own, not on a disk that is being removed. First comes the
-    configured data directory, to which the next start returns; then present standbys; `failed` ones come last. Raises
-    OSError, StoreError."""
+    configured data directory, to which the next start returns; then `standby_dirs`; then present standbys; `failed`
+    ones come last. Accesses no disk while nothing has to change. Raises OSError, StoreError."""
     record, link = _own_record(directory), read_link(directory.database)
     usable = _usable_devices(directory, state)
     update = partial(server_places.with_devices, paths=set(_device_places(directory)), new_id=new_id)
@@ -69,26 +69,34 @@ def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[P
         with commits_stopped(directory.database):
             record = records.change_record(directory.root, update)
     places = [StandbyTarget(place, record.path_of(place)) for place in record.places if place != record.database]
+    usable |= _standby_dirs(directory, record)
     places = [one for one in places if one.path in usable or not record.places[one.place].is_device]
-    places.sort(key=lambda one: (one.path in failed, one.path in usable, one.place not in record.standbys))
+    places.sort(key=lambda one: (not record.places[one.place].is_preferred, one.place not in record.standbys))
+    places.sort(key=lambda one: (one.path in failed, one.path in usable))
     targets: list[StandbyTarget] = []
     file_systems = {mounts.file_system(directory.root)}
     for target in places:
         if len(targets) < standbys_wanted(state):
             with suppress(OSError, Corrupt):
-                if target.place not in record.standbys:  # commits test the others
-                    require_writable(PLACE_SECONDS_MAX, target.path if target.path.exists() else target.path.parent)
-                file_system = call_within(PLACE_SECONDS_MAX, _probe, target, record, link.database_id)
-                if file_system not in (None, *file_systems):
+                file_system = call_within(PLACE_SECONDS_MAX, mounts.file_system, target.path)
+                if file_system not in file_systems and _is_available(target, record, link.database_id):
                     targets.append(target)
-                    file_systems.add(file_system or 0)
+                    file_systems.add(file_system)
     return targets
 
 
 def is_usable(directory: DataDir, state: ClusterState, standby: StandbyLink) -> bool:
     """False for a standby on a disk that is being removed. Raises OSError, StoreError."""
-    place = _own_record(directory).places[standby.place]
-    return not place.is_device or Path(place.path) in _usable_devices(directory, state)
+    record = _own_record(directory)
+    place = record.places[standby.place]
+    return not place.is_device or Path(place.path) in _usable_devices(directory, state) | _standby_dirs(
+        directory, record
+    )
+
+
+def _standby_dirs(directory: DataDir, record: ServerRecord) -> set[Path]:
+    """Their places. One that is also a device is usable only as long as that device."""
+    return {Path(one.path) for one in record.places.values() if one.is_preferred} - _device_places(directory).keys()
 
 
 def _usable_devices(directory: DataDir, state: ClusterState) -> set[Path]:
@@ -112,11 +120,12 @@ def _own_record(directory: DataDir) -> ServerRecord:
     return found.record
 
 
-def _probe(target: StandbyTarget, record: ServerRecord, database_id: str) -> int | None:
-    """The file system of a place; None if its disk is not there."""
-    if not server_places.claim_place(target.place, record, database_id):
-        return None
-    return mounts.file_system(target.path)
+def _is_available(target: StandbyTarget, record: ServerRecord, database_id: str) -> bool:
+    """Whether the disk of a place is there. Commits and the upkeep test those that have a standby."""
+    if target.place in record.standbys:
+        return call_within(PLACE_SECONDS_MAX, (target.path / records.RECORD_FILE).exists)
+    require_writable(PLACE_SECONDS_MAX, target.path if target.path.exists() else target.path.parent)
+    return call_within(PLACE_SECONDS_MAX, server_places.claim_place, target.place, record, database_id)
 
 
 def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable[[int], object]) -> Path | None:
@@ -135,10 +144,10 @@ def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable
 
 def _make_room(place: Path, database: Path) -> Path | None:
     folder = place / DATABASE_FOLDER
-    if not folder.exists():
+    if not folder.exists() or (folder / INCOMPLETE).exists():  # the copy is resumed
         return None
-    if (folder / INCOMPLETE).exists() or not any(folder.iterdir()):
-        shutil.rmtree(folder)
+    if not any(folder.iterdir()):
+        folder.rmdir()
         return None
     found = inspect_database(folder / DATABASE)
     if found.is_transient:

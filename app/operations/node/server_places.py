@@ -1,7 +1,7 @@
 """The places of a `zapfs server`: the directories that may have its database, a standby or a witness.
 
-They are the configured data directory and the folder `server` of each device. A place is identified by the id in its
-record, not by its path.
+They are the configured data directory and the folder `server` of each device and of each of `standby_dirs`. A place is
+identified by the id in its record, not by its path.
 
 Manual: docs/internals/standbys.md.
 """
@@ -48,6 +48,7 @@ class Survey:
     - `present`: the path of each place that responds and belongs to this server, by id.
     - `evidence`: the witness files, by directory.
     - `original`: for a copy of a server that still exists, a directory of the original.
+    - `preferred`: those of `configured` that are in `standby_dirs`.
     """
 
     configured: tuple[Path, ...]
@@ -55,6 +56,7 @@ class Survey:
     present: Mapping[str, Path]
     evidence: Mapping[Path, Evidence]
     original: Path | None = None
+    preferred: tuple[Path, ...] = ()
 
     @property
     def witnesses(self) -> list[Witness]:
@@ -82,7 +84,9 @@ def survey_places(settings: StorageOptions, without: Path | None = None, *, is_a
     """Read the records and witnesses. Changes nothing. Disks that fail or do not respond in time are left out, and so
     is `without`. `is_accepting`: the data directory may have any database. Raises CannotStart."""
     data_dir = settings.data_dir.absolute()
-    configured = tuple(dict.fromkeys((data_dir, *(Path(device, FOLDER).absolute() for device in settings.devices))))
+    devices = [Path(device, FOLDER).absolute() for device in settings.devices]
+    preferred = tuple(Path(each, FOLDER).absolute() for each in settings.standby_dirs)
+    configured = tuple(dict.fromkeys((data_dir, *devices, *preferred)))
     found = _read_places(path for path in (*configured, DataDir(data_dir).device) if path != without)
     record = _newest_record(found)
     if record is None:
@@ -91,7 +95,7 @@ def survey_places(settings: StorageOptions, without: Path | None = None, *, is_a
                 f"{damaged / records.RECORD_FILE} is damaged, and no other disk of this server has a valid copy. List "
                 "all disks in `devices`, or run `zapfs database accept`"
             )
-        return Survey(configured, None, {}, {path: each.evidence for path, each in found.items()})
+        return Survey(configured, None, {}, {path: each.evidence for path, each in found.items()}, None, preferred)
     original = _find_original(settings, record, _identify(record, found))
     if original is None:  # devices that were added by a command are not in the settings
         known = _identify(record, found)
@@ -104,7 +108,9 @@ def survey_places(settings: StorageOptions, without: Path | None = None, *, is_a
     moved = {place: _place(path, data_dir) for place, path in present.items()}
     kept = {place: one for place, one in record.places.items() if place not in moved or moved[place].path == one.path}
     record = replace(record, places={place: kept.get(place) or moved[place] for place in {**record.places, **moved}})
-    return Survey(configured, record, present, {path: each.evidence for path, each in found.items()}, original)
+    return Survey(
+        configured, record, present, {path: each.evidence for path, each in found.items()}, original, preferred
+    )
 
 
 def _read_places(paths: Iterable[Path]) -> dict[Path, _Found]:
@@ -230,8 +236,11 @@ def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: 
         if place in survey.present or (survey.original is None and one.path not in taken and _is_named(one, survey))
     }
     for path in (directory, *survey.configured):
-        if all(one.path != str(path) for one in places.values()):
+        if all(one.path != str(path) for one in places.values()) and (
+            path not in survey.preferred or _exists(path.parent)
+        ):
             places[new_id()] = _place(path, survey.configured[0])
+    places = {place: _with_preference(one, survey) for place, one in places.items()}
     ids = {Path(one.path): place for place, one in places.items()}
     record = ServerRecord(old.server, old.number, ids[directory], tuple(ids[path] for path in standbys), places)
     if _own_record(directory) != FoundRecord(ids[directory], record):
@@ -239,6 +248,20 @@ def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: 
         records.write_record(directory, ids[directory], record)
     others = [(path, FoundRecord(place, record)) for place, path in survey.present.items() if path != directory]
     call_all(PLACE_SECONDS_MAX, [partial(_write_if_different, *each) for each in others], Corrupt)
+
+
+def _exists(path: Path) -> bool:
+    """A mistyped directory must not become a place, which would count as an absent disk."""
+    with suppress(OSError):
+        return call_within(PLACE_SECONDS_MAX, path.is_dir)
+    return False
+
+
+def _with_preference(place: Place, survey: Survey) -> Place:
+    """The disk of a standby directory may have been mounted only after the first start."""
+    if Path(place.path) not in survey.preferred:
+        return replace(place, is_preferred=False)
+    return replace(place, is_preferred=True, is_mounted=place.is_mounted or _is_mounted(Path(place.path)))
 
 
 def _is_named(place: Place, survey: Survey) -> bool:
@@ -265,7 +288,7 @@ def with_devices(record: ServerRecord, paths: set[Path], new_id: Callable[[], st
     kept = {
         place: one
         for place, one in record.places.items()
-        if place in in_use or not one.is_device or Path(one.path) in paths
+        if place in in_use or one.is_preferred or not one.is_device or Path(one.path) in paths
     }
     new = paths - {Path(one.path) for one in kept.values()}
     return replace(record, places={**kept, **{new_id(): _place(path) for path in sorted(new)}})
@@ -283,7 +306,8 @@ def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
         return False
     if _is_mounted(path) != record.places[place].is_mounted:
         return False
-    if record.places[place].is_device and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point
+    has_marker = record.places[place].is_device and not record.places[place].is_preferred
+    if has_marker and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point
         return False
     path.mkdir(exist_ok=True, mode=0o700)
     records.write_record(path, place, record)

@@ -9,7 +9,7 @@ _SERVER = {
     "database log": r"metadata/(zapfs\.db-wal|\w+\.log)",
     "log index": r"metadata/zapfs\.db-shm",
     "page checksums": r"metadata/zapfs\.db\.sums",
-    "database side file": r"metadata/zapfs\.db\.(link|copy|namespace|commit|checkpoint|migrate)",
+    "database side file": r"metadata/zapfs\.db\.(link|copy|namespace|commit|checkpoint|migrate)|metadata/scrub\.json",
     "position": r"position|cluster/database\.json",
     "server record": r"server\.json(\.spare)?",
     "control state": r"cluster/state",
