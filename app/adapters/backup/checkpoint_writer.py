@@ -28,7 +28,7 @@ _ALWAYS_VERIFIED_BYTES: Final = 256 * MIB  # larger layers are read once a day
 _NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV)
 
 
-class CopyPlan(NamedTuple):
+class CheckpointPlan(NamedTuple):
     """The parameters of all copies of one checkpoint.
 
     `free_bytes_min`, `percent`: limits for each disk. `verifies_all`: read all shared layers, even if that is not due.
@@ -50,7 +50,7 @@ class CheckpointWriter:
     increases while a call makes progress, and `is_abandoned` ends the call.
     """
 
-    def __init__(self, root: Path, plan: CopyPlan) -> None:
+    def __init__(self, root: Path, plan: CheckpointPlan) -> None:
         self.damage = ""
         self.steps = 0
         self.is_abandoned = False

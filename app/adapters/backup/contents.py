@@ -16,14 +16,14 @@ from app.core.errors import Corrupt
 from app.core.limits import FILE_BLOCK_BYTES, FILE_BLOCKS_AT_ONCE, REPACK_PACKS_AT_ONCE
 
 
-class Readable(Protocol):
+class SequentialFile(Protocol):
     """A file that is read once, from its beginning."""
 
     def read(self, length: int, /) -> bytes:
         """The next `length` bytes; fewer only at the end."""
 
 
-def store_file(blocks: BlockStore, file: Readable, run: RunBlocking, progress: Progress) -> KeyTree:
+def store_file(blocks: BlockStore, file: SequentialFile, run: RunBlocking, progress: Progress) -> KeyTree:
     """Store a file in blocks of a fixed size; only those that the destination lacks are compressed and written."""
     tree = KeyTreeWriter(blocks)
     while batch := run(_read_blocks, file):
@@ -35,7 +35,7 @@ def store_file(blocks: BlockStore, file: Readable, run: RunBlocking, progress: P
     return tree.finish()
 
 
-def _read_blocks(file: Readable) -> list[tuple[bytes, bytes]]:
+def _read_blocks(file: SequentialFile) -> list[tuple[bytes, bytes]]:
     batch = file.read(FILE_BLOCK_BYTES * FILE_BLOCKS_AT_ONCE)
     pieces = (batch[start : start + FILE_BLOCK_BYTES] for start in range(0, len(batch), FILE_BLOCK_BYTES))
     return [(key_of(data), data) for data in pieces]

@@ -33,7 +33,7 @@ HashedBlock = tuple[bytes, memoryview]
 
 
 class _Entry(NamedTuple):
-    """`depth`: 0 for the top layer."""
+    """A version of a block. `depth`: 0 for the top layer."""
 
     number: int
     depth: int

@@ -6,7 +6,6 @@ Manual: docs/internals/standbys.md.
 """
 
 import os
-import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
@@ -125,11 +124,9 @@ class ServerFiles:
             with closing(SideThread()) as thread:
                 if SECRETS in self._folders:
                     listing = thread.begin(lambda: [path.name for path in (target / SECRETS).iterdir()])
-                    changes += self._removed_secrets(
-                        await_standby(listing, self._root, time.monotonic(), COPY_SECONDS_MAX)
-                    )
+                    changes += self._removed_secrets(await_standby(listing, self._root, COPY_SECONDS_MAX))
                 if changes:
-                    await_standby(thread.begin(_write, target, changes), self._root, time.monotonic(), COPY_SECONDS_MAX)
+                    await_standby(thread.begin(_write, target, changes), self._root, COPY_SECONDS_MAX)
         except OSError:
             return False
         copied.update({(change.folder, change.name): change.signature for change in changes})

@@ -127,7 +127,9 @@ class LogCopy:
             raise
         for attempt, call in calls:
             try:
-                state = state.with_standby(witness.await_standby(call, self._directory, began, COPY_SECONDS_MAX))
+                state = state.with_standby(
+                    witness.await_standby(call, self._directory, COPY_SECONDS_MAX, time.monotonic() - began)
+                )
             except (OSError, Corrupt):
                 failed.append(attempt)
         if calls:

@@ -8,7 +8,6 @@ Manual: docs/internals/standbys.md.
 """
 
 import os
-import time
 import zlib
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
@@ -72,16 +71,16 @@ def note_commit(fd: int, witness: Witness) -> None:
     write_cached(fd, _encode(witness), 0)
 
 
-def await_standby(call: SideCall[T], directory: Path, began: float, seconds: float) -> T:
-    """Wait for a call to a standby until `seconds` after the monotonic time `began`. The wait is longer if the witness
+def await_standby(call: SideCall[T], directory: Path, seconds: float, elapsed: float = 0.0) -> T:
+    """Wait for a call to a standby for `seconds`, of which `elapsed` have passed. The wait is longer if the witness
     of the data directory shows that the server was idle, so that the disk may have spun down. Raises as the call."""
     try:
-        return call.wait(max(0.0, began + seconds - time.monotonic()))
+        return call.wait(max(0.0, seconds - elapsed))
     except TimeoutError:
         os.utime(directory)  # the present time by the clock of that file system
         if directory.stat().st_mtime - (directory / WITNESS_FILE).stat().st_mtime < _SPIN_DOWN_SECONDS_MIN:
             raise
-    return call.wait(max(0.0, began + SPIN_UP_SECONDS_MAX - time.monotonic()))
+    return call.wait(max(0.0, SPIN_UP_SECONDS_MAX - max(seconds, elapsed)))
 
 
 def _encode(witness: Witness) -> bytes:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from app.adapters.backup import layers
-from app.adapters.backup.checkpoint_writer import CheckpointWriter, CopyPlan
+from app.adapters.backup.checkpoint_writer import CheckpointPlan, CheckpointWriter
 from app.adapters.backup.files import translating_os_errors
 from app.core.backup.manifests import CheckpointManifest
 from app.core.errors import StoreError, Unavailable
@@ -25,7 +25,7 @@ class CheckpointCopies:
     `failures`: why a disk got no copy. `damage`: what was found in earlier checkpoints.
     """
 
-    def __init__(self, plan: CopyPlan, should_stop: Callable[[], bool]) -> None:
+    def __init__(self, plan: CheckpointPlan, should_stop: Callable[[], bool]) -> None:
         self.failures: dict[Path, str] = {}
         self.damage: list[str] = []
         self._plan = plan

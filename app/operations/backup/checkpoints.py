@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from app.adapters.backup import checkpoints
-from app.adapters.backup.checkpoint_writer import BASE_AGE_MS_MAX, CopyPlan
+from app.adapters.backup.checkpoint_writer import BASE_AGE_MS_MAX, CheckpointPlan
 from app.adapters.backup.checkpoints import Checkpoint
 from app.adapters.backup.files import translating_os_errors
 from app.adapters.standby.lineage_notes import POSITION_NOTE
@@ -72,7 +72,7 @@ class Checkpoints:
             self.start(verifies_all=False)
 
     def start(self, *, verifies_all: bool = True) -> BackupJob:
-        """Raises Conflict while a checkpoint is being created. `verifies_all`: see CopyPlan."""
+        """Raises Conflict while a checkpoint is being created. `verifies_all`: see CheckpointPlan."""
         return self.jobs.start("checkpoint", "", partial(self._create, verifies_all=verifies_all))
 
     def status(self) -> tuple[str, int, int]:
@@ -176,7 +176,7 @@ class Checkpoints:
             name, (roots, wanted) = copy_name(job.started_ms, sequence), self._targets()
             # Twice the reserve stays free, so that a checkpoint never makes uploads fail.
             space = 2 * self._settings.disk_reserve_bytes, self._settings.checkpoint_space_percent
-            plan = CopyPlan(name, job.started_ms, self._source.database_id, *space, verifies_all)
+            plan = CheckpointPlan(name, job.started_ms, self._source.database_id, *space, verifies_all)
             copies = CheckpointCopies(plan, job.should_stop)
             try:
                 job.progress.begin("verifying the previous checkpoint")

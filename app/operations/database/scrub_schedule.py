@@ -49,7 +49,10 @@ def _attributes(path: Path) -> object:
 
 
 class _Position(NamedTuple):
-    """`day`: of the last burst. `burst_pages`: what remains of it. `learned`: pages that were given a checksum."""
+    """The progress of the scrub.
+
+    `day`: of the last burst. `burst_pages`: what remains of it. `learned`: pages that were given a checksum.
+    """
 
     day: int
     burst_pages: int = 0

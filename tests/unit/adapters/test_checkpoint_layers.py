@@ -16,7 +16,7 @@ import pytest
 from blake3 import blake3
 
 from app.adapters.backup import checkpoint_writer, checkpoints, live_snapshot
-from app.adapters.backup.checkpoint_writer import CheckpointWriter, CopyPlan
+from app.adapters.backup.checkpoint_writer import CheckpointPlan, CheckpointWriter
 from app.adapters.backup.layers import BLOCK_BYTES, hash_blocks
 from app.adapters.backup.live_snapshot import LiveSnapshot
 from app.core.backup.manifests import CheckpointManifest, DatabaseSummary
@@ -30,8 +30,8 @@ WEEK = 7 * 24
 DATA = random.Random(0).randbytes(20 * BLOCK_BYTES)
 
 
-def planned(hour: int, data: bytes, **changes) -> tuple[CopyPlan, CheckpointManifest]:
-    plan = CopyPlan(f"c{hour}", hour * HOUR_MS, "own", 0, 50)._replace(**changes)
+def planned(hour: int, data: bytes, **changes) -> tuple[CheckpointPlan, CheckpointManifest]:
+    plan = CheckpointPlan(f"c{hour}", hour * HOUR_MS, "own", 0, 50)._replace(**changes)
     summary = DatabaseSummary(plan.database_id, len(data), blake3(data).hexdigest(), 0, 0, 0)
     return plan, CheckpointManifest(plan.name, hour, plan.created_ms, (), summary, "", 0, {}, {}, 0)
 
