@@ -41,7 +41,7 @@ class MetadataCopy(NamedTuple):
     master_keys: tuple[str, ...]
 
     def summary(self) -> DatabaseSummary:
-        """`database` with its digest, after the whole snapshot was read."""
+        """Return `database` with its digest, after the whole snapshot was read."""
         return replace(self.database, digest=self.snapshot.digest)
 
 
