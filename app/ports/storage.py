@@ -279,6 +279,9 @@ class DeviceStore(OrderedDevice, Protocol):
     def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         """As `put_many`, for any number of fragments of any size, within the budget for background work."""
 
+    def delete_bulk(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
+        """As `delete_many`; on a local device, within the budget for background work."""
+
     def verify_bulk(self, fragment_ids: Sequence[BlobId]) -> list[int]:
         """As `read_bulk`: the length of each intact fragment, 0 in place of None."""
 

@@ -177,6 +177,8 @@ def test_bulk_calls_take_fragments_of_any_size(device: Any, lengths: list[int]) 
     ids = [*(name.blob_id for name, _ in fragments[::2]), id_of(99)]
     assert [data and bytes(data) for data in device.read_bulk(ids)] == [*(bytes(d) for _, d in fragments[::2]), None]
     assert device.verify_bulk(ids) == [*lengths[::2], 0]
+    assert device.delete_bulk(ids) == [True] * len(ids)
+    assert not any(device.has_many(ids))
 
 
 def test_disk_order_is_listed_from_the_position_of_any_fragment(device: Any) -> None:

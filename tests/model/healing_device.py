@@ -68,6 +68,8 @@ class WorldDevice(MemoryOrder):
             self.held_by_id.pop(fragment_id, None)
         return [True] * len(fragment_ids)
 
+    delete_bulk = delete_many
+
     def has_many(self, fragment_ids):
         self._before("held", self, None)
         return [fragment_id in self.held_by_id for fragment_id in fragment_ids]

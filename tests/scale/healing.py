@@ -49,7 +49,7 @@ from tests.support.metadata_values import bucket, chunked
 RATE_PERCENT_MIN = 60
 SEEKS_MAX = 0.2
 P99_RATIO_MAX = 2.0
-SPARE_DISKS = 3
+SPARE_DISKS = 4
 
 
 class Shape(NamedTuple):
@@ -93,7 +93,6 @@ class Server:
         self.devices = {}
         stack.callback(self._close_devices)
         self._spare = shape.disks + 1
-        self._skipped_s = 0.0
         self.restart()
         self._fill()
         self.restart()
@@ -117,7 +116,7 @@ class Server:
             Reports(),
         )
         data = DataDeps(self.devices.__getitem__, codecs.codec_for, self.offload, Memo(), Memo(), Memo())
-        clocks = TimeDeps(CLOCK_AND_IDS, lambda: monotonic() + self._skipped_s, gevent.sleep)
+        clocks = TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep)
         self.healing = HealingScheduler(cluster, data, clocks, HealingDefaults(0, 30))
 
     def _fill(self) -> None:
@@ -182,10 +181,11 @@ class Server:
         assert len(self.complete) == self.shape.groups
         assert self.healing.ledger()["1"].full == self.shape.blobs
 
-    def drain(self, number: int) -> None:
-        while self.devices[number].stats().blobs:
-            assert self.healing.rebalance_turn()
-            self._skipped_s = limits.HEAL_EPOCH_SETTLE_SECONDS
+    def drain(self, number: int, fragments: int) -> None:
+        left = max(0, self.devices[number].stats().blobs - fragments)
+        while self.devices[number].stats().blobs > left:
+            with patch.object(limits, "HEAL_EPOCH_SETTLE_SECONDS", 0):
+                assert self.healing.rebalance_turn()
 
     def measure(self, work: Callable[[], None], fragments: int = 0, *, clients: bool = False) -> Result:
         """Run work with cold caches. `fragments`: that it handles on one disk; by default those of the fullest."""
@@ -250,7 +250,9 @@ def _all_phases(server: Server) -> Iterator[tuple[str, Result]]:
     fragments = server.replace_disk(2)
     yield "rebuild, clients", server.measure(lambda: server.rebuild(fragments), fragments, clients=True)
     fragments = server.replace_disk(3, DRAINING)
-    yield "drain", server.measure(lambda: server.drain(3), fragments)
+    yield "drain", server.measure(lambda: server.drain(3, fragments), fragments)
+    some = min(server.replace_disk(4, DRAINING), limits.BULK_MEMORY_BYTES // (server.shape.fragment_kib * 1024))
+    yield "drain, clients", server.measure(lambda: server.drain(4, some), some, clients=True)
 
 
 def missed_counts(name: str, result: Result, shape: Shape) -> list[str]:

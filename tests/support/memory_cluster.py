@@ -92,6 +92,8 @@ class FaultyDevice(MemoryOrder):
         self._enter("delete")
         return self.store.delete_many(list(fragment_ids))
 
+    delete_bulk = delete_many
+
     def has_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         self._enter("held")
         names = {name.blob_id for name in self.store.names()}

@@ -50,6 +50,7 @@ from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
 
 T = TypeVar("T")
+_DELETION_BYTES = 64 * limits.KIB  # what a deletion counts as: the disk passes over the record to the next header
 
 
 class SegmentDevice:
@@ -217,6 +218,14 @@ class IsolatedDevice:
         for some in in_portions(fragments, lambda each: len(each[1]), size):
             outcomes += self._counted(self._in_background(partial(SegmentDevice.put_bulk, fragments=some)))
         return outcomes
+
+    def delete_bulk(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
+        """See DeviceStore."""
+        deleted: list[bool] = []
+        size = self._require_up().budget.request_bytes(limits.BATCH_BYTES_MAX)
+        for some in in_portions(fragment_ids, lambda _: _DELETION_BYTES, size):
+            deleted += self._in_background(partial(SegmentDevice.delete_many, fragment_ids=some))
+        return deleted
 
     def _counted(self, outcomes: list[StoreError | None]) -> list[StoreError | None]:
         for error in filter(None, outcomes):

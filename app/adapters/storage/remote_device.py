@@ -173,6 +173,8 @@ class RemoteDevice:
         """See DeviceStore."""
         return self._flags_of("delete", fragment_ids)
 
+    delete_bulk = delete_many
+
     def has_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""
         return self._flags_of("held", fragment_ids)

@@ -214,7 +214,7 @@ class Rebalancer:
         if not leaving or not self._is_placement_settled(now):
             return 0
         try:
-            deleted = sum(self._data.device(number).delete_many(leaving))
+            deleted = sum(self._data.device(number).delete_bulk(leaving))
         except StoreError as error:
             self._failed(number, error, 0)
             return 0
