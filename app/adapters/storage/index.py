@@ -218,7 +218,7 @@ class Index:
                 self._device.remove_pending(segment_id)
 
     def belongs_to(self, journal: DeviceJournal) -> bool:
-        """Whether the index has the journal's checkpoint, or the next one, which was interrupted. If not, either the index
+        """Whether the index has the journal's checkpoint, or an interrupted next one. If not, either the index
         or the device was replaced by an older copy. Raises OSError."""
         tokens = self._meta(_TOKENS)
         last, previous = tokens[:TOKEN_BYTES], tokens[TOKEN_BYTES:]
