@@ -248,7 +248,9 @@ class Supervisor:
 
     def _pause(self, seconds: float) -> None:
         """Sleep until the time is over or a signal comes."""
-        select.select([self._wake_r], [], [], seconds)
+        waiting = select.poll()
+        waiting.register(self._wake_r, select.POLLIN)
+        waiting.poll(max(0.0, seconds) * 1000)
         try:
             os.read(self._wake_r, 4096)
         except BlockingIOError:

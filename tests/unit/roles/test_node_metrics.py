@@ -11,6 +11,7 @@ from tests.tidy.source import ROOT
 
 NODE = """
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 import gevent
 from app.core.errors import Unavailable
@@ -19,7 +20,7 @@ from app.core.health.verdict import judge
 from roles.admin import node_metrics
 from roles.node.process import WorkerProcess
 
-settings = SimpleNamespace(log_level="warning", tls_certificates=(), data_dir=sys.argv[1])
+settings = SimpleNamespace(log_level="warning", tls_certificates=(), data_dir=Path(sys.argv[1]))
 node = WorkerProcess(SimpleNamespace(role="metadata-keeper", settings=settings), 1)
 ran = {}
 
