@@ -43,6 +43,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.storage import local_devices
 from app.operations.storage.database_status import metadata_copies
 from app.operations.storage.degraded_writes import DegradedWrites
+from app.operations.storage.local_devices import index_conditions
 from app.operations.storage.server_disks import ServerDisks
 from app.ports.metadata import MetadataStore
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore, ScrubbedDevice
@@ -328,6 +329,7 @@ def _only_disk(
     def conditions() -> Iterator[Condition]:
         yield from single_disk_conditions(summary(), metadata_of_server(metadata_copies(settings)), reserve_bytes)
         yield from scrubber.conditions("")
+        yield from index_conditions(settings)
         if scrubber.damaged():
             yield codes.CHUNKS_DAMAGED()
 

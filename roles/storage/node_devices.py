@@ -16,6 +16,7 @@ from app.core.errors import StoreError
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import DeviceReport, HealingProgress, NodeReport, Placement
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.storage.local_devices import index_conditions
 from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
 from app.runtime.durable_files import write_shared
 from app.runtime.telemetry import metrics
@@ -92,8 +93,9 @@ class NodeDevices:
         )
 
     def conditions(self, node: str = "") -> list[Condition]:
-        """The conditions of healing. `node`: the name of a file host."""
-        return [] if self._healing is None else self._healing.conditions(node)
+        """The conditions of the indexes and of healing. `node`: the name of a file host."""
+        healing = [] if self._healing is None else self._healing.conditions(node)
+        return [*index_conditions(self._running.config.settings, node), *healing]
 
     def gauges(self) -> metrics.Readings:
         """All devices together, and each by its path."""

@@ -109,7 +109,8 @@ class SegmentWriter:
     def _commit(self, writes: list[BlobWrite]) -> list[StoreError | None]:
         size = sum(write.size for write in writes)
         if self._device.free_bytes() < size:
-            raise Full("not enough free space on the device (disk_reserve_bytes)")
+            where = "on the device" if self._device.indexes is None else "on the device or in index_dir"
+            raise Full(f"not enough free space {where} (disk_reserve_bytes)")
         if self._segment is None:
             self._segment, self._rows = OpenSegment(self._device), []
         segment = self._segment

@@ -201,14 +201,16 @@ class DeviceFiles:
         write_durably(self.files / "salt", self.entropy(KEY_BYTES))
 
     def is_index_disk_full(self) -> bool:
-        """Whether the file system of the index is known to have almost no space."""
+        """Whether the file system of the index is known to have less space than the reserve."""
         with suppress(OSError):
-            space = os.statvfs(self.index)
-            return space.f_bavail * space.f_frsize < SLICE_BYTES
+            space = os.statvfs(f"{self._where}/index")
+            return space.f_bavail * space.f_frsize < max(self.reserve_bytes, SLICE_BYTES)
         return False
 
     def free_bytes(self) -> int:
         """Bytes that may still be written before the reserve is touched; never negative."""
+        if self.indexes is not None and self.is_index_disk_full():
+            return 0
         # By descriptor: small uploads ask too, and a path would take ten times as long as the response.
         space = os.fstatvfs(self.directory) if self.directory >= 0 else os.statvfs(self.root)
         return max(0, space.f_bavail * space.f_frsize - self.reserve_bytes)

@@ -8,7 +8,7 @@ from pathlib import Path
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.storage.recovery import abandon_locks, recover
 from app.core.callbacks import do_nothing
-from app.core.errors import CommandRefused, Conflict, Unavailable
+from app.core.errors import CommandRefused, Conflict, Full, Unavailable
 from app.core.limits import PLACE_SECONDS_MAX
 from app.core.placement.cluster_map import STANDARD, ZSTD, Placement
 from app.operations.node.credentials import command_submitter
@@ -92,6 +92,11 @@ def _prepare_known(disks: ServerDisks, cluster_id: str, warn: PrintLine) -> tupl
             raise outcome
         else:
             errors[path] = outcome
+    if not prepared and (full := [path for path, error in errors.items() if isinstance(error, Full)]):
+        raise Full(
+            f"there is no space to update the indexes of {', '.join(full)}. Free a few megabytes on their disks, "
+            "without deleting files of ZapFS, and start again"
+        )
     for failure in errors.values():
         if isinstance(failure, Conflict) and not prepared:
             raise failure

@@ -5,7 +5,9 @@ metadata store, which a file host does not need.
 """
 
 import os
+import shutil
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,6 +17,8 @@ from app.adapters.storage.repair_queue import FileRepairQueue
 from app.adapters.storage.segments import DeviceFiles
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, StoreError, Unavailable
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.operations.storage.known_devices import KnownDevices, relocated
@@ -31,6 +35,15 @@ def disk_files(settings: StorageOptions, path: str) -> DeviceFiles:
         indexes=settings.index_dir and settings.index_dir.absolute(),
         crash_log=settings.data_dir / crash_log.FILE,
     )
+
+
+def index_conditions(settings: StorageOptions, node: str = "") -> list[Condition]:
+    """Name a full `index_dir`, which makes all devices count as full. `node`: the name of a file host."""
+    with suppress(OSError):  # the devices report a disk that fails
+        if settings.index_dir and shutil.disk_usage(settings.index_dir).free <= settings.disk_reserve_bytes:
+            message = f"the disk of index_dir{node and ' on ' + node} is full, so the devices accept no new data"
+            return [codes.DISK_FULL(message, subject=f"{node} index_dir".strip())]
+    return []
 
 
 def host_devices(settings: StorageOptions) -> list[DeviceFiles]:

@@ -18,6 +18,7 @@ from app.adapters.storage.index_layers import IndexLayers
 from app.adapters.storage.recovery import RecoveryInterrupted, recover
 from app.core.errors import Full, Unavailable
 from app.operations.storage import parallel_recovery
+from app.operations.storage.local_devices import index_conditions
 from app.ports.storage import DEVICE_UP
 from tests.support.chunk_stores import device_at, drop_contents, name_of, opened, recovered_blobs
 from tests.support.waiting import eventually
@@ -123,6 +124,16 @@ def test_index_on_another_disk_is_rebuilt_after_the_device_was_restored(tmp_path
     shutil.rmtree(device.root)
     (tmp_path / "backup").rename(device.root)
     assert recovered_blobs(device)[1] == blobs(range(40))
+
+
+def test_full_index_dir_stops_writes_but_not_deletions_and_is_reported(tmp_path, monkeypatch):
+    with opened(filled(tmp_path / "device", indexes=tmp_path)) as store:
+        monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result([0] * 10))
+        with pytest.raises(Full, match="index_dir"):
+            store.put(name_of(50), memoryview(DATA))
+        assert (store.stats().bytes_free, store.delete(name_of(0).blob_id)) == (0, True)
+        [condition] = index_conditions(Mock(index_dir=tmp_path, disk_reserve_bytes=1))
+        assert (condition.code, condition.subject) == ("disk_full", "index_dir")
 
 
 def test_damaged_end_of_the_indexed_part_does_not_truncate_a_segment(tmp_path):
