@@ -1,8 +1,34 @@
 """Real power failures of a device's file system. Needs root."""
 
+import os
+from contextlib import closing, suppress
+from dataclasses import replace
+
 from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.chaos.power_failure import PHASES, survive
+from tests.support.chunk_stores import device_at, name_of, opened, read_all
+from tests.support.loop_disk import LoopDisk
 
 
 def test_power_failure_in_each_phase_keeps_acknowledged_changes(tmp_path):
     assert run_in_sandbox(survive, tmp_path, [*range(2 * len(PHASES))]).keys() == set(PHASES)
+
+
+def recover_on_a_full_disk(directory):
+    with closing(LoopDisk(directory / "disk", 32 << 20)) as disk:
+        device, names = device_at(disk.path / "device"), [name_of(number) for number in range(400)]
+        if not (pid := os.fork()):
+            with opened(device) as store:
+                os._exit(any(store.put_many([(name, memoryview(b"data")) for name in names])))
+        assert os.waitpid(pid, 0)[1] == 0
+        disk.fail_power()
+        with (disk.path / "filler").open("wb", buffering=0) as filler, suppress(OSError):
+            while filler.write(bytes(4096)):
+                pass
+        with opened(replace(device, boot_id="next")) as store:
+            assert {read_all(store, name.blob_id) for name in names} == {b"data"}
+            return sum(store.delete_many([name.blob_id for name in names]))
+
+
+def test_full_disk_serves_reads_and_deletions_after_a_power_failure(tmp_path):
+    assert run_in_sandbox(recover_on_a_full_disk, tmp_path) == 400

@@ -1,4 +1,4 @@
-"""Places the index of a device, and its lock files, on other disks. No process may have the index open.
+"""Creates and moves the files of a device index, also onto other disks. No process may have the index open.
 
 `index` in the device directory is then a symbolic link, so that commands find it without the setting. Functions block
 and raise OSError.
@@ -9,15 +9,21 @@ import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 import xxhash
 
 from app.adapters.storage.index_layers import FILES, LOCK_FILES
 from app.adapters.storage.index_rebuild import Progress
-from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.index_walk import RECENT_FILE
+from app.adapters.storage.segments import DeviceFiles, is_full
 from app.core.limits import MIB, PLACE_SECONDS_MAX
+from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import call_within
+
+_SPARE_FILE: Final = "recent.spare"
+_SPARE_BYTES: Final = MIB  # for about 5,000 changes
 
 
 def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], object], progress: Progress) -> None:
@@ -108,6 +114,29 @@ def empty_directory(directory: Path) -> None:
         else:
             path.unlink()
     sync_directory(directory)
+
+
+def discard_recent(device: DeviceFiles) -> None:
+    """Replace the recent changes with the spare file, so that a recovery needs no free space."""
+    (device.index / RECENT_FILE).unlink(missing_ok=True)
+    with suppress(FileNotFoundError):
+        if not (device.index / _SPARE_FILE).stat().st_size:
+            (device.index / _SPARE_FILE).rename(device.index / RECENT_FILE)
+    sync_directory(device.index)
+
+
+def reserve_spare(device: DeviceFiles) -> None:
+    """Create an empty file with allocated blocks for the next `discard_recent`, if there is space."""
+    path = device.index / _SPARE_FILE
+    if path.exists() and not path.stat().st_size and path.stat().st_blocks * 512 >= _SPARE_BYTES:
+        return
+    try:
+        with path.open("wb") as file:
+            disk_space.reserve(file.fileno(), 0, _SPARE_BYTES)
+            os.fsync(file.fileno())
+    except OSError as error:
+        if not is_full(error):
+            raise
 
 
 def place_locks(device: DeviceFiles, device_id: str) -> None:

@@ -12,7 +12,7 @@ from app.adapters.storage.device_state import CLOSED, INDEXING, OPEN, UNVERIFIED
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_check import IndexSummary
 from app.adapters.storage.index_rebuild import Progress
-from app.adapters.storage.index_walk import RECENT_FILE, SAVED_FILE
+from app.adapters.storage.index_walk import RECENT_FILE, SAVED_FILE, has_recent
 from app.adapters.storage.journal import locked_journal
 from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, Damage, DeviceFiles, SegmentContents
 from app.core.errors import Corrupt, Full, Unavailable
@@ -66,6 +66,7 @@ class IndexRecovery:
             self._discard_index()
             self._rebuild()
         write_state(device, OPEN, device.boot())
+        index_location.reserve_spare(device)
         return self._report
 
     def _reuse(self, state: DeviceState) -> bool:
@@ -86,14 +87,14 @@ class IndexRecovery:
         is_unchanged = state == (CLOSED, device_state.stamp(device)) if state.word == CLOSED else False
         if state.word == CLOSED and not is_unchanged and device_state.is_small(device):
             raise Corrupt("it or the segments changed while the device was closed")
-        is_current = (is_unchanged or state == (OPEN, device.boot())) and (device.index / RECENT_FILE).exists()
+        is_current = (is_unchanged or state == (OPEN, device.boot())) and has_recent(str(device.index))
         is_trusted = is_unchanged or (state.word == OPEN and not device_state.is_small(device))
         if not device.pending.is_dir():
             raise Corrupt("the list of pending segments is missing")
         # Without a boot id, the state keeps stores from opening the device if this recovery is interrupted.
         write_state(device, OPEN if is_trusted or is_current else UNVERIFIED, device.boot() if is_current else "")
         if not is_current:
-            (device.index / RECENT_FILE).unlink(missing_ok=True)
+            index_location.discard_recent(device)
         must_verify = not is_trusted or index_check.unchecked_crash(device)
         summary = index_check.walk_index(device, self._progress) if must_verify else None
         with closing(Index(device)) as index:

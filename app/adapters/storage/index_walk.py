@@ -51,6 +51,11 @@ def entry_digest(blob_id: bytes, value: bytes) -> int:
     return xxhash.xxh3_64_intdigest(blob_id + value)
 
 
+def has_recent(path: str) -> bool:
+    """Whether an index directory has recent changes. LMDB takes an empty file for a new one."""
+    return os.path.exists(f"{path}/{RECENT_FILE}") and os.path.getsize(f"{path}/{RECENT_FILE}") > 0
+
+
 def _walk(path: str) -> dict[str, Any]:
     """Read the whole index and return its summary.
 
@@ -59,7 +64,7 @@ def _walk(path: str) -> dict[str, Any]:
     """
     with ExitStack() as opened, open(os.devnull, "wb") as nowhere:
         envs = [opened.enter_context(lmdb.open(path, readonly=True, max_dbs=2, max_spare_txns=0))]
-        if os.path.exists(f"{path}/{RECENT_FILE}"):
+        if has_recent(path):
             envs.append(opened.enter_context(lmdb.open(f"{path}/{RECENT_FILE}", readonly=True, subdir=False)))
         blobs, segments = (envs[0].open_db(TABLES[table], create=False) for table in (BLOBS, SEGMENTS))
         txn, recent = _snapshot(*envs)

@@ -20,9 +20,9 @@ from uuid import UUID
 from app.adapters.storage import device_state, index_location, journal, segments
 from app.adapters.storage.device_state import CLOSED, OPEN, read_state, write_state
 from app.adapters.storage.index import Index
-from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_recovery import IndexRecovery, RecoveryReport
+from app.adapters.storage.index_walk import SAVED_FILE, has_recent
 from app.adapters.storage.segments import FORMAT, DeviceFiles
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
@@ -160,7 +160,7 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
         fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         state = read_state(device)
         is_current = state == (OPEN, device.boot()) or state.word == CLOSED
-        if not is_current or not all((device.index / name).exists() for name in FILES):
+        if not is_current or not (device.index / SAVED_FILE).exists() or not has_recent(str(device.index)):
             why = "is damaged" if state.damage else "is not up to date"
             raise Unavailable(f"{device.root} needs recovery: its index {why}")
         if device.locks is not None and index_location.has_misplaced_locks(device, _device_id(device)):

@@ -34,7 +34,7 @@ _DEVICE = {
     "device marker": r"device\.json",
     "device state": r"state|journal|pending/[0-9a-f]{16}",
     "position": r"position",
-    "lock": r"lock|upkeep|journal\.lock|index/(lock\.mdb|recent\.mdb-lock|crashes-checked|confirmed)",
+    "lock": r"lock|upkeep|journal\.lock|index/(lock\.mdb|recent\.mdb-lock|crashes-checked|confirmed|recent\.spare)",
 }
 _CHECKPOINT = r"(server/)?checkpoints/.+"
 _FOLDERS = {
