@@ -8,30 +8,40 @@ transaction began, is therefore constant. Source: https://www.sqlite.org/filefor
 import os
 import shutil
 import sqlite3
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from blake3 import blake3
+from gevent import monkey
 
 from app.adapters.backup.snapshot import DatabaseRows, read_only_uri
-from app.adapters.standby.link import commits_stopped
+from app.adapters.standby.link import commits_stopped, read_link
 from app.adapters.standby.wal_frames import PAGE_BYTES, page_offset, read_frames
 from app.adapters.standby.wal_index import Committed, WalIndex, permanent_descriptor
+from app.core.backup.manifests import DatabaseSummary
+from app.core.callbacks import always_false
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import SQL_BUSY_SECONDS_MAX, WAL_BYTES_MAX
+from app.core.model import ChunkEntry
+from app.runtime.side_thread import call_within
 
+_STANDBY_SECONDS: Final = 1.0  # for its free space
 _BEGIN_ATTEMPTS: Final = 10  # only a program that ignores the commit lock causes a second one
 
 
 class LiveSnapshot(DatabaseRows):
-    """Writers continue, but the log grows until `close`. For one thread at a time. Methods block, and raise
-    StoreError, OSError and sqlite3.Error."""
+    """Writers continue, but the log grows until `close`. One thread reads, and another may call `check_space`.
+    Methods block, and raise StoreError, OSError and sqlite3.Error."""
 
     def __init__(self, database: Path, reserve_bytes: int) -> None:
-        """Reading fails with Full once the log has grown so much that less than `reserve_bytes` is free."""
-        self._directory = database.parent
-        self._reserve_bytes = reserve_bytes
+        """`reserve_bytes`: the free space below which uploads are refused."""
+        self.is_closed = False
+        self._database = database
+        self._free_bytes_min = reserve_bytes + max(reserve_bytes, WAL_BYTES_MAX)
+        self._full_disk: Path | None = None
+        self._lock = monkey.get_original("_thread", "allocate_lock")()
         self._hashing = blake3()
         self._offset = 0
         with ExitStack() as files:
@@ -64,11 +74,45 @@ class LiveSnapshot(DatabaseRows):
 
     def close(self) -> None:
         """End the transaction. Idempotent."""
-        self._files.close()
+        self.is_closed = True  # interrupts `verify`
+        with self._lock:
+            self._files.close()
+
+    def check_space(self) -> None:
+        """Close the snapshot if the growing log is about to fill a disk. Reading then raises Full."""
+        size = os.stat(f"{self._database}-wal").st_size
+        self._log_bytes = max(WAL_BYTES_MAX, min(self._log_bytes, size))  # it may have been truncated
+        if size > self._log_bytes and (disk := self._find_full_disk()):
+            self._full_disk = disk
+            self.close()
+
+    def _find_full_disk(self) -> Path | None:
+        """The log is freed only after its new pages were added to the database file, so they need space too."""
+        growth = WalIndex(str(self._database)).database_pages() * PAGE_BYTES - os.fstat(self._file).st_size
+        needed = self._free_bytes_min + max(0, growth)
+        if shutil.disk_usage(self._database.parent).free < needed:
+            return self._database.parent
+        for standby in read_link(self._database).standbys:
+            with suppress(OSError):  # the next commit drops a standby whose disk fails
+                if call_within(_STANDBY_SECONDS, shutil.disk_usage, standby.target).free < needed:
+                    return Path(standby.target)
+        return None
+
+    def verify(self, should_stop: Callable[[], bool] = always_false) -> DatabaseSummary:
+        """See DatabaseRows.verify."""
+        with self._reading():
+            return super().verify(lambda: self.is_closed or should_stop())
+
+    def _chunks_after(self, after: bytes) -> list[ChunkEntry]:
+        with self._reading():
+            return super()._chunks_after(after)
 
     def read(self, length: int, /) -> bytes:
         """The next bytes of the database file; b"" at its end. `length`: a multiple of the page size."""
-        self._require_space()
+        with self._reading():
+            return self._read(length)
+
+    def _read(self, length: int) -> bytes:
         length, first = min(length, self._size - self._offset), self._offset // PAGE_BYTES + 1
         data = os.pread(self._file, length, self._offset)
         if len(data) < length:  # new pages are only in the log; a short read must not be taken for the end of the file
@@ -92,10 +136,21 @@ class LiveSnapshot(DatabaseRows):
         assert self._offset == self._size
         return self._hashing.hexdigest()
 
-    def _require_space(self) -> None:
-        has_grown = os.fstat(self._log).st_size > self._log_bytes
-        if has_grown and shutil.disk_usage(self._directory).free < self._reserve_bytes:
+    @contextmanager
+    def _reading(self) -> Iterator[None]:
+        with self._lock:
+            self._require_open()
+            try:
+                yield
+            except Unavailable:
+                self._require_open()  # the reason for an interruption
+                raise
+
+    def _require_open(self) -> None:
+        if self._full_disk is not None:
             raise Full(
-                "the disk of the data directory does not have enough free space for the write-ahead log, which grows "
+                f"{self._full_disk.absolute()} does not have enough free space for the write-ahead log, which grows "
                 "while the database is read"
             )
+        if self.is_closed:
+            raise Unavailable("the snapshot of the database was closed; see the server log")

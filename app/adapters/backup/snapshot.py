@@ -13,7 +13,7 @@ from app.core.backup.manifests import DatabaseSummary
 from app.core.callbacks import always_false
 from app.core.content_checks import verify_inline
 from app.core.errors import Corrupt, Full, Unavailable
-from app.core.limits import MIB
+from app.core.limits import MIB, SWEEP_ROWS
 from app.core.model import BlobId, Checksum, ChunkEntry
 
 DATABASE_NOTE: Final = "database"
@@ -72,7 +72,7 @@ class DatabaseRows:
 
     def verify(self, should_stop: Callable[[], bool] = always_false) -> DatabaseSummary:
         """Check every table, index and inline object. The summary has no digest. Blocks. Raises StoreError, OSError."""
-        self._db.set_progress_handler(lambda: self._is_interrupted(should_stop), _STEP_INSTRUCTIONS)
+        self._db.set_progress_handler(should_stop, _STEP_INSTRUCTIONS)
         try:
             with translating_sqlite_errors("the database"):
                 findings = [" ".join(str(line).split()) for (line,) in self._db.execute("PRAGMA integrity_check(3)")]
@@ -82,18 +82,8 @@ class DatabaseRows:
                 for table in tables:
                     self._verify_inline_objects(table)
                 return self._summary(tables)
-        except Unavailable:
-            self._require_space()  # SQLite reports an error in the handler only as an interruption
-            raise
         finally:
             self._db.set_progress_handler(None, 0)
-
-    def _is_interrupted(self, should_stop: Callable[[], bool]) -> bool:
-        self._require_space()
-        return should_stop()
-
-    def _require_space(self) -> None:
-        """Raises Full if keeping the view takes too much disk space."""
 
     def _verify_inline_objects(self, table: str) -> None:
         """SQLite's check does not cover values. Encrypted bytes cannot be verified without their keys."""
@@ -127,7 +117,15 @@ class DatabaseRows:
 
     def chunks(self) -> Iterator[ChunkEntry]:
         """Every chunk with data, by id. Those of incomplete multipart uploads are among them."""
-        return (ChunkEntry(*row) for row in self._db.execute(f"{_CHUNKS} ORDER BY chunk_id"))
+        after = b""
+        while page := self._chunks_after(after):
+            yield from page
+            after = page[-1].chunk_id
+
+    def _chunks_after(self, after: bytes) -> list[ChunkEntry]:
+        """Leaves no open cursor, which would keep the transaction alive after `close`."""
+        rows = self._db.execute(f"{_CHUNKS} AND chunk_id > ? ORDER BY chunk_id LIMIT ?", (after, SWEEP_ROWS))
+        return [ChunkEntry(*row) for row in rows]
 
     def chunks_with_key(self, key: bytes) -> list[ChunkEntry]:
         """The chunks whose ids begin with a block key: the same bytes, under any profile."""

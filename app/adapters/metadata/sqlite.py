@@ -31,6 +31,7 @@ from app.adapters.standby.lineage_notes import advance_position
 from app.adapters.standby.link import DAMAGED, DISK_FAILED, CopyLink, commits_stopped, link_path, read_fault
 from app.adapters.standby.log_copy import LogCopy
 from app.adapters.standby.page_sums import SUFFIX
+from app.adapters.standby.wal_frames import log_bytes
 from app.adapters.standby.wal_index import WalIndex
 from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, Overloaded, StoreError, Unavailable
 from app.core.limits import (
@@ -199,6 +200,8 @@ class SqliteDatabase:
 
     def shrink_step(self) -> int:
         """See MetadataStore.shrink_step. The file is truncated by the next checkpoint that copies the whole log."""
+        if freed := self._checkpointer.shrink_log(lambda: self.change_aside(lambda _: None)):
+            return freed
         pages, free, page_bytes = self.read(_page_usage)
         if free * page_bytes < SQL_SHRINK_FREE_BYTES_MIN or free * 100 < pages * SQL_SHRINK_FREE_PERCENT:
             return 0
@@ -597,6 +600,38 @@ class Checkpointer:
         if self._since >= WAL_CHECKPOINT_COMMITS and (self._job is None or self._job.done):
             self._since = 0
             self._job = self._native.submit(self._step)
+
+    def shrink_log(self, commit: Callable[[], object]) -> int:
+        """Truncate the log to its preallocated size, unless a reader needs it. Returns the bytes freed. Raises
+        StoreError. `commit` restarts a copied log in the usual way, which the standbys and the checksums follow."""
+        try:
+            if (excess := os.stat(f"{self._path}-wal").st_size - WAL_BYTES_MAX) <= 0:
+                return 0
+            self._native.call(self._step)
+            if self._native.call(self._index.is_copied):
+                commit()
+            return excess if self._native.call(self._truncate_log) else 0
+        except (OSError, sqlite3.Error) as error:
+            raise _caller_error(error) from error
+
+    def _truncate_log(self) -> bool:
+        """Remove only frames of earlier logs, which no process reads, not even through a memory map.
+
+        The log must have a commit: SQLite has then synced its new header. With the old header, a recovery would replay
+        the beginning of the old log over newer pages.
+        """
+        with commits_stopped(self._path):
+            if self.has_failed or read_fault(self._path):
+                return False
+            self._db.execute("BEGIN IMMEDIATE")  # excludes programs that ignore the commit lock
+            try:
+                frames = self._index.committed().frames
+                if not frames or log_bytes(frames) > WAL_BYTES_MAX:
+                    return False
+                os.truncate(f"{self._path}-wal", WAL_BYTES_MAX)
+                return True
+            finally:
+                self._db.execute("ROLLBACK")
 
     def close(self) -> None:
         """Wait for a running checkpoint, then close the connection."""

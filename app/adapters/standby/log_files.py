@@ -20,6 +20,7 @@ from app.adapters.standby.page_sums import PageSums, SumsHead
 from app.adapters.standby.wal_frames import LOG_HEAD_BYTES, PAGE_BYTES, log_bytes, log_salts, page_offset, read_frames
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt
+from app.core.limits import WAL_BYTES_MAX
 from app.runtime.durable_files import write_whole
 
 DATABASE_FOLDER: Final = "metadata"
@@ -30,6 +31,7 @@ _FINISHED: Final = re.compile(r"(\d{10})-(\d+)(?:-([0-9a-f]{16}))?\.log")
 _PAGES_PER_SYNC: Final = 1_024  # so that a commit's sync never waits for more
 _COPY_BYTES: Final = 4 << 20
 _PASS_FRAMES: Final = 1 << 18  # merged in one pass: 1 GiB of logs, and up to 70 MiB of memory
+_SPARE_BYTES_MAX: Final = 2 * WAL_BYTES_MAX  # a log that grew during a backup is not kept
 _PASS_LOGS_MAX: Final = 64  # open at once
 
 
@@ -154,7 +156,7 @@ class LogFiles:
 
     def _remove(self, log: FinishedLog) -> None:
         """Durably and oldest first: a log that outlived a newer one would bring back old pages."""
-        if SPARE in os.listdir(self._fd):
+        if SPARE in os.listdir(self._fd) or os.stat(log.name, dir_fd=self._fd).st_size > _SPARE_BYTES_MAX:
             os.unlink(log.name, dir_fd=self._fd)
         else:
             self._rename(log.name, SPARE)

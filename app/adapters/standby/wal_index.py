@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from app.runtime.cached_io import CachedReader
 
 _HEAD: Final = struct.Struct("=12xB3xI12x8s56xI28xI")  # isInit, mxFrame, aSalt, nBackfill, nBackfillAttempted
+_PAGES: Final = struct.Struct("=20xI")  # nPage
 _descriptors: dict[tuple[int, int], int] = {}
 """By device and inode. They are never closed: that would drop the locks that SQLite holds on the file."""
 
@@ -47,6 +48,10 @@ class WalIndex:
     def committed(self) -> Committed:
         """What the log has now. Exact only under the commit lock. Raises OSError."""
         return _decode(self._reader.read(self._fd, _HEAD.size, 0))
+
+    def database_pages(self) -> int:
+        """The size of the database after the last commit in the log. Raises OSError."""
+        return int(_PAGES.unpack(os.pread(self._fd, _PAGES.size, 0).ljust(_PAGES.size, b"\0"))[0])
 
     def is_copied(self) -> bool:
         """Whether the whole log may be in the database already, so that the next commit would restart it.

@@ -6,7 +6,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+import gevent
+from gevent.event import Event
 
 from app.adapters.backup.files import translating_os_errors
 from app.adapters.backup.live_snapshot import LiveSnapshot
@@ -17,6 +20,7 @@ from app.core.backup.manifests import DatabaseSummary
 from app.core.cluster import ClusterState
 from app.core.errors import Conflict, Corrupt, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.core.limits import WAL_BYTES_MAX
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.options import ServerBackupOptions
@@ -26,6 +30,8 @@ from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.log import Log
 from app.services.backup.jobs import BackupJob
 from app.services.lookups import read_note
+
+_SPACE_CHECK_SECONDS: Final = 0.1
 
 
 class MetadataCopy(NamedTuple):
@@ -98,7 +104,7 @@ class MetadataSource:
             if not os.path.samestat(self._directory.database.stat(), self._file):
                 raise Corrupt("the database file was replaced while the server was running")
             snapshot = offload.call(LiveSnapshot, self._directory.database, self.settings.disk_reserve_bytes)
-        with closing(snapshot):
+        with self._watching(snapshot):
             # After the database, so that the state has every account, key and profile that the database refers to.
             state, keys = self.cluster.state(), self.sealer.key_ids
             control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
@@ -108,6 +114,30 @@ class MetadataSource:
                     raise Corrupt(f"its id changed from {self.database_id} to {summary.database_id or 'none'}")
             self.damage = ""
             yield MetadataCopy(snapshot, summary, state, control, keys)
+
+    @contextmanager
+    def _watching(self, snapshot: LiveSnapshot) -> Iterator[None]:
+        done = Event()
+        watcher = gevent.spawn(self._watch, snapshot, done)
+        try:
+            yield
+        finally:
+            done.set()
+            watcher.get()
+
+    def _watch(self, snapshot: LiveSnapshot, done: Event) -> None:
+        """Close the snapshot in time and free the log. It has its own thread, because those of the job may hang."""
+        try:
+            with closing(ThreadPool(1)) as native:
+                try:
+                    while not done.wait(_SPACE_CHECK_SECONDS) and not snapshot.is_closed:
+                        native.call(snapshot.check_space)
+                finally:
+                    native.call(snapshot.close)
+            if not self.damage and os.stat(f"{self._directory.database}-wal").st_size > WAL_BYTES_MAX:
+                self.store.shrink_step()
+        except (OSError, StoreError) as error:  # garbage collection tries again
+            self.running.log.write("warning", "write-ahead log not truncated", reason=str(error))
 
     @contextmanager
     def _reporting_damage(self) -> Iterator[None]:

@@ -184,11 +184,12 @@ def test_snapshot_is_constant_while_the_log_is_written_copied_and_restarted(db, 
 
 def test_snapshot_works_on_a_full_disk_until_the_log_grows(db, tmp_path, monkeypatch):
     monkeypatch.setattr(live_snapshot, "WAL_BYTES_MAX", 0)
-    monkeypatch.setattr("app.adapters.backup.snapshot._STEP_INSTRUCTIONS", 10)
     with closing(LiveSnapshot(tmp_path / "zapfs.db", shutil.disk_usage(tmp_path).total)) as snapshot:
+        snapshot.check_space()
         snapshot.verify()
         db.execute("INSERT INTO note VALUES ('new', x'00')")
-        for read in (snapshot.verify, lambda: snapshot.read(4096)):
+        snapshot.check_space()
+        for read in (snapshot.verify, lambda: snapshot.read(4096), lambda: list(snapshot.chunks())):
             with pytest.raises(Full, match="enough free space"):
                 read()
 

@@ -8,18 +8,20 @@ from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
+import gevent
 import pytest
 
 from app.adapters.standby import file_copy, log_copy, log_files, page_sums, seeding
 from app.adapters.standby.link import read_link
 from app.adapters.standby.log_files import LogFiles
 from app.adapters.standby.page_scrub import PageScrub
-from app.core.errors import Corrupt
+from app.core.errors import Corrupt, Full
 from app.operations.database import database_check, database_run, scrub_schedule, standbys
 from app.operations.database.database_scrub import DatabaseScrub
 from app.operations.database.standby_upkeep import StandbyPlacement, StandbyUpkeep
 from app.operations.node import server_places
 from app.operations.node.data_dir import InvalidSetting
+from tests.scale.checkpoints import apply_logs, source_of
 from tests.support.stopped_server import Machine, flip_text
 
 pytestmark = pytest.mark.system
@@ -228,3 +230,32 @@ def test_scrub_continues_at_its_saved_position(machine):
             schedule.save()
             ended.append(bool(schedule.verified_ms))
     assert ended == [False, True]
+
+
+@pytest.mark.parametrize("short", ["data", "a", None])
+def test_log_is_freed_while_a_backup_hangs(tmp_path, monkeypatch, short):
+    """`short`: the disk on which the new pages would leave less than twice the reserve."""
+    limit = 1 << 18
+    for module in ("adapters.metadata.sqlite", "adapters.backup.live_snapshot", "operations.backup.source"):
+        monkeypatch.setattr(f"app.{module}.WAL_BYTES_MAX", limit)
+    monkeypatch.setattr(log_files, "_SPARE_BYTES_MAX", limit)
+    (machine := Machine(tmp_path, monkeypatch, "ab")).start()
+    log, free = Path(f"{machine.directory.database}-wal"), 2 * machine.settings.disk_reserve_bytes + limit
+    with source_of(machine) as source, source.copy(Mock(should_stop=bool), source.running.offload) as copy:
+        source.store.note_put("test/during", os.urandom(4 * limit))
+        assert (source.store.shrink_step(), log.stat().st_size > 4 * limit) == (0, True)
+        with monkeypatch.context() as patch, gevent.Timeout(30):
+            patch.setattr(
+                "shutil.disk_usage", lambda path: Mock(free=free if Path(path).parent.name == short else 1e15)
+            )
+            if not short:
+                copy.snapshot.close()  # as before object data is copied
+            while log.stat().st_size != limit:
+                gevent.sleep(0.01)
+        if short:
+            with pytest.raises(Full, match=f"/{short}/.* enough free space"):
+                copy.snapshot.read(4096)
+        apply_logs(machine)
+        assert max(each.stat().st_size for each in tmp_path.glob("a/server/metadata/*.log")) <= limit
+        source.store.note_put("test/later", os.urandom(2 * limit))
+    assert names_after_failover(machine) == ["during", "later"]
