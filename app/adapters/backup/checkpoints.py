@@ -66,7 +66,20 @@ def group_copies(folders: Iterable[FolderContents]) -> list[Checkpoint]:
         for directory, manifest in folder.manifests.items():
             key = manifest.sequence, manifest.name, manifest.database.digest
             found[key] = Checkpoint(manifest, (*(found[key].copies if key in found else ()), directory))
-    return [found[key] for key in sorted(found, reverse=True)]
+    ordered = [found[key] for key in sorted(found, reverse=True)]
+    old = [each for each in ordered if not each.manifest.layers]
+    merged = []
+    for checkpoint in (each for each in ordered if each.manifest.layers):
+        while old and _is_after_rollback(old[0].manifest, checkpoint.manifest):
+            merged.append(old.pop(0))
+        merged.append(checkpoint)
+    return merged + old
+
+
+def _is_after_rollback(old: CheckpointManifest, new: CheckpointManifest) -> bool:
+    """Whether a checkpoint of format 1 is newer than one of format 2. Release 0.3.0 cannot read the latter, so after a
+    rollback it reuses their sequence numbers."""
+    return old.name not in new.follows and old.created_ms > new.created_ms
 
 
 def used_bytes(manifests: Iterable[CheckpointManifest]) -> int:

@@ -98,7 +98,7 @@ class CheckpointManifest:
     """One metadata checkpoint. `root_id`: the canonical id of the root account, which identifies the control state.
     `devices`: device id by path. `files`: BLAKE3 of the other files, by name. `stored_bytes`: their sum.
     `layers`: of the database, lowest first; none in format 1. These three may differ between the copies.
-    `duration_ms`: how long the database was read."""
+    `duration_ms`: how long the database was read. `follows`: the names of the checkpoints of format 1 that existed."""
 
     name: str
     sequence: int
@@ -112,12 +112,13 @@ class CheckpointManifest:
     stored_bytes: int
     layers: tuple[Layer, ...] = ()
     duration_ms: int = 0
+    follows: tuple[str, ...] = ()
 
     @classmethod
     def decode(cls, document: bytes) -> "CheckpointManifest":
         """Raises Corrupt, LaterRelease."""
         found = _build(cls, decode_document(document, CHECKPOINT_FORMAT), {"database": DatabaseSummary})
-        return replace(found, layers=tuple(map(Layer._make, found.layers)))
+        return replace(found, layers=tuple(map(Layer._make, found.layers)), follows=tuple(found.follows))
 
 
 def copy_name(created_ms: int, sequence: int) -> str:

@@ -172,7 +172,7 @@ class Checkpoints:
         state, self._saved_state = self._state(), None  # before the snapshot, which has at least this state
         with self._source.workspace("checkpoint") as (_, offload):
             known = self._list(offload, limits.SPIN_UP_SECONDS_MAX)
-            sequence = known[0].manifest.sequence + 1 if known else 1
+            sequence = 1 + max((each.manifest.sequence for each in known), default=0)
             name, (roots, wanted) = copy_name(job.started_ms, sequence), self._targets()
             # Twice the reserve stays free, so that a checkpoint never makes uploads fail.
             space = 2 * self._settings.disk_reserve_bytes, self._settings.checkpoint_space_percent
@@ -232,6 +232,7 @@ class Checkpoints:
             files={},
             stored_bytes=0,
             duration_ms=duration_ms,
+            follows=tuple(each.manifest.name for each in self._known or () if not each.manifest.layers),
         )
 
     def _expire(self, offload: ThreadPool) -> None:

@@ -9,6 +9,7 @@ import shutil
 import sqlite3
 import threading
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -201,3 +202,17 @@ def test_snapshot_with_a_damaged_index_is_refused(db, tmp_path):
     database.write_bytes(database.read_bytes().replace(b"a reference id..", b"a reference id.,", 1))
     with closing(LiveSnapshot(database, 0)) as snapshot, pytest.raises(Corrupt, match="missing from index"):
         snapshot.verify()
+
+
+@pytest.mark.parametrize("first_hour", [1, 99], ids=["correct clock", "clock set back"])
+def test_checkpoints_are_ordered_across_a_rollback_to_format_1(tmp_path, first_hour):
+    old, new = planned(0, b"")[1], replace(write(tmp_path, 0)[0], follows=("first",))
+    history = [
+        replace(old, name="first", sequence=1, created_ms=first_hour),
+        replace(new, name="upgraded", sequence=7, created_ms=2),
+        replace(old, name="rolled back", sequence=2, created_ms=3),
+        replace(new, name="upgraded again", sequence=8, created_ms=0, follows=("first", "rolled back")),
+    ]
+    for count in (2, 3, 4):
+        folder = checkpoints.FolderContents({Path(each.name): each for each in history[:count]}, [])
+        assert [each.manifest for each in checkpoints.group_copies([folder])] == history[:count][::-1]
