@@ -22,7 +22,8 @@ from app.core.limits import MIB
 from app.runtime.durable_files import sync_directory, write_synced
 
 _DAY_MS: Final = 86_400_000
-BASE_AGE_MS_MAX: Final = 7 * _DAY_MS  # so that the weekly checkpoints share no file
+VERIFY_INTERVAL_MS: Final = _DAY_MS
+_BASE_AGE_MS_MAX: Final = 7 * _DAY_MS  # so that the weekly checkpoints share no file
 _LAYERS_MAX: Final = 200  # more than a week of hourly checkpoints; a restore opens all of them
 _ALWAYS_VERIFIED_BYTES: Final = 256 * MIB  # larger layers are read once a day
 _NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV)
@@ -124,7 +125,7 @@ class CheckpointWriter:
         """A new base is written when the changes have become larger than the old one."""
         return (
             0 < len(stack) < _LAYERS_MAX
-            and 0 <= self._plan.created_ms - stack[0].created_ms < BASE_AGE_MS_MAX
+            and 0 <= self._plan.created_ms - stack[0].created_ms < _BASE_AGE_MS_MAX
             and sum(each.stored_bytes for each in stack[1:]) < stack[0].stored_bytes
             and all(each.name != self._plan.name for each in stack)
         )
@@ -152,7 +153,7 @@ class CheckpointWriter:
         self._verify_file(index, previous.files[index.name])
         if blocks.stat().st_size + index.stat().st_size != layer.stored_bytes:
             raise Corrupt(f"{blocks} has the wrong size")
-        is_recent = 0 <= self._plan.created_ms - layer.verified_ms < _DAY_MS
+        is_recent = 0 <= self._plan.created_ms - layer.verified_ms < VERIFY_INTERVAL_MS
         if is_recent and previous.stored_bytes > _ALWAYS_VERIFIED_BYTES and not self._plan.verifies_all:
             return layer
         self._verify_file(blocks, previous.files[blocks.name])

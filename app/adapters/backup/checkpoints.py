@@ -92,6 +92,12 @@ def used_bytes(manifests: Iterable[CheckpointManifest]) -> int:
     return own + sum(shared.values())
 
 
+def file_attributes(manifest: CheckpointManifest, directory: Path) -> list[tuple[int, int]]:
+    """Size and modification time of each file of a copy. The kernel caches them, so an idle disk is not woken."""
+    found = ((directory / name).stat() for name in (MANIFEST, *manifest.files))
+    return [(each.st_size, each.st_mtime_ns) for each in found]
+
+
 def verify_copy(directory: Path, manifest: CheckpointManifest, database: BinaryIO | None = None) -> None:
     """Check every file, and that the database has the bytes that passed the integrity check. `database` receives them.
     `manifest`: of any copy. Raises Corrupt for a copy that is damaged or unreadable, OSError for a failed write."""

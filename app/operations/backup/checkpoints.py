@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from app.adapters.backup import checkpoints
-from app.adapters.backup.checkpoint_writer import BASE_AGE_MS_MAX, CheckpointPlan
+from app.adapters.backup.checkpoint_writer import VERIFY_INTERVAL_MS, CheckpointPlan
 from app.adapters.backup.checkpoints import Checkpoint
 from app.adapters.backup.files import translating_os_errors
 from app.adapters.standby.lineage_notes import POSITION_NOTE
@@ -51,6 +51,9 @@ class Checkpoints:
         self._stored_bytes = 0
         self._failed_roots: set[Path] = set()
         self._saved_state: object = None
+        self._saved_copies: dict[Path, CheckpointManifest] = {}
+        self._saved_attributes: object = None
+        self._checked_ms = 0
         self._unchanged_ms = 0
         self.jobs = BackupJobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("checkpoint failed", error))
 
@@ -66,10 +69,14 @@ class Checkpoints:
                 return
         elif 0 <= now_ms() - self._last_ms() < interval_ms:
             return
-        if self._saved_state == self._state() and 0 <= now_ms() - self._last_ms() < BASE_AGE_MS_MAX:
-            self._unchanged_ms = now_ms()
-        else:
+        if self._saved_state != self._state() or not 0 <= now_ms() - self._last_ms() < VERIFY_INTERVAL_MS:
             self.start(verifies_all=False)
+        elif 0 <= now_ms() - self._checked_ms < interval_ms:
+            self._unchanged_ms = now_ms()
+        elif (found := self._attributes(self._source.running.offload)) and found == self._saved_attributes:
+            self._unchanged_ms = self._checked_ms = now_ms()
+        else:
+            self.start()
 
     def start(self, *, verifies_all: bool = True) -> BackupJob:
         """Raises Conflict while a checkpoint is being created. `verifies_all`: see CheckpointPlan."""
@@ -124,6 +131,16 @@ class Checkpoints:
         """Changes with the contents of a checkpoint, and with the disks that can hold one."""
         source = self._source
         return source.note(POSITION_NOTE), source.cluster.state().version, source.sealer.key_ids, self._roots()
+
+    def _attributes(self, offload: ThreadPool) -> object:
+        """Changes when a file of the last checkpoint is modified; None if one is missing or its disk fails."""
+        try:
+            return [
+                _on_disk(offload, limits.SPIN_UP_SECONDS_MAX, partial(checkpoints.file_attributes, manifest), directory)
+                for directory, manifest in self._saved_copies.items()
+            ]
+        except StoreError:
+            return None
 
     def _is_own(self, manifest: CheckpointManifest) -> bool:
         return manifest.database.database_id == self._source.database_id
@@ -187,6 +204,8 @@ class Checkpoints:
             self._failed_roots = (self._failed_roots | copies.failures.keys()) - written.keys()
             self._list(offload)
             if written:
+                self._saved_copies = {root / checkpoints.FOLDER / name: each for root, each in written.items()}
+                self._saved_attributes = self._attributes(offload)
                 self._expire(offload)
                 self._list(offload)
                 job.result = _result(written)

@@ -1,5 +1,7 @@
 """Checkpoints, backups and standbys write what has changed, and the schedule skips a server without changes."""
 
+import os
+import shutil
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -32,7 +34,8 @@ def schedule(tmp_path, monkeypatch):
 
 def test_unchanged_server_gets_no_checkpoint_and_is_not_overdue(schedule, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(checkpoints, "_on_disk", Mock(side_effect=AssertionError))
+        for access in ("open", "iterdir"):
+            patch.setattr(f"pathlib.Path.{access}", Mock(side_effect=AssertionError))
         schedule.step()
         assert (len(schedule.jobs.recent), schedule.gauges()["zapfs_checkpoint_age_seconds"][1]) == (1, 0)
     schedule._source.store.note_put("changed", b"")
@@ -53,3 +56,21 @@ def test_damage_to_shared_files_is_a_condition(schedule, tmp_path):
         finish(schedule.start())
     assert list(schedule.conditions())
     finish(schedule.start())
+
+
+def test_unchanged_server_replaces_a_deleted_checkpoint(schedule, tmp_path):
+    shutil.rmtree(tmp_path / "data/checkpoints")
+    schedule.step()
+    finish(schedule.jobs.running)
+    assert list(tmp_path.glob("data/checkpoints/*/checkpoint.json"))
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_unchanged_server_replaces_a_damaged_checkpoint(schedule, tmp_path, is_silent):
+    before = (layer := next(tmp_path.glob("data/checkpoints/*/*.blocks"))).stat()
+    flip_bit(layer, 30)
+    os.utime(layer, ns=(0, before.st_mtime_ns if is_silent else 0))
+    checkpoints.now_ms.return_value += 86_400_000 if is_silent else 0
+    schedule.step()
+    with pytest.raises(AssertionError, match="1 of 1 copies were written: earlier checkpoints are damaged"):
+        finish(schedule.jobs.running)
