@@ -267,6 +267,24 @@ def _entries_before_break(entries: Sequence[JournalEntry]) -> list[JournalEntry]
     return list(takewhile(lambda entry: not entry.is_break, entries))
 
 
+def read_recovered_state(directory: Path) -> ClusterState:
+    """The state with which a writer would start; changes no file. Raises as JournaledStateReader.
+
+    The end of the acknowledged lines is not synced, so after a power failure a follower may miss the last change.
+    """
+    path = directory / STATE_FILE
+    if file_signature(path) is None:
+        raise Missing(f"{path}, the control state, does not exist")
+    state, position = _read_state(path, state_file.StateCodec())
+    try:
+        lines = None if position.is_at_end else read_lines(journal_path(path), position.journal_id, position.offset)
+        if lines is None or lines.journal_id != position.journal_id:
+            return state
+        return _replay(state, _entries_before_break(decode_entries(lines.data)[0]))
+    except Corrupt as error:
+        raise _journal_error(path, error) from error
+
+
 class JournaledStateReader:
     """Follows the acknowledged state in `state`. Not thread-safe."""
 

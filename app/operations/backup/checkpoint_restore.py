@@ -20,7 +20,7 @@ from app.adapters.backup.checkpoints import Checkpoint
 from app.adapters.backup.chunk_map import ChunkMap, finish_database, newer_objects
 from app.adapters.backup.files import private_opener
 from app.adapters.backup.snapshot import SqliteSnapshot
-from app.adapters.cluster.local import StateFileFollower
+from app.adapters.cluster.state_journal import read_recovered_state
 from app.adapters.standby.set_aside import new_folder
 from app.adapters.storage import recovery
 from app.adapters.storage.segments import DeviceFiles
@@ -259,7 +259,7 @@ def _surviving_states(
     found = []
     for place in places:
         with suppress(StoreError, OSError):
-            state = StateFileFollower(DataDir(place).cluster).state()
+            state = read_recovered_state(DataDir(place).cluster)
             root = root_account(state)
             if root is not None and root.canonical_id == root_id:
                 found.append((state, place))

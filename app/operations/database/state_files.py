@@ -10,7 +10,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
-from app.adapters.cluster.local import StateFileFollower
+from app.adapters.cluster.state_journal import read_recovered_state
 from app.adapters.standby.files import CLUSTER_FILES, CONTROL_STATE, SECRETS, control_witness
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.witness import Evidence
@@ -35,7 +35,7 @@ Say = Callable[[str], object]
 def read_state(directory: Path) -> ClusterState | None:
     """The control state of a data directory or standby; None if it cannot be read."""
     try:
-        return StateFileFollower(DataDir(directory).cluster).state()
+        return read_recovered_state(DataDir(directory).cluster)
     except StoreError:
         return None
 

@@ -19,10 +19,12 @@ from app.adapters.standby.link import DAMAGED, DISK_FAILED, ENDING, CopyLink, re
 from app.adapters.standby.wal_frames import page_offset
 from app.core.cluster import Limits, Scope, SetLimits
 from app.core.errors import Corrupt, OutcomeUnknown, Unavailable
+from app.operations.backup import checkpoint_restore
 from app.operations.database import standbys
 from app.operations.database.database_scrub import DatabaseScrub
 from app.operations.database.standby_upkeep import StandbyPlacement, StandbyUpkeep
 from app.operations.node import server_places
+from app.operations.node.credentials import root_account
 from app.operations.storage.database_status import metadata_copies
 from app.runtime.tasks import Throttle
 from tests.support.stopped_server import Machine, contents, flip, flip_text
@@ -314,3 +316,21 @@ def test_a_place_with_the_disk_of_another_server_is_not_written(machine):
     before = json.loads((place / records.RECORD_FILE).read_text())
     records.change_record(machine.directory.root, lambda record: record)
     assert json.loads((place / records.RECORD_FILE).read_text()) == before
+
+
+@pytest.mark.parametrize("reader", ["start", "checkpoint restore"])
+def test_last_change_of_the_control_state_is_found_after_a_power_failure(tmp_path, monkeypatch, reader):
+    (machine := Machine(tmp_path, monkeypatch)).start()
+    with writer_of(machine) as writer:
+        change(writer, 0)
+        header = (machine.directory.cluster / "state.journal").read_bytes()[:32]
+        change(writer, 1)
+        saved, state = machine.save("data/cluster"), writer.state()
+    with (saved / "state.journal").open("r+b") as journal:
+        journal.write(header)  # it is updated after the sync
+    machine.put_back("data/cluster", saved)
+    if reader == "start":
+        assert machine.start() == ""
+    else:
+        root, root_id = machine.directory.root, root_account(state).canonical_id
+        assert checkpoint_restore._surviving_states([root], root_id, None) == [(state, root)]
