@@ -36,7 +36,7 @@ class LiveSnapshot(DatabaseRows):
     Methods block, and raise StoreError, OSError and sqlite3.Error."""
 
     def __init__(self, database: Path, reserve_bytes: int) -> None:
-        """`reserve_bytes`: the free space below which uploads are refused."""
+        """Begin the snapshot. `reserve_bytes`: the free space below which uploads are refused."""
         self.is_closed = False
         self._database = database
         self._free_bytes_min = reserve_bytes + max(reserve_bytes, WAL_BYTES_MAX)
