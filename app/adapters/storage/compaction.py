@@ -115,10 +115,13 @@ class SegmentMaintenance:
                 self._damaged.add(segment_id)
 
     def _survey(self) -> None:
-        """Continue to enter segment files that the index does not know as sealed, such as those of earlier releases."""
+        """Continue to compare the directory with the index, after an upgrade or a power failure."""
         if (first := self._index.survey_position()) is None:
             return
-        unknown = (key for key in self._device.segment_ids() if key >= first and not self._index.count(key).is_sealed)
+        present = self._device.segment_ids()
+        if not first and not all(map(self._device.has_segment, self._index.live_segments().difference(present))):
+            self._index.is_suspect = True
+        unknown = (key for key in present if key >= first and not self._index.count(key).is_sealed)
         for segment_id in islice(unknown, _SURVEYED_MAX):
             self._settle(segment_id)
         self._index.set_survey_position(next(unknown, None))

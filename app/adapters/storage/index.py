@@ -153,6 +153,11 @@ class Index:
             keys = [key for key, _ in islice(tables.scan(SPARSE, first.to_bytes(8)), limit)]
             return {int.from_bytes(key): decode_counts(tables.get(SEGMENTS, key)) for key in keys}
 
+    def live_segments(self) -> set[int]:
+        """The ids of all segments with live blobs."""
+        with self._read() as tables:
+            return {int.from_bytes(key) for key, value in tables.scan(SEGMENTS) if decode_counts(value).blobs}
+
     def next_segment(self, first: int) -> int | None:
         """The lowest id from `first` on of a segment with live blobs."""
         with self._read() as tables:

@@ -106,6 +106,8 @@ class IndexRecovery:
                 if journal.is_unfinished or not is_current:
                     deletion.finish_deletions(device, index, journal)
             self._replay(index, summary)
+            if summary is None and not is_current:  # a repair of the file system may have removed files
+                index.set_survey_position(0)
 
     def _adopt(self) -> None:
         """Take over the index of an earlier release. It has every acknowledged write, so nothing is replayed."""

@@ -50,10 +50,11 @@ def is_indexed(index: Index, head: SegmentHead, found: tuple[int, RecordHead]) -
 
 
 def _add_sealed(device: DeviceFiles, index: Index, fd: int, head: SegmentHead, end: int) -> None:
-    """A sealed segment that is not pending was indexed completely by release 0.3.0 or earlier."""
-    if device.is_pending(head.segment_id):
+    """A sealed segment with entries but no known end was indexed completely by release 0.3.0 or earlier."""
+    counts = index.count(head.segment_id)
+    if counts.end or not counts.blobs or device.is_pending(head.segment_id):
         os.fsync(fd)  # its writer may have died before the sync
-        found = segments.sealed_contents(fd, head, end, index.count(head.segment_id).end or PAGE)
+        found = segments.sealed_contents(fd, head, end, counts.end or PAGE)
         _add_to_index(device, index, head, found)
     if head.replaces:
         drop_replaced(device, index, head)

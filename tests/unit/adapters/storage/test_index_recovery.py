@@ -104,6 +104,20 @@ def test_interrupted_rebuild_resumes_and_reads_no_record_header(tmp_path, monkey
     assert recovered_blobs(device)[1] == blobs(range(40))
 
 
+@pytest.mark.parametrize("lost", ["pending", "segment"])
+def test_maintenance_finds_files_that_were_lost_with_a_power_failure(tmp_path, lost):
+    device = filled(tmp_path / "device")
+    with opened(device) as store:
+        put(store, range(40, 65))
+        failed = rebooted_copy(device, tmp_path / "failed")
+        first = store._index.get(name_of(0).blob_id).segment_id
+    for path in failed.pending.iterdir() if lost == "pending" else [failed.path(first)]:
+        os.unlink(path)
+    with opened(failed) as store:
+        store.maintain()
+        assert (store.stats().blobs, store._index.is_suspect) == (65, lost == "segment")
+
+
 def test_outdated_index_is_rebuilt(tmp_path):
     device = filled(tmp_path / "device")
     older = (device.index / "data.mdb").read_bytes()
