@@ -22,6 +22,7 @@ from app.core.limits import INDEX_MAP_BYTES, INDEX_READERS_MAX
 
 FILES: Final = (SAVED_FILE, RECENT_FILE)
 LOCK_FILES: Final = ("lock.mdb", RECENT_FILE + "-lock")
+_RECENT_MAP_BYTES: Final = INDEX_MAP_BYTES // 16  # the maps of 64 devices must fit into 128 TiB of address space
 
 Rows = Iterator[tuple[bytes, bytes]]
 
@@ -108,8 +109,10 @@ class IndexLayers:
     def __init__(self, path: Path) -> None:
         """Open or create the files. Raises Unavailable for a truncated one, and OSError."""
         with ExitStack() as opened:
-            self._saved = opened.enter_context(_open(path, max_dbs=len(TABLES)))
-            self._recent = opened.enter_context(_open(path / RECENT_FILE, subdir=False, sync=False, metasync=False))
+            self._saved = opened.enter_context(_open(path, INDEX_MAP_BYTES, max_dbs=len(TABLES)))
+            self._recent = opened.enter_context(
+                _open(path / RECENT_FILE, _RECENT_MAP_BYTES, subdir=False, sync=False, metasync=False)
+            )
             for env, name in zip((self._saved, self._recent), FILES, strict=True):
                 # Reading a page beyond the end of the file would kill the process (SIGBUS).
                 if (env.info()["last_pgno"] + 1) * env.stat()["psize"] > (path / name).stat().st_size:
@@ -181,8 +184,8 @@ class IndexLayers:
         self._saved.close()
 
 
-def _open(path: Path, **options: object) -> Any:
+def _open(path: Path, map_bytes: int, **options: object) -> Any:
     """The map has its full size from the start, so that no process has to resize it. Lookups are random, so readahead
     would read megabytes for each."""
     shared: dict[str, Any] = {"max_readers": INDEX_READERS_MAX, "max_spare_txns": 8, "readahead": False, **options}
-    return lmdb.open(str(path), map_size=INDEX_MAP_BYTES, **shared)
+    return lmdb.open(str(path), map_size=map_bytes, **shared)

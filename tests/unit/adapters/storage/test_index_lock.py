@@ -2,6 +2,7 @@
 readers."""
 
 import shutil
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -44,3 +45,10 @@ def test_a_rebuilt_index_has_its_lock_outside_too(device):
     shutil.rmtree(device.index)
     recover(device)
     assert (device.index / "lock.mdb").is_symlink()
+
+
+def test_indexes_of_64_devices_fit_into_the_address_space(tmp_path):
+    with ExitStack() as opened:
+        for number in range(64):
+            (tmp_path / str(number)).mkdir()
+            assert not opened.enter_context(closing(Index(DeviceFiles(tmp_path / str(number))))).is_complete
