@@ -194,7 +194,7 @@ def record_log(database: Path) -> SumsHead:
         if committed is None or not head.lacks(committed):
             return head
         sums.write_head(head._replace(boot=boot_id().encode()))
-    with closing(SumsRecorder(database)) as recorder:
+    with closing(SumsRecorder(database, verifies=bool(head.run))) as recorder:
         return recorder.record(lambda: committed)
 
 

@@ -189,8 +189,12 @@ class SumsRecorder:
     Close it after the connections of this process: closing the database file drops SQLite's locks.
     """
 
-    def __init__(self, database: str | os.PathLike[str]) -> None:
-        """The database must have a log and checksums. Raises OSError, and Corrupt if the checksums have no head."""
+    def __init__(self, database: str | os.PathLike[str], *, verifies: bool = True) -> None:
+        """The database must have a log and checksums. Raises OSError, and Corrupt if the checksums have no head.
+
+        `verifies`: False for a standby, whose frames were not derived from its own pages. Each check costs a seek.
+        """
+        self._verifies = verifies
         self._sums = PageSums(database)
         if self._sums.head() is None:
             self._sums.close()
@@ -229,7 +233,7 @@ class SumsRecorder:
         frames = list(read_frames(self._log, committed.salts, span, head.digest, self._mapped_log.read))
         self._reserve(max(frames[-1][2], head.pages))
         copied = before.backfilled if before is not None and before.salts == committed.salts else 0
-        damaged = self._damaged_before(frames, committed, done, copied)
+        damaged = self._damaged_before(frames, committed, done, copied) if self._verifies else 0
         if damaged and index().attempted <= done:  # else a checkpoint has overwritten the old versions meanwhile
             write_whole(self._log, bytes(FRAME_HEAD_BYTES), log_bytes(done))
             os.fdatasync(self._log)
