@@ -30,13 +30,13 @@ from tests.bench.rebuild_fill import BUCKET, Dataset, chunk_of
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.scale.database_fill import fill_database
 from tests.support.loop_disk import DiskCounts, LoopDisk
-from tests.support.server import parents_of, temporary_directory
+from tests.support.server import ZAPFS, parents_of, temporary_directory
 from tests.support.wire.connection import Closed
 
 LAYOUTS = {"server": FourDisks, "cluster": SixHosts}
 STARTS = ("clean stop", "kill -9", "power failure")
 _PUTS = 700
-_QUIET_SECONDS = 20
+_QUIET_SECONDS = 40
 
 
 class StoreSize(NamedTuple):
@@ -73,6 +73,9 @@ class Trial:
             fill_database(store.data_dir, size.database_bytes, size.buckets)
         store.start()
         wait_for(store.is_full, "the filled store is compared")
+        if isinstance(store, FourDisks):  # otherwise the first checkpoint would begin during the idle period
+            command = [*ZAPFS, "checkpoint", "create", "--dev", "--data-dir", store.data_dir]
+            subprocess.run(command, check=True, stdout=sys.stderr)
 
     def restart(self, event):
         self.store.stop() if event == "clean stop" else self._kill_under_load()
@@ -194,7 +197,7 @@ def measure(directory, layout, size, idle_seconds):
     store = LAYOUTS[layout](directory / "store")
     trial = Trial(store, [LoopDisk(path, 200 << 30) for path in store.disks], LoopDisk(store.data_dir, 200 << 30))
     trial.fill(StoreSize(*size))
-    trial.settle(idle_seconds)
+    trial.settle(min(idle_seconds, 200))
     trial.idle(idle_seconds)
     for event in STARTS:
         trial.restart(event)
