@@ -74,7 +74,7 @@ class Trial:
         store.start()
         wait_for(store.is_full, "the filled store is compared")
         if isinstance(store, FourDisks):  # otherwise the first checkpoint would begin during the idle period
-            command = [*ZAPFS, "checkpoint", "create", "--dev", "--data-dir", store.data_dir]
+            command = [*ZAPFS, "checkpoint", "create", "--dev", "--endpoint", store._server.console]
             subprocess.run(command, check=True, stdout=sys.stderr)
 
     def restart(self, event):
