@@ -18,8 +18,9 @@ from tests.support.wire.connection import Closed, RawClient
 
 LISTED = 1_000
 SMALL = 4096
-STORED = {SMALL: 64, MIB: 16, 64 * MIB: 2}
-CONNECTIONS = {SMALL: 32, MIB: 8, 64 * MIB: 4}
+MEDIUM = 100 << 10
+STORED = {MEDIUM: 64, SMALL: 64, MIB: 16, 64 * MIB: 2}
+CONNECTIONS = {MEDIUM: 16, SMALL: 32, MIB: 8, 64 * MIB: 4}
 FILLERS = 8  # connections that store what is read
 
 
@@ -124,12 +125,14 @@ STEPS: dict[str, Callable[[Side], Score]] = {
     "PUT 64 MiB": lambda one: one.put(64 * MIB),
     "GET 64 MiB": lambda one: one.get(64 * MIB),
 }
+ALL_STEPS = STEPS | {"PUT 100 KiB": lambda one: one.put(MEDIUM), "GET 100 KiB": lambda one: one.get(MEDIUM)}
+"""With those that run only on request."""
 
 
 def in_turn(sides: Sequence[Side], names: Sequence[str], rounds: int) -> Iterator[tuple[str, list[Found]]]:
     """Each step for every side, in another order each round."""
     for name in names:
-        yield name, take_turns([partial(STEPS[name], side) for side in sides], rounds)
+        yield name, take_turns([partial(ALL_STEPS[name], side) for side in sides], rounds)
 
 
 def take_turns(steps: Sequence[Callable[[], Score]], rounds: int) -> list[Found]:

@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.bench.machine import load_average, processor
-from tests.bench.turns import STEPS, Found, Side, in_turn
+from tests.bench.turns import ALL_STEPS, STEPS, Found, Side, in_turn
 from tests.chaos.upgrade.releases import FIRST, unpack
 from tests.support.server import ROOT, Server
 from tests.support.wire.signer import Credentials
@@ -58,7 +58,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seconds", type=float, default=0.8)
     parser.add_argument("--workers", type=int, default=2)
-    parser.add_argument("--only", action="append", choices=[*STEPS], help="can be repeated")
+    parser.add_argument("--only", action="append", choices=[*ALL_STEPS], help="can be repeated")
     parser.add_argument("--disks", default="", help="directories on different file systems, separated by commas")
     options = parser.parse_args()
     with ExitStack() as made:
