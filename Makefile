@@ -85,7 +85,7 @@ bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and ng
 	$(BIN)/python -m tests.bench.layouts
 
 SCALE := scale.starts scale.healing scale.checkpoints scale.jobs chaos.power_failure
-scale: $(TEST) ## count the cost of starts, recoveries and background jobs at two sizes; needs root, 35 GB and an hour
+scale: $(TEST) ## count the cost of starts, recoveries and background jobs at two sizes; needs root, 50 GB and an hour
 	status=0; for part in $(SCALE); do $(BIN)/python -m tests.$$part || status=1; done; exit $$status
 
 chaos: $(TEST) ## inject faults into a cluster under load and verify the data: make chaos SEED=1 SEEDS=20

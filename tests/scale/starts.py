@@ -248,7 +248,7 @@ def _print_table(layout, size, small, large):
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.scale.starts", description=__doc__)
     parser.add_argument("--layouts", nargs="+", choices=LAYOUTS, default=list(LAYOUTS))
-    parser.add_argument("--scale", type=float, default=1, help="factor for both sizes; 1 needs 35 GB of disk space")
+    parser.add_argument("--scale", type=float, default=1, help="factor for both sizes; 1 needs 50 GB of disk space")
     parser.add_argument("--idle-seconds", type=int, default=600)
     given, missed = parser.parse_args(), []
     size = StoreSize().times(given.scale)

@@ -3,7 +3,7 @@
 Format, little-endian: a head of 128 bytes, then 16 bytes for each page: its checksum, the log (32 bits of its salts)
 and frame of its newest version, and a check of the entry itself. An invalid entry means that the checksum is unknown.
 
-The file is not synced while commits change it. Like the index of a device, it is valid within the boot that wrote it,
+The file is not synced while commits change it. It is valid within the boot that wrote it,
 or after a clean stop.
 
 Manual: docs/internals/standbys.md.
