@@ -22,7 +22,7 @@ from app.adapters.standby.wal_frames import PAGE_BYTES, page_checksum
 from app.adapters.standby.wal_index import read_index
 from app.adapters.standby.writeback import reconcile_cache
 from app.core.errors import Corrupt
-from app.core.limits import COPY_AT_START_BYTES_MAX
+from app.core.limits import COPY_AT_START_BYTES_MAX, MIB
 from app.core.lineage import Lineage, Witness, shortfall
 from app.runtime.durable_files import write_whole
 
@@ -134,6 +134,7 @@ def _verify(found: Inspection, pages: int, *, thorough: bool) -> Inspection:
         if not (found.is_rewritten and 1 in damaged):
             return replace(found, problem=describe_damage(len(damaged)), damaged=tuple(damaged))
     if is_small:
+        _read_ahead(database)
         with read_only(database) as db:
             if problem := integrity_problem(db):
                 return replace(found, problem=f"is damaged ({problem})")
@@ -144,6 +145,13 @@ def _verify(found: Inspection, pages: int, *, thorough: bool) -> Inspection:
             raise
         return replace(found, problem="needs a little free space for its page checksums", is_transient=True)
     return found
+
+
+def _read_ahead(database: Path) -> None:
+    """Cache the first START_PAGES with sequential reads. The integrity check would take a seek for each page."""
+    with database.open("rb", buffering=0) as file:
+        while file.tell() < START_PAGES * PAGE_BYTES and file.read(MIB):
+            pass
 
 
 def _restore_change_counter(database: Path) -> None:
