@@ -18,6 +18,7 @@ from tests.released.stores import METRICS_TOKEN, RELEASES, Stored, all_stored, r
 from tests.support.admin_api import ask
 from tests.support.backups import zapfs
 from tests.support.server import Server
+from tests.support.waiting import eventually
 
 STARTS_CLUSTER = True
 JOB_RETENTION = timedelta(days=7)
@@ -191,6 +192,7 @@ def test_every_route_and_metric_of_the_release_is_there(server, endpoints, store
         interface[kind] += stored.expected().get(kind, [])
     assert not missing_routes(server, interface["routes"])
     server.client().get_object(Bucket="plain", Key="small")["Body"].read()  # some series begin with a request
+    assert eventually(lambda: "zapfs_stage_seconds_total" in metrics(server), 30)  # workers publish once a second
     exported = {" ".join(line) for line in re.findall(r"^# TYPE (\S+) (\S+)$", metrics(server), re.MULTILINE)}
     assert [metric for metric in interface["metrics_seen"] if metric not in exported] == []
 
