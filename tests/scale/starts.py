@@ -3,6 +3,8 @@
 Real processes run on file systems of their own, whose block requests the kernel counts. Every start has cold caches,
 and is measured until a GET and a PUT succeed. Before a kill or a power failure, clients write almost enough to trigger
 an index checkpoint. Fragments have 4 KiB, because their size does not affect these costs.
+
+Run it on an idle machine: a `sync` by any other program counts as a request to every disk.
 """
 
 import argparse
