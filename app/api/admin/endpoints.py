@@ -27,7 +27,8 @@ SYSTEM_SCOPE: Final = "system"
 class Shape(BaseModel):
     """A JSON object in a request or a response. Unknown fields, and strings in place of numbers, are rejected."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
+    # Most processes use few shapes, so each validator is built at its first use.
+    model_config = ConfigDict(extra="forbid", frozen=True, strict=True, defer_build=True)
 
 
 class UntypedResponse(RootModel[dict[str, Any]]):
