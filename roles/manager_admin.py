@@ -28,7 +28,8 @@ from app.operations.node import credentials
 from app.operations.remotes import remote_clients
 from app.ports.cluster import QuorumStatus
 from app.services.auth.principals import PrincipalTranslator
-from app.services.cluster.admin import ClusterChanges, ClusterStatus
+from app.services.cluster.admin import ClusterStatus
+from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.control_plane import ManagerMembership
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.cluster.rollout import Rollout

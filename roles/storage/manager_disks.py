@@ -51,11 +51,12 @@ from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
-from app.services.cluster.admin import ClusterChanges, ClusterStatus, safety_gauges
+from app.services.cluster.admin import ClusterStatus, safety_gauges
 from app.services.cluster.availability import (
     Availability,
     device_details,
 )
+from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.disk_status import (
     DiskStatus,
     server_status,

@@ -34,7 +34,8 @@ from app.ports.cluster import ManagerNode, QuorumStatus
 from app.ports.nodes import ConsoleNodes
 from app.services.auth.authentication import Credential, CredentialStore
 from app.services.auth.viewers import ViewerSeal
-from app.services.cluster.admin import ClusterChanges, ClusterStatus, DeviceSelection
+from app.services.cluster.admin import ClusterStatus
+from app.services.cluster.changes import ClusterChanges, DeviceSelection
 from app.services.cluster.control_plane import ManagerMembership
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds

@@ -11,7 +11,8 @@ from pydantic import Field
 
 from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedResponse
 from app.ports.cluster import ManagerNode, QuorumStatus
-from app.services.cluster.admin import ClusterChanges, ClusterStatus, DeviceSelection
+from app.services.cluster.admin import ClusterStatus
+from app.services.cluster.changes import ClusterChanges, DeviceSelection
 from app.services.cluster.control_plane import ManagerMembership
 from app.services.cluster.rehearsal import Rehearsal
 

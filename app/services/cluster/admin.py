@@ -1,4 +1,4 @@
-"""Cluster status and operator commands: nodes, devices, storage profiles, transitions and healing.
+"""Cluster status: nodes, devices, storage profiles, transitions and healing.
 
 The status combines the control state with the nodes' last heartbeats, so parts of it are some seconds old. A cluster is
 reported as healed only when there is no reason against it; the reasons are listed. See docs/cluster.md.
@@ -6,23 +6,19 @@ reported as healed only when there is no reason against it; the reasons are list
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from typing import Any
 
 from app.core.callbacks import always_false, empty_dict
-from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, ReplaceDevices, SetDeviceState
 from app.core.cluster.key_deletion import key_deletion_conditions
-from app.core.cluster.state import DEVICE_REPLACEMENT
-from app.core.errors import CommandRefused
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import Verdict, judge
-from app.core.limits import HEARTBEAT_SECONDS_MAX, INLINE_BYTES_MAX, SCRUB_DAYS_MAX, TIB
+from app.core.limits import HEARTBEAT_SECONDS_MAX
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
-    NO_COMPRESSION,
     OUT,
     REPAIR,
     STANDARD,
@@ -30,7 +26,6 @@ from app.core.placement.cluster_map import (
     Device,
     DeviceReport,
     HealingProgress,
-    HealSettings,
     NodeHealth,
     NodeReport,
     Placement,
@@ -40,8 +35,6 @@ from app.core.placement.cluster_map import (
 from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
-    with_default_profile,
-    with_missing_maps,
 )
 from app.core.placement.margins import Margin, smallest
 from app.core.placement.savings import status_field
@@ -55,7 +48,7 @@ from app.services.cluster.conditions import (
     space_conditions,
 )
 from app.services.cluster.database_gauges import database_gauges
-from app.services.cluster.last_copies import classes_on_silent_devices, require_other_copies
+from app.services.cluster.last_copies import classes_on_silent_devices
 from app.services.cluster.metadata_status import (
     MetadataStatus,
     cluster_metadata_conditions,
@@ -73,7 +66,6 @@ from app.services.cluster.redundancy_levels import (
     sum_ledgers,
 )
 from app.services.cluster.rollout import Releases, describe_mixed, node_releases, release_text
-from app.services.context import CommandSubmitter
 
 JsonObject = dict[str, Any]
 Labels = tuple[tuple[str, str], ...]
@@ -268,7 +260,7 @@ class ClusterStatus:
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])
         yield from node_tls_conditions(node_tls_status(placement, health))
         yield from key_deletion_conditions(self._cluster.state(), now_ms)
-        reports = _device_reports(placement, health)
+        reports = reports_by_device(placement, health)
         for device in _down_devices(placement, health, set()):
             if health[device.node_id].up:
                 report = reports[device.number]
@@ -375,7 +367,7 @@ class ClusterStatus:
     def devices(self) -> list[JsonObject]:
         """A row for each device. `groups`: the number of placement groups that it is a home of, over all widths."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()
-        reports = _device_reports(placement, health)
+        reports = reports_by_device(placement, health)
         places = Counter(n for groups in placement.current.maps.values() for homes in groups for n in homes)
         rows = []
         for number, device in sorted(placement.devices.items()):
@@ -438,28 +430,7 @@ def redundancy_text(profile: Profile) -> str:
     return f"{profile.width} " + ("copy" if profile.width == 1 else "copies")
 
 
-def change_effects(before: Placement, after: Placement) -> list[str]:
-    """How a change of devices affects the redundancy of new objects, a line for each effect; also when the epoch of the
-    change has not begun yet."""
-    previous, lines = _redundancy_by_class(before), []
-    for storage_class, (text, losses) in _redundancy_by_class(with_missing_maps(with_default_profile(after))).items():
-        text_before, losses_before = previous.get(storage_class, (text, losses))
-        if text != text_before:
-            lines.append(f"new objects of {storage_class} are stored as {text} instead of {text_before}")
-        if losses < losses_before:
-            lines.append(
-                f"new objects of {storage_class} survive the loss of {_hosts(losses)} instead of {losses_before}"
-            )
-    return lines
-
-
-def _redundancy_by_class(placement: Placement) -> dict[str, tuple[str, int]]:
-    """(redundancy, the number of lost hosts it survives) by storage class."""
-    in_force = {name: placement.profiles[number] for name, number in placement.classes.items()}
-    return {name: (redundancy_text(one), host_losses_survived(placement, one)) for name, one in in_force.items()}
-
-
-def _hosts(count: int) -> str:
+def n_hosts(count: int) -> str:
     return f"{count or 'no'} host{'' if count <= 1 else 's'}"
 
 
@@ -487,11 +458,11 @@ def _layout_shortfalls(placement: Placement) -> Iterator[str]:
         widest = max((p for p in placement.profiles.values() if p.storage_class == STANDARD), key=lambda p: p.width)
         if widest.width > standard.width:
             now, before = redundancy_text(standard), redundancy_text(widest)
-            yield f"new objects of STANDARD are stored as {now} instead of {before}, with {_hosts(hosts)} in service"
+            yield f"new objects of STANDARD are stored as {now} instead of {before}, with {n_hosts(hosts)} in service"
     silent = len({device.node_id for device in placement.devices.values() if device.silent})
     if silent:
         yield (
-            f"{_hosts(silent)} unreachable for too long: the affected devices are marked out until heartbeats resume"
+            f"{n_hosts(silent)} unreachable for too long: the affected devices are marked out until heartbeats resume"
         )
 
 
@@ -565,7 +536,7 @@ def _work_gauges(rows: list[JsonObject]) -> dict[str, tuple[str, float | Mapping
 
 
 def _device_counts(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[Labels, float]:
-    reports = _device_reports(placement, health)
+    reports = reports_by_device(placement, health)
     counts = Counter((d.state, _device_status(d, health, reports.get(n))) for n, d in placement.devices.items())
     return {(("state", state), ("status", status)): float(count) for (state, status), count in counts.items()}
 
@@ -583,7 +554,7 @@ def _up_reports(placement: Placement, health: Mapping[str, NodeHealth]) -> list[
     ]
 
 
-def _device_reports(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[int, DeviceReport]:
+def reports_by_device(placement: Placement, health: Mapping[str, NodeHealth]) -> dict[int, DeviceReport]:
     """A device that was removed from its host's settings is down. That is known once the host omits it from a report
     for an epoch that uses the device."""
     nodes = {node_id: one.report for node_id, one in health.items() if one.report is not None}
@@ -616,7 +587,7 @@ def _device_status(device: Device, health: Mapping[str, NodeHealth], report: Dev
 
 def _down_devices(placement: Placement, health: Mapping[str, NodeHealth], silent: set[str]) -> list[Device]:
     """Devices that are in and known not to work. `silent`: hosts that a new leader has not heard of for long."""
-    reports = _device_reports(placement, health)
+    reports = reports_by_device(placement, health)
     return [
         device
         for number, device in placement.devices.items()
@@ -641,7 +612,7 @@ def _reasons_not_healed(placement: Placement, health: Mapping[str, NodeHealth]) 
         yield "no device has been added yet"
     if placement.previous is not None or placement.staged:
         yield "a transition is in progress"
-    reports, device_reports = _up_reports(placement, health), _device_reports(placement, health)
+    reports, device_reports = _up_reports(placement, health), reports_by_device(placement, health)
     for node_id in sorted({device.node_id for device in placement.devices.values() if device.state == IN}):
         report = next((one for one in reports if one.node_id == node_id), None)
         if report is None:
@@ -662,7 +633,7 @@ def _reasons_not_healed(placement: Placement, health: Mapping[str, NodeHealth]) 
 
 def _devices_summed(placement: Placement, health: Mapping[str, NodeHealth]) -> JsonObject:
     states = Counter(device.state for device in placement.devices.values())
-    reports = _device_reports(placement, health)
+    reports = reports_by_device(placement, health)
     serving = [reports[n] for n, d in placement.devices.items() if d.state in (IN, DRAINING) and n in reports]
     total, free = sum(one.bytes_total for one in serving), sum(one.bytes_free for one in serving)
     return {
@@ -692,187 +663,3 @@ def _work(placement: Placement, health: Mapping[str, NodeHealth], kind: str) -> 
         "limit_bytes_per_s": settings.bytes_per_s or None,
         "paused": settings.paused,
     }
-
-
-@dataclass(frozen=True, slots=True)
-class DeviceSelection:
-    """Devices chosen by number or node. `waiting`: only those that are waiting, all of them if none is named. `lost`:
-    give them up although their node is up, or although they may have the only copy of some data."""
-
-    devices: tuple[int, ...] = ()
-    nodes: tuple[str, ...] = ()
-    waiting: bool = False
-    lost: bool = False
-
-
-DeviceChanges = dict[str, list[int] | list[str]]
-"""The numbers of changed devices by their new state, and `effects`: see change_effects."""
-
-
-class ClusterChanges:
-    """Changes of devices, profiles and healing. They are durable on return, and raise CommandRefused or Unavailable."""
-
-    def __init__(self, commands: CommandSubmitter, heartbeats: HeartbeatClient, *, wide: bool = True) -> None:
-        """Set up the changes. `wide` allows a profile with more fragments than devices, because more may be added."""
-        self._commands = commands
-        self._heartbeats = heartbeats
-        self._wide = wide
-
-    def add(self, chosen: DeviceSelection) -> DeviceChanges:
-        """Put devices in: from the next epoch on they store their share. Also for devices that are draining or out."""
-        before, devices = self._placement(), self._devices(chosen, WAITING, DRAINING, OUT)
-        return self._with_effects(before, {"added": self._set_device_state(devices, IN)})
-
-    def drain(self, chosen: DeviceSelection) -> DeviceChanges:
-        """Drain devices: the next epoch does not use them, and they serve until it is complete."""
-        before, devices = self._placement(), self._devices(chosen, IN)
-        return self._with_effects(before, {"draining": self._set_device_state(devices, DRAINING)})
-
-    def remove(self, chosen: DeviceSelection) -> DeviceChanges:
-        """Remove devices that are waiting, out, or drained and empty.
-
-        Devices that are in use go out first, when they or their node are down or `lost` is set. That begins a
-        transition; repeat the call when it has ended."""
-        placement = self._placement()
-        devices = self._devices(chosen, WAITING, IN, DRAINING, OUT)
-        used = devices_in_maps(placement)
-        lost = [d for d in devices if d.state == IN or (d.state == DRAINING and d.number in used)]
-        health = self._heartbeats.health()
-        for device in lost:
-            if not chosen.lost and _may_work(placement, device, health):
-                text = (
-                    "in service: drain it first" if device.state == IN else f"{device.state}: wait until it is drained"
-                )
-                text = f"device {device.number} is {text}, or declare it lost"
-                raise CommandRefused("DeleteConflict", text)
-        still_out = [d for d in devices if d.state == OUT and d.silent]
-        if not chosen.lost:
-            _check_empty([device for device in devices if device.state == DRAINING and device not in lost], health)
-            require_other_copies(placement, health, [*lost, *still_out])
-        out = self._set_device_state([*lost, *still_out], OUT) if lost or still_out else []
-        used = devices_in_maps(self._placement())
-        free = [device.number for device in devices if device.number not in used]
-        if free:
-            self._commands.submit(lambda command_id: RemoveDevices(command_id, tuple(free)))
-        return self._with_effects(placement, {"removed": free, "out": [number for number in out if number not in free]})
-
-    def replace(self, chosen: DeviceSelection, by: tuple[int, ...]) -> DeviceChanges:
-        """Put the devices `by` in, and empty the chosen ones in the same transition. Those that are down are given up;
-        their data is made again from the others."""
-        before, health = self._placement(), self._heartbeats.health()
-        leaving = self._devices(chosen, IN)
-        coming = self._devices(DeviceSelection(by), WAITING, DRAINING, OUT)
-        if {one.number for one in leaving} & set(by):
-            raise CommandRefused("InvalidInput", "a device cannot replace itself")
-        working = [device for device in leaving if _may_work(before, device, health)]
-        broken = [device for device in leaving if device not in working]
-        if not chosen.lost:
-            require_other_copies(before, health, broken)
-        if coming and self._commands.cluster.state().written_formats >= DEVICE_REPLACEMENT:
-            added, draining, out = (tuple(one.number for one in each) for each in (coming, working, broken))
-            self._commands.submit(lambda command_id: ReplaceDevices(command_id, added, draining, out))
-            return self._with_effects(before, {"added": list(added), "draining": list(draining), "out": list(out)})
-        numbers = {
-            "added": self._set_device_state(coming, IN),
-            "draining": self._set_device_state(working, DRAINING),
-            "out": self._set_device_state(broken, OUT),
-        }
-        return self._with_effects(before, numbers)
-
-    def put_profile(self, storage_class: str, options: Mapping[str, Any]) -> None:
-        """Define the profile of a storage class for new objects. `options`: `copies`, or `data` and `parity`; optional
-        `compression` and `inline_bytes`."""
-        erasure = "data" in options or "parity" in options
-        if erasure == ("copies" in options):
-            raise CommandRefused("InvalidInput", "specify either copies, or data and parity")
-        data, parity = (options.get("data", 0), options.get("parity", 0)) if erasure else (1, options["copies"] - 1)
-        compression = options.get("compression", NO_COMPRESSION)
-        inline_bytes = options.get("inline_bytes", INLINE_BYTES_MAX)
-        profile = Profile(0, storage_class, data, parity, erasure, compression, inline_bytes)
-        inside = sum(device.state == IN for device in self._placement().devices.values())
-        if profile.width > inside and not self._wide:
-            text = f"{redundancy_text(profile)} needs {profile.width} disks, and there are {inside}: add disks first"
-            raise CommandRefused("InvalidInput", text)
-        self._commands.submit(lambda command_id: PutProfile(command_id, profile))
-
-    def heal(self, kind: str, options: Mapping[str, Any]) -> HealSettings:
-        """Change the settings of one kind of healing; returns all of them. `options`, all optional: `rate` (bytes a
-        second of each host, 0 = as in its settings file), `paused`, `days`, and `now`, which starts a new scrub
-        pass."""
-        before = self._placement().heal_settings(kind)
-        settings = replace(
-            before,
-            bytes_per_s=options.get("rate", before.bytes_per_s),
-            paused=options.get("paused", before.paused),
-            days=options.get("days", before.days),
-            asked_ms=self._commands.now_ms() if options.get("now") else before.asked_ms,
-        )
-        if settings.bytes_per_s > TIB or settings.days > SCRUB_DAYS_MAX:
-            raise CommandRefused(
-                "InvalidInput",
-                f"the rate must be at most {TIB} bytes per second, and the scrub period at most {SCRUB_DAYS_MAX} days",
-            )
-        if settings != before:
-            self._commands.submit(lambda command_id: PutHealSettings(command_id, kind, settings))
-        return settings
-
-    def _placement(self) -> Placement:
-        return self._commands.cluster.state().placement
-
-    def _with_effects(self, before: Placement, numbers: dict[str, list[int]]) -> DeviceChanges:
-        return {**numbers, "effects": change_effects(before, self._placement())}
-
-    def _set_device_state(self, devices: list[Device], state: str) -> list[int]:
-        numbers = tuple(device.number for device in devices)
-        if numbers:
-            self._commands.submit(lambda command_id: SetDeviceState(command_id, numbers, state))
-        return list(numbers)
-
-    def _devices(self, chosen: DeviceSelection, *states: str) -> list[Device]:
-        """The chosen devices: those given by number in any state, those of nodes only in one of `states`. There may be
-        none only when those that are waiting were asked for."""
-        placement = self._placement()
-        unknown = [str(number) for number in chosen.devices if number not in placement.devices]
-        unknown += [node_id for node_id in chosen.nodes if node_id not in placement.nodes]
-        if unknown:
-            raise CommandRefused("NoSuchEntity", f"There is no device or node {unknown[0]}.")
-        found = [
-            device
-            for number, device in sorted(placement.devices.items())
-            if number in chosen.devices
-            or (device.node_id in chosen.nodes and device.state in states)
-            or (chosen.waiting and not chosen.devices and not chosen.nodes)
-        ]
-        if chosen.waiting:
-            return [device for device in found if device.state == WAITING]
-        if not found:
-            raise CommandRefused("InvalidInput", f"the selection contains no device that is {' or '.join(states)}")
-        return found
-
-
-def _may_work(placement: Placement, device: Device, health: Mapping[str, NodeHealth]) -> bool:
-    """False when the device, or its node, is known to be down."""
-    node_health = health.get(device.node_id)
-    if node_health is None or not node_health.up:
-        return False
-    report = _device_reports(placement, health).get(device.number)
-    return report is None or report.status != _DOWN
-
-
-def _check_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> None:
-    """Raise CommandRefused for a drained device that still has fragments, as far as its node is up and reports them.
-
-    Gateways with the previous epoch may have written to it, and fragments that are damaged or whose home device is full
-    cannot be moved: these may be the last ones of their blobs."""
-    reports = {each.number: each for one in health.values() if one.up and one.report for each in one.report.devices}
-    for device in drained:
-        fragments = reports[device.number].fragments if device.number in reports else 0
-        if fragments:
-            text = f"device {device.number} still has {fragments} fragments: wait until they are moved"
-            raise CommandRefused("DeleteConflict", f"{text}, or declare it lost")
-
-
-def devices_in_maps(placement: Placement) -> set[int]:
-    """The numbers of devices that are homes of a group, in the current or in the previous epoch."""
-    layouts = [placement.current] if placement.previous is None else [placement.current, placement.previous]
-    return {n for one in layouts for groups in one.maps.values() for homes in groups for n in homes}

@@ -39,7 +39,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.database_report import DatabaseReport
 from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, QuorumStatus, ReplicatedLog
-from app.services.cluster.admin import change_effects
+from app.services.cluster.changes import change_effects
 from app.services.cluster.last_copies import risk_of_loss
 
 

@@ -36,7 +36,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.local_disks import NODE_ID, profile_for_disks
 from app.ports.storage import DEVICE_UP, DiskDirectories, PreparedDisk
-from app.services.cluster.admin import devices_in_maps
+from app.services.cluster.changes import devices_in_maps
 from app.services.cluster.last_copies import Health, require_other_copies
 from app.services.context import CommandSubmitter
 

@@ -18,7 +18,8 @@ from app.core.placement.group_assignment import (
 )
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
-from app.services.cluster.admin import ClusterChanges, change_effects, redundancy_text
+from app.services.cluster.admin import redundancy_text
+from app.services.cluster.changes import ClusterChanges, change_effects
 from app.services.cluster.disks import DiskChanges, ReadCopies
 from app.services.cluster.last_copies import is_given_up, risk_of_loss
 from app.services.context import CommandSubmitter

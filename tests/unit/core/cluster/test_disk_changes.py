@@ -16,7 +16,8 @@ from app.core.placement.local_disks import profile_for_disks
 from app.operations.node import credentials
 from app.operations.storage.known_devices import REMOVED, relocated
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, PreparedDisk
-from app.services.cluster.admin import ClusterChanges, redundancy_text
+from app.services.cluster.admin import redundancy_text
+from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds

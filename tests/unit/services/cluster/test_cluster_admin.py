@@ -41,7 +41,8 @@ from app.core.placement.cluster_map import (
 )
 from app.operations.node import credentials
 from app.services.auth.authentication import CredentialStore
-from app.services.cluster.admin import ClusterChanges, ClusterStatus
+from app.services.cluster.admin import ClusterStatus
+from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.disk_status import DiskStatus
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
