@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TextIO
 
 from app.config import values
+from app.core.harm import Harm, consent_flag
 from app.core.health.verdict import Verdict, line_of
 from app.core.limits import TIB
 from app.services.cluster.redundancy_history import has_stalled
@@ -58,6 +59,15 @@ def print_error(line: str) -> None:
 def printable(text: str) -> str:
     """Keys and names as they can be printed: a terminal must not obey them."""
     return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
+
+
+def format_harm(field: Iterable[Mapping[str, Any]], flag: str = "") -> list[str]:
+    """The JSON field `harm`. `flag`: the option that gives consent, for a command without --allow."""
+    harms, lines = [Harm.from_json(each) for each in field], []
+    for each in harms:
+        lines += [printable(str(each)), *(f"  {printable(name)}" for name in each.examples)]
+    needed = consent_flag(harms)
+    return [*lines, f"to accept this harm, add {flag or needed}"] if needed else lines
 
 
 def format_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str] = ()) -> list[str]:

@@ -157,6 +157,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "by": "number of a replacement device; can be repeated",
     "root_user": "name of MinIO's root user, whose service accounts become administrators",
     "dry_run": "show what would happen without changing anything",
+    "allow": "accept these kinds of harm, which --dry-run shows: KIND[,KIND]",
     "compression": "zstd or none",
     "inline": "store objects up to this size in the database, such as 4KiB",
     "after": "continue from this marker, which the previous response returned",
