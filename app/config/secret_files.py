@@ -67,7 +67,10 @@ def read_secret_file(path: Path, *, private: bool, name: str = "") -> str:
             if not stat.S_ISREG(status.st_mode):
                 raise ValueError(f"{path} is not a file")
             if private and status.st_mode & (0o027 if _is_provided(file.fileno(), status) else 0o077):
-                raise ValueError(f"{path} can be read by other users; run chmod 600 on it, and change the secret")
+                other = f". If its file system ignores modes, set ZAPFS_{name.upper()} instead" if name else ""
+                raise ValueError(
+                    f"{path} can be read by other users; run chmod 600 on it, and change the secret{other}"
+                )
             content = file.read(SECRET_FILE_BYTES_MAX + 1)
     except FileNotFoundError:
         raise

@@ -169,6 +169,15 @@ class Settings(SignInSettings):
         "HOST:PORT",
         "Address that other nodes use to reach this node. Required if it differs from the listen address.",
     )
+    initialize: bool = _setting(
+        (ADDRESSES, (*ROLES, DATABASE_MEMBER)),
+        form.flag,
+        True,
+        _BOOLEAN,
+        "Create a new node if its directory is empty. Set it to false after the first start in a container, so that "
+        "a missing volume prevents the start.",
+        rare=True,
+    )
     workers: int = _setting(
         (ADDRESSES, _WORKERS),
         form.whole_number(1, limits.WORKERS_MAX),

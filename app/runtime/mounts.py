@@ -3,11 +3,13 @@
 import os
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 FSTAB: Final = Path("/etc/fstab")
 MOUNTS: Final = Path("/proc/self/mounts")
+UNITS: Final = Path("/etc/systemd/system")
 _NETWORK_TYPES: Final = frozenset(
     {"9p", "afs", "beegfs", "ceph", "cifs", "gfs2", "gpfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
     | {"fuse.ceph", "fuse.ceph-fuse", "fuse.gcsfuse", "fuse.glusterfs", "fuse.grpcfuse", "fuse.juicefs"}
@@ -38,9 +40,37 @@ def _unescape(field: bytes) -> str:
     return os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda octal: bytes([int(octal[1], 8)]), field))
 
 
-def mount_points(fstab: Path = FSTAB) -> list[Path]:
+def _configured_mounts(fstab: Path | None) -> list[Mount]:
+    """The entries of fstab and the administrator's systemd mount units, without the root."""
+    found = read_mounts(fstab or FSTAB)
+    for unit in UNITS.glob("*.mount"):
+        with suppress(OSError):
+            keys = dict(re.findall(r"^[ \t]*(\w+)[ \t]*=[ \t]*(.*?)\s*$", os.fsdecode(unit.read_bytes()), re.MULTILINE))
+            found.append(Mount("", Path(keys.get("Where", "")), "", keys.get("Options", "").split(",")))
+    return [mount for mount in found if mount.point.is_absolute() and mount.point != Path("/")]
+
+
+def mount_points(fstab: Path | None = None) -> list[Path]:
     """The mount points that the machine is configured to have, without the root."""
-    return [mount.point for mount in read_mounts(fstab) if mount.point.is_absolute() and mount.point != Path("/")]
+    return [mount.point for mount in _configured_mounts(fstab)]
+
+
+def missing_mount(path: Path, fstab: Path | None = None) -> str:
+    """An error message if the path is below a configured mount point that is not mounted, else ""."""
+    names = path.absolute(), Path(os.path.realpath(path))
+    for mount in _configured_mounts(fstab):
+        if any(name.is_relative_to(mount.point) for name in names) and not _is_mounted(mount):
+            return f"the disk of {path} is not mounted: mount {mount.point} first"
+    return ""
+
+
+def _is_mounted(mount: Mount) -> bool:
+    """Neither test suffices alone: a btrfs subvolume has its own device number without being mounted, and systemd's
+    sandbox binds the writable directories of a service onto themselves."""
+    point, present = Path(os.path.realpath(mount.point)), {one.point for one in read_mounts(MOUNTS)}
+    if present and point not in present:
+        return False
+    return os.path.ismount(point) or not {"bind", "rbind"}.isdisjoint(mount.options)
 
 
 def mounted_disks(table: Path = MOUNTS) -> list[Path]:

@@ -14,10 +14,11 @@ from typing import Final
 
 from app.core.database_members import Data, MemberLineage
 from app.runtime.durable_files import sync_directory, sync_file_system, write_shared
+from app.runtime.mounts import missing_mount
 
 _TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
 _TRANSFER_FILES: Final = ("gvwstate.dat", "*sst_in_progress", "wsrep_sst.pid", "mariabackup.*.log")
-_IGNORED: Final = ("lost+found",)
+_IGNORED: Final = ("lost+found",)  # a state transfer would delete anything else, such as the snapshots of a NAS
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,8 @@ class MemberDirectory:
 
     def begin_copy(self) -> None:
         """Record that the data may be replaced from now on."""
+        if not self._entries() and (problem := missing_mount(self.data)):
+            raise OSError(problem)
         self.data.mkdir(mode=0o700, parents=True, exist_ok=True)
         tables = [str(path.relative_to(self.data)) for pattern in _TABLE_FILES for path in self.data.glob(pattern)]
         write_shared(self._joining, json.dumps({"directory": str(self.data.resolve()), "files": tables}).encode())

@@ -20,6 +20,7 @@ from app.adapters.storage.segments import DeviceFiles, is_full
 from app.core.limits import MIB, PLACE_SECONDS_MAX
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
+from app.runtime.new_directories import why_unsuitable
 from app.runtime.side_thread import call_within
 
 _SPARE_FILE: Final = "recent.spare"
@@ -39,6 +40,8 @@ def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], objec
     if device.indexes is not None and not _is_same(current, device.indexes / name):
         try:
             call_within(PLACE_SECONDS_MAX, os.utime, device.indexes)
+            if problem := why_unsuitable(device.indexes):
+                raise OSError(problem)
             _copy_index(device, device.indexes / name, progress)
         except OSError as error:
             warn(f"the index of {device.root} is not placed in index_dir: {error}")

@@ -72,6 +72,8 @@ def _prepare_start(settings: Settings) -> ManagerStart:
         raise InvalidSetting("dev: the development credentials are public, so all addresses must be loopback addresses")
     warn_about_certificates(settings)
     directory = DataDir(settings.data_dir)
+    data_dir.check_creation("data_dir", directory.root, initialize=settings.initialize)
+    data_dir.check_creation("raft_dir", settings.raft_dir, initialize=settings.initialize)
     lock = data_dir.claim(directory.root, "", time.time_ns() // 1_000_000, f"manager {settings.node_id}")
     (admin,) = open_listeners({"admin": settings.admin_bind}, settings.backlog, os.environ)
     for bind, what in ((settings.grpc_bind, "control"), (settings.raft_bind, "Raft")):

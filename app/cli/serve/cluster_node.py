@@ -109,6 +109,7 @@ def _prepare_start(settings: Settings, kind: NodeKind) -> PreparedNode:
     check_cluster_settings(settings, bind, settings.ops_bind)
     warn_about_certificates(settings)
     directory = DataDir(settings.data_dir)
+    data_dir.check_creation("data_dir", directory.root, initialize=settings.initialize)
     lock = data_dir.claim(directory.root, "", time.time_ns() // 1_000_000, f"{kind.name} {settings.node_id}")
     binds = {kind.serves: bind, "operations": settings.ops_bind}
     listeners = open_listeners(binds, settings.backlog, os.environ)

@@ -30,6 +30,7 @@ from app.operations.database.member_supervisor import MemberSupervisor
 from app.operations.node import data_dir
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import process, service_manager
+from app.runtime.new_directories import is_litter
 from app.runtime.telemetry.log import Log
 
 _POLL_SECONDS: Final = 1.0
@@ -84,6 +85,8 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         raise InvalidSetting("data_dir and database_dir cannot contain quotes, semicolons or backslashes")
     if directory.root.is_relative_to(directory.data):
         raise InvalidSetting("data_dir cannot be in database_dir, which a state transfer replaces")
+    data_dir.check_creation("data_dir", directory.root, initialize=settings.initialize)
+    data_dir.check_creation("database_dir", directory.data, initialize=settings.initialize)
     try:
         provider = programs.require_galera()
     except StoreError as error:
@@ -116,7 +119,9 @@ def claim_directory(directory: MemberDirectory) -> int:
     """Returns the lock of the supervisor's directory. At a conversion, that directory may already contain the single
     server's files, and nothing else. Raises CannotStart."""
     identity = "database", time.time_ns() // 1_000_000, "database member"
-    if [path for path in directory.root.glob("*") if path.suffix != ".tmp"] == [directory.data]:
+    if [path for path in directory.root.glob("*") if path.suffix != ".tmp" and not is_litter(path.name)] == [
+        directory.data
+    ]:
         data_dir.create_marker(directory.root, *identity)
     return data_dir.claim(directory.root, *identity)
 

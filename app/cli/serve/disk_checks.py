@@ -20,6 +20,8 @@ def warn_about_disks(directories: Iterable[Path], reserve_bytes: int = 0) -> Non
 
 def _warnings(path: Path, reserve_bytes: int) -> Iterator[str]:
     """Problems of a directory, or of the place where it will be created. Raises OSError."""
+    if problem := mounts.missing_mount(path):
+        yield f"may have the wrong data, because {problem}"
     path = mounts.nearest_existing(path.resolve())
     kind = mounts.file_system_type(path)
     if mounts.is_network_type(kind):

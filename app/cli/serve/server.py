@@ -110,6 +110,7 @@ def _serve_with_sql_server(settings: Settings, sockets: "Sockets") -> int:
     """The database is not in the data directory, and has no standbys there."""
     root = settings.data_dir
     with _long_start(settings, sockets):
+        data_dir.check_creation("data_dir", root, initialize=settings.initialize)
         lock = data_dir.claim(root, os.urandom(16).hex(), _now_ms())
         prepared = _prepare_start(settings, Start(Survey((root,), None, {}, {}), root, lock, None), sockets)
     return _supervise(prepared, sockets, partial(data_dir.why_lost, root, lock))[0]

@@ -44,6 +44,7 @@ from app.operations.storage.disk_preparation import recover_storage
 from app.operations.storage.known_devices import REMOVED, KnownDevices
 from app.ports.storage import ChunkStore
 from app.runtime.durable_files import sync_directory, sync_file, write_durably
+from app.runtime.new_directories import is_litter
 from app.runtime.tasks import ThreadPool
 from app.services.backup.chunks import is_readable
 
@@ -155,8 +156,9 @@ def restore_control_state(settings: NodeOptions, request: CheckpointRestoreReque
 def _stopped(settings: NodeOptions, current: Path) -> Iterator[DataDir]:
     """Keep the server from starting, and provide an empty staging directory. Raises DataDirInUse."""
     root = settings.data_dir
+    data_dir.check_creation("data_dir", root, initialize=True)
     root.mkdir(parents=True, exist_ok=True)
-    names = {path.name for path in root.iterdir()} - {"lost+found", data_dir.LOCK}
+    names = {path.name for path in root.iterdir() if not is_litter(path.name)} - {data_dir.LOCK}
     if names and not names & {data_dir.MARKER, _STAGE, checkpoints.FOLDER, "metadata", "cluster", "server.json"}:
         raise CannotStart(f"{root} is not empty and not a ZapFS data directory")
     if original := server_places.survey_places(settings, is_accepting=True).original:

@@ -53,11 +53,12 @@ from app.operations.storage import local_devices
 from app.operations.storage.disk_preparation import prepare_storage
 from app.ports.storage import BlobName, ChunkStore
 from app.runtime.durable_files import sync_directory, sync_file, write_durably
+from app.runtime.new_directories import is_litter
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE
 
 _PLAN = "plan.json"
-_IGNORED = frozenset({"lost+found", data_dir.LOCK})
+_IGNORED = frozenset({data_dir.LOCK})
 
 
 class RestoreRequest(NamedTuple):
@@ -140,7 +141,11 @@ def _require_empty(settings: NodeOptions, manifest: BackupManifest) -> None:
     for root in () if begun else (settings.data_dir, *devices):
         ignored = _IGNORED | ({RESTORING} if root == settings.data_dir else set())
         for path in root.iterdir() if root.exists() else ():
-            if path.name not in ignored and not (path.is_dir() and _only_holds(path, devices)):
+            if (
+                path.name not in ignored
+                and not is_litter(path.name)
+                and not (path.is_dir() and _only_holds(path, devices))
+            ):
                 raise CannotStart(f"{root} is not empty (it contains {path.name}): a restore needs empty directories")
 
 
@@ -154,7 +159,9 @@ def _only_holds(path: Path, devices: Sequence[Path]) -> bool:
 def _claimed(settings: NodeOptions, request: RestoreRequest) -> Iterator[None]:
     """Lock the empty data directory. If the body succeeds, the directory becomes one that a server starts on."""
     root = settings.data_dir
+    data_dir.require_mounted(root, *map(Path, settings.devices))
     _require_empty(settings, request.manifest)
+    data_dir.require_suitable(root)
     (root / RESTORING).mkdir(mode=0o700, parents=True, exist_ok=True)
     lock = data_dir.take_lock(root)
     try:

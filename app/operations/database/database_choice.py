@@ -52,6 +52,8 @@ def choose_database(settings: NodeOptions, without: Path | None = None) -> Start
             "standby_dirs requires `devices`: objects in the data directory would be lost with its disk"
         )
     survey = survey_places(settings, without)
+    if survey.record is None:
+        data_dir.check_creation("data_dir", survey.primary, initialize=settings.initialize)
     locks: dict[Path, int] = {}
     try:
         found = _lock_copies(survey, locks)

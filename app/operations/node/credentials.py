@@ -25,6 +25,7 @@ from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.operations.options import NodeOptions
 from app.ports.cluster import Cluster
 from app.runtime.durable_files import write_durably
+from app.runtime.new_directories import keeps_files_private
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.kms import unopenable_reason
 
@@ -179,6 +180,11 @@ def master_keys(settings: NodeOptions, directory: DataDir, *, create: bool) -> t
             ) from None
     except ValueError as error:
         raise InvalidSetting(str(error)) from None
+    if not keeps_files_private(path.parent):
+        raise InvalidSetting(
+            f"the file system of {path.parent} ignores file modes, so other users could read a master key in it. Set "
+            "ZAPFS_IAM_MASTER_KEY to the output of `openssl rand -base64 32`, and keep a copy"
+        )
     key = os.urandom(32)
     write_durably(path, base64.b64encode(key) + b"\n")
     return unique_keys((key, *settings.iam_master_keys_decrypt_only))
@@ -204,7 +210,7 @@ def undecryptable(state: ClusterState, keys: Sequence[bytes]) -> str:
 
 def read_master_keys(path: Path) -> tuple[bytes, ...]:
     """The keys of a file. Raises FileNotFoundError and ValueError; the message never quotes a key."""
-    return parse_master_keys(read_secret_file(path, private=True), path)
+    return parse_master_keys(read_secret_file(path, private=True, name="iam_master_key"), path)
 
 
 def parse_master_keys(text: str, path: Path) -> tuple[bytes, ...]:

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.mounts import missing_mount
+from app.runtime.new_directories import is_litter, why_unsuitable
 
 MARKER = "zapfs.json"
 LOCK = "lock"
@@ -22,7 +24,7 @@ RESTORING = "restoring"  # the folder of an unfinished `zapfs backup restore`
 FORMAT_VERSION = 2  # 1: the first release; it reads neither this one's control state nor its metadata
 _LEFTOVER_SECONDS = 5.0  # a killed server's last process may still be finishing a write to the disk
 _LEFTOVER_TRIES = 100
-_TOLERATED = frozenset({LOCK, MARKER + ".tmp", "lost+found"})  # in a directory that has no marker yet
+_TOLERATED = frozenset({LOCK, MARKER + ".tmp"})  # in a directory that has no marker yet
 LOST_ADVICE = "the server stops without modifying it. Restore the correct directory, then start the server again"
 
 
@@ -113,9 +115,13 @@ def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
     lock, which is held as long as any process has it open. The marker is durable when this returns. Raises CannotStart
     if the directory is not writable or in use, InvalidSetting if it is another node's, newer or not ZapFS's.
     """
+    if not os.path.exists(root / MARKER):
+        require_mounted(root)
     _check_writable(root)
     fresh = _check_marker(root)
-    if not fresh:
+    if fresh:
+        require_suitable(root)
+    else:
         _check_owner(root, owner)
     lock = take_lock(root)
     if fresh:
@@ -123,6 +129,43 @@ def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
     else:
         _upgrade_marker(root)
     return lock
+
+
+def check_creation(name: str, path: Path, *, initialize: bool) -> None:
+    """Raise CannotStart if the directory of the setting `name` is empty and must not be initialized. Changes nothing.
+
+    The exit code allows a restart, because the disk may be mounted later.
+    """
+    try:
+        if any(entry not in _TOLERATED and not is_litter(entry) for entry in os.listdir(path)):
+            return
+    except FileNotFoundError:
+        pass
+    except OSError:  # the caller's own access reports the cause
+        return
+    require_mounted(path)
+    if not initialize:
+        raise CannotStart(
+            f"{name} {path} is empty, and the setting initialize is false. Mount the volume that has the data. For a "
+            "new installation, start once with ZAPFS_INITIALIZE=true"
+        )
+
+
+def require_mounted(*paths: Path) -> None:
+    """Raise CannotStart for a directory below a missing mount."""
+    for path in paths:
+        if problem := missing_mount(path):
+            raise CannotStart(problem)
+
+
+def require_suitable(path: Path) -> None:
+    """Create a directory, and raise CannotStart if its file system lacks a required feature."""
+    try:
+        problem = why_unsuitable(path)
+    except OSError as error:
+        raise CannotStart(f"data directory {path} is not writable: {error.strerror}") from error
+    if problem:
+        raise InvalidSetting(problem)
 
 
 def create_marker(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> None:
@@ -265,7 +308,9 @@ def _check_marker(root: Path) -> bool:
     try:
         content = json.loads(marker.read_bytes())
     except FileNotFoundError:
-        others = sorted(path.name for path in root.iterdir() if path.name not in _TOLERATED)
+        others = sorted(
+            path.name for path in root.iterdir() if path.name not in _TOLERATED and not is_litter(path.name)
+        )
         if RESTORING in others:
             raise InvalidSetting(
                 f"data directory {root} has an unfinished restore: repeat `zapfs backup restore` to complete it"

@@ -251,9 +251,9 @@ def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: 
 
 
 def _exists(path: Path) -> bool:
-    """A mistyped directory must not become a place, which would count as an absent disk."""
+    """A mistyped or unmounted directory must not become a place, which would count as an absent disk."""
     with suppress(OSError):
-        return call_within(PLACE_SECONDS_MAX, path.is_dir)
+        return call_within(PLACE_SECONDS_MAX, lambda: path.is_dir() and not mounts.missing_mount(path))
     return False
 
 
@@ -304,7 +304,7 @@ def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
     is_blank = found.record is None and not DataDir(path).database.exists()
     if not (witness.database_id == database_id if witness else is_blank):
         return False
-    if _is_mounted(path) != record.places[place].is_mounted:
+    if _is_mounted(path) != record.places[place].is_mounted or mounts.missing_mount(path):
         return False
     has_marker = record.places[place].is_device and not record.places[place].is_preferred
     if has_marker and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point

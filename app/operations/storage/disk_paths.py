@@ -7,10 +7,10 @@ from pathlib import Path
 
 from app.core.errors import Conflict
 from app.operations.node.data_dir import MARKER
-from app.runtime.mounts import FSTAB, MOUNTS, file_system, mount_points, mounted_disks, nearest_existing
+from app.runtime.mounts import MOUNTS, file_system, missing_mount, mounted_disks, nearest_existing
 
 
-def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path = FSTAB) -> None:
+def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | None = None) -> None:
     """Raises Conflict, with what to do, for a directory that must not become a disk beside the others. Changes
     nothing."""
     every = [*known, *new]
@@ -20,7 +20,6 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path = FS
         inner, outer = (one, other) if one.resolve().is_relative_to(other.resolve()) else (other, one)
         if inner.resolve().is_relative_to(outer.resolve()):
             raise Conflict(f"{inner} is inside {outer}, on the same disk: use a separate directory for each disk")
-    points = mount_points(fstab)
     root = file_system(Path("/"))
     elsewhere = [path for path in every if file_system(path) != root]
     for path in new:
@@ -30,9 +29,8 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path = FS
             raise Conflict(
                 f"{path} is the data directory of a server: set it as data_dir, and use another directory for this disk"
             )
-        for point in points:
-            if path.resolve().is_relative_to(point) and not point.is_mount():
-                raise Conflict(f"the disk of {path} is not mounted: mount {point} first")
+        if problem := missing_mount(path, fstab):
+            raise Conflict(problem)
         if elsewhere and path not in elsewhere:
             raise Conflict(
                 f"{path} is on the root file system, but {elsewhere[0]} is on a separate one. Mount the intended disk "

@@ -14,7 +14,7 @@ from pathlib import Path
 from app.adapters.storage import recovery
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.repair_queue import FileRepairQueue
-from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.segments import DeviceFiles, store_error
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, StoreError, Unavailable
 from app.core.health import codes
@@ -24,6 +24,7 @@ from app.operations.options import StorageOptions
 from app.operations.storage.known_devices import KnownDevices, relocated
 from app.operations.storage.parallel_recovery import recover_all
 from app.runtime import crash_log
+from app.runtime.new_directories import why_unsuitable
 
 
 def disk_files(settings: StorageOptions, path: str) -> DeviceFiles:
@@ -80,6 +81,7 @@ def prepare_devices(
         device = disk_files(settings, path)
         if recovery.check_marker(device, cluster_id) is None and path in known:
             raise Unavailable(f"{path} is empty: device {known[path]} is not mounted there")
+        check_new_device(path)
         return recovery.prepare_device(device, cluster_id, settings.node_id, warn, progress).device_id
 
     down = []
@@ -96,6 +98,16 @@ def prepare_devices(
             down.append(str(outcome))
     stored.write(known)
     return PreparedDevices({path: known[path] for path in paths}, tuple(down))
+
+
+def check_new_device(path: str) -> None:
+    """Raise Unavailable if a directory that is not a device yet is unmounted or on an unsuitable file system."""
+    try:
+        problem = "" if _device_id(DeviceFiles(Path(path))) else why_unsuitable(Path(path))
+    except OSError as error:
+        raise store_error(error, f"preparing {path}") from error
+    if problem:
+        raise Unavailable(problem)
 
 
 def _refuse_aliases(paths: list[str]) -> None:

@@ -109,6 +109,7 @@ class ServerDisks:
 
     def prepare(self, path: str, cluster_id: str, progress: Progress = do_nothing) -> PreparedDisk:
         """See DiskDirectories."""
+        local_devices.check_new_device(path)
         marker = recovery.prepare_device(self._files(path), cluster_id, NODE_ID, self.warn, progress)
         return PreparedDisk(marker.device_id, self.size(path))
 
