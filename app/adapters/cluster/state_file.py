@@ -26,10 +26,12 @@ from blake3 import blake3
 
 from app.core.cluster import Account, ClusterState, Command, Entity, KmsKey, Limits, Outcome, build_state
 from app.core.cluster.remotes import Remote, Tier
-from app.core.cluster.state import ENTITY_FIELDS, FORMATS, OMITTED_IF_DEFAULT, Staged, without_indices
+from app.core.cluster.state import ENTITY_FIELDS, FORMATS, Staged, without_indices
 from app.core.errors import Corrupt, Full, LaterRelease, Unavailable
 from app.core.placement.cluster_map import (
     EMPTY_PLACEMENT,
+    OMITTED_IF_DEFAULT,
+    Conversion,
     Device,
     GroupMap,
     HealSettings,
@@ -389,6 +391,11 @@ _heal: Final[Callable[[Any], HealSettings]] = from_json_reader(HealSettings)
 
 def placement_to_json(placement: Placement) -> dict[str, Any]:
     """The JSON value of a placement."""
+    optional = {
+        "interim": {str(width): _pack_groups(groups) for width, groups in placement.interim.items()},
+        "conversions": to_json(placement.conversions),
+        "retired": to_json(placement.retired),
+    }
     return {
         "groups": placement.groups,
         "nodes": [to_json(node) for node in placement.nodes.values()],
@@ -402,6 +409,7 @@ def placement_to_json(placement: Placement) -> dict[str, Any]:
         "automatic": placement.automatic,
         "numbered": placement.numbered,
         "healing": {kind: to_json(settings) for kind, settings in placement.healing.items()},
+        **{name: value for name, value in optional.items() if value},
     }
 
 
@@ -424,6 +432,9 @@ def placement_from_json(value: Mapping[str, Any]) -> Placement:
         automatic=bool(value["automatic"]),
         numbered=int(value["numbered"]),
         healing={kind: _heal(settings) for kind, settings in value["healing"].items()},
+        interim={int(width): _unpack_groups(packed) for width, packed in value.get("interim", {}).items()},
+        conversions=tuple(map(from_json_reader(Conversion), value.get("conversions", ()))),
+        retired=tuple(map(int, value.get("retired", ()))),
     )
 
 

@@ -23,7 +23,7 @@ from app.core.cluster.state import (
     ServiceTerms,
     User,
 )
-from app.core.placement.cluster_map import Device, GroupMap, HealSettings, Node, Profile
+from app.core.placement.cluster_map import OMITTED_IF_DEFAULT, Conversion, Device, GroupMap, HealSettings, Node, Profile
 
 # Cluster and placement. layout_transitions.py applies these.
 
@@ -134,6 +134,33 @@ class PutHealSettings:
     settings: HealSettings
 
 
+@dataclass(frozen=True, slots=True)
+class MoveDevices:
+    """Assigns devices to the node that has their disks now, and puts them in. From format level LAYOUT_CHANGES."""
+
+    command_id: str
+    numbers: tuple[int, ...]
+    node_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class PutConversion:
+    """Starts a conversion, or records its progress. Ignored if it has finished, or if a later one has started. From
+    format level LAYOUT_CHANGES."""
+
+    command_id: str
+    conversion: Conversion
+
+
+@dataclass(frozen=True, slots=True)
+class RetireProfiles:
+    """Records whether former profiles are without chunks. From format level LAYOUT_CHANGES."""
+
+    command_id: str
+    numbers: tuple[int, ...]
+    retired: bool
+
+
 LayoutCommand = (
     FoundCluster
     | BindDatabase
@@ -145,6 +172,9 @@ LayoutCommand = (
     | PutProfile
     | GroupsMoved
     | PutHealSettings
+    | MoveDevices
+    | PutConversion
+    | RetireProfiles
 )
 
 
@@ -185,7 +215,8 @@ ManagerCommand = PutManagerAddress | RemoveManagerAddress | RaiseFormats
 
 @dataclass(frozen=True, slots=True)
 class RestoredLayout:
-    """A placement without its maps. `previous_epoch`: -1 without a transition in progress."""
+    """A placement without its maps. `previous_epoch`: -1 without a transition in progress. No profile is restored as
+    retired, because it may have been used again since the backup."""
 
     groups: int
     nodes: tuple[Node, ...]
@@ -198,6 +229,7 @@ class RestoredLayout:
     staged: bool
     automatic: bool
     numbered: int
+    conversions: tuple[Conversion, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +240,7 @@ class RestoredMap:
     previous: bool
     groups: GroupMap
     pending: tuple[int, ...] = ()
+    interim: GroupMap = field(default=(), metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)

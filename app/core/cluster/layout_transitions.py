@@ -1,7 +1,7 @@
 """Applies the commands on nodes, devices, storage classes and placement groups.
 
-One transition between epochs is in progress at a time: a change of devices during it is staged, and the next epoch
-begins when every group has been reported complete.
+A change of devices supersedes the transition in progress. Below the format level LAYOUT_CHANGES it is staged until that
+transition ends, because managers of earlier releases must compute the same state from the same log.
 """
 
 import re
@@ -13,15 +13,18 @@ from app.core.cluster.commands import (
     BindDatabase,
     FoundCluster,
     GroupsMoved,
+    MoveDevices,
+    PutConversion,
     PutHealSettings,
     PutProfile,
     RecordDatabase,
     RegisterNode,
     RemoveDevices,
     ReplaceDevices,
+    RetireProfiles,
     SetDeviceState,
 )
-from app.core.cluster.state import ClusterState, Refused, check_limit, with_entry, without_entries
+from app.core.cluster.state import LAYOUT_CHANGES, ClusterState, Refused, check_limit, with_entry, without_entries
 from app.core.limits import (
     CAPACITY_CHANGE_PERCENT,
     DEVICES_MAX,
@@ -50,7 +53,13 @@ from app.core.placement.cluster_map import (
     Placement,
     Profile,
 )
-from app.core.placement.group_assignment import next_epoch, number_for_profile, with_missing_maps, with_profile
+from app.core.placement.group_assignment import (
+    interim_maps,
+    next_epoch,
+    number_for_profile,
+    with_missing_maps,
+    with_profile,
+)
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 _NAME: Final = re.compile(rf"[!-~]{{1,{NODE_NAME_CHARS_MAX}}}")
@@ -108,7 +117,7 @@ def _register_node(state: ClusterState, command: RegisterNode) -> ClusterState:
     )
     nodes = with_entry(placement.nodes, node.node_id, node)
     changed = replace(placement, nodes=nodes, devices=devices, numbered=last_number)
-    return _with_placement(state, _begin_or_stage_epoch(changed) if zone_changed or weight_changed else changed)
+    return _with_placement(state, _begin_epoch(state, changed) if zone_changed or weight_changed else changed)
 
 
 def _check_node(state: ClusterState, command: RegisterNode) -> None:
@@ -153,7 +162,7 @@ def _set_device_state(state: ClusterState, command: SetDeviceState) -> ClusterSt
     if command.state not in _ALLOWED:
         raise _invalid(f"unknown device state {command.state[:40]!r}: use {', '.join(_ALLOWED)}")
     wanted = dict.fromkeys(command.numbers, command.state)
-    return _with_placement(state, _with_device_states(state.placement, wanted, silent=command.silent))
+    return _with_placement(state, _with_device_states(state, wanted, silent=command.silent))
 
 
 def _replace_devices(state: ClusterState, command: ReplaceDevices) -> ClusterState:
@@ -161,11 +170,12 @@ def _replace_devices(state: ClusterState, command: ReplaceDevices) -> ClusterSta
     wanted = {number: new_state for new_state, numbers in groups.items() for number in sorted(numbers)}
     if len(wanted) < sum(map(len, groups.values())):
         raise _invalid("a device cannot replace itself")
-    return _with_placement(state, _with_device_states(state.placement, wanted, silent=False))
+    return _with_placement(state, _with_device_states(state, wanted, silent=False))
 
 
-def _with_device_states(placement: Placement, wanted: Mapping[int, str], *, silent: bool) -> Placement:
+def _with_device_states(state: ClusterState, wanted: Mapping[int, str], *, silent: bool) -> Placement:
     """Change the states of devices. `wanted`: the new state by device number. At most one epoch begins."""
+    placement = state.placement
     named = _devices(placement, wanted)
     changing = [device for device in named if device.state != wanted[device.number]]
     for device in changing:
@@ -174,22 +184,34 @@ def _with_device_states(placement: Placement, wanted: Mapping[int, str], *, sile
     devices = dict(placement.devices)
     for device in named:
         new_state = wanted[device.number]
-        devices[device.number] = replace(device, state=new_state, silent=silent and new_state == OUT)
+        undo = _undo_of(device, wanted) if state.formats >= LAYOUT_CHANGES else ""
+        devices[device.number] = replace(device, state=new_state, silent=silent and new_state == OUT, undo=undo)
     leaves_layout = any(device.state == IN for device in changing)
     if leaves_layout and not any(device.state == IN for device in devices.values()):
         raise _invalid("at least one device must remain in service")
     changed = replace(placement, devices=devices)
-    going_out = [device for device in changing if wanted[device.number] == OUT]
-    if going_out and _mapped_devices(placement, going_out, former=False):
-        return next_epoch(changed)
-    joins_layout = any(wanted[device.number] == IN for device in changing)
-    return _begin_or_stage_epoch(changed) if leaves_layout or joins_layout else changed
+    going_out = {device.number for device in changing if wanted[device.number] == OUT}
+    urgent = any(not going_out.isdisjoint(homes) for groups in placement.current.maps.values() for homes in groups)
+    if not (urgent or leaves_layout or any(wanted[device.number] == IN for device in changing)):
+        return changed
+    reverts = all(device.undo == wanted[device.number] for device in changing)
+    return _begin_epoch(state, changed, urgent=urgent, reverts=reverts)
+
+
+def _undo_of(device: Device, wanted: Mapping[int, str]) -> str:
+    """Device.undo after a change. A cancellation, a loss, its replacement and a return cannot be cancelled."""
+    new_state = wanted[device.number]
+    if new_state == device.state:
+        return device.undo
+    if device.undo or device.state == OUT or OUT in wanted.values():
+        return ""
+    return DRAINING if new_state == IN else IN
 
 
 def _remove(state: ClusterState, command: RemoveDevices) -> ClusterState:
     placement = state.placement
     leaving = _devices(placement, command.numbers)
-    used = _mapped_devices(placement, leaving, former=True)
+    used = placement.mapped_devices()
     for device in leaving:
         if device.state == IN:
             raise _invalid(f"device {device.number} is in service: drain it first")
@@ -212,13 +234,17 @@ def _devices(placement: Placement, numbers: Iterable[int]) -> list[Device]:
     return [device for device in found if device is not None]
 
 
-def _mapped_devices(placement: Placement, devices: Iterable[Device], *, former: bool) -> set[int]:
-    """Those of the devices that are homes of a group in the current epoch or, with `former`, in the previous one."""
-    numbers = {device.number for device in devices}
-    layouts = [placement.current, *([placement.previous] if former and placement.previous is not None else [])]
-    return {
-        n for layout in layouts for groups in layout.maps.values() for homes in groups for n in homes if n in numbers
-    }
+def _move_devices(state: ClusterState, command: MoveDevices) -> ClusterState:
+    placement = state.placement
+    if command.node_id not in placement.nodes:
+        raise Refused("NoSuchEntity", f"There is no node {command.node_id}.")
+    moving, devices = _devices(placement, command.numbers), dict(placement.devices)
+    for device in moving:
+        devices[device.number] = replace(device, node_id=command.node_id, state=IN, silent=False, undo="")
+    check_limit(sum(one.node_id == command.node_id for one in devices.values()), DEVICES_OF_NODE_MAX, "DevicesPerNode")
+    emptied = {one.node_id for one in moving} - {one.node_id for one in devices.values()}
+    changed = replace(placement, devices=devices, nodes=without_entries(placement.nodes, *emptied))
+    return _with_placement(state, _begin_epoch(state, changed))
 
 
 # --- profiles
@@ -248,6 +274,25 @@ def _check_profile(profile: Profile) -> None:
         raise _invalid(f"inline_bytes must be 0..{INLINE_BYTES_MAX}")
 
 
+def _put_conversion(state: ClusterState, command: PutConversion) -> ClusterState:
+    placement, new = state.placement, command.conversion
+    if new.storage_class not in placement.classes:
+        raise Refused("NoSuchEntity", f"The storage class {new.storage_class[:64]} has no profile.")
+    by_class = {one.storage_class: one for one in placement.conversions}
+    old = by_class.get(new.storage_class)
+    if old is not None and (old.number > new.number or (old.number == new.number and old.finished)):
+        return state
+    by_class[new.storage_class] = new
+    return _with_placement(state, replace(placement, conversions=tuple(by_class[name] for name in sorted(by_class))))
+
+
+def _retire_profiles(state: ClusterState, command: RetireProfiles) -> ClusterState:
+    placement = state.placement
+    named = (placement.profiles.keys() & command.numbers) - set(placement.classes.values())
+    retired = set(placement.retired) | named if command.retired else set(placement.retired) - named
+    return _with_placement(state, replace(placement, retired=tuple(sorted(retired))))
+
+
 # --- transitions
 
 
@@ -261,13 +306,27 @@ def _groups_moved(state: ClusterState, command: GroupsMoved) -> ClusterState:
         del pending[command.width]
     if pending:
         return _with_placement(state, replace(placement, pending=pending))
-    ended = replace(placement, pending={}, previous=None)
+    ended = _without_transition(placement)
     return _with_placement(state, next_epoch(ended) if ended.staged else ended)
 
 
-def _begin_or_stage_epoch(placement: Placement) -> Placement:
-    """After a change of devices: begin the next epoch, or stage it until the transition in progress ends."""
-    return next_epoch(placement) if placement.previous is None else replace(placement, staged=True)
+def _begin_epoch(state: ClusterState, changed: Placement, *, urgent: bool = False, reverts: bool = False) -> Placement:
+    """Begin the next epoch after a change of devices. `urgent`: it is never staged. `reverts`: see next_epoch."""
+    if state.formats < LAYOUT_CHANGES:
+        return next_epoch(changed) if urgent or changed.previous is None else replace(changed, staged=True)
+    begun = replace(next_epoch(changed, reverts=reverts), interim=interim_maps(changed))
+    return begun if begun.pending else _without_transition(begun)
+
+
+def _without_transition(placement: Placement) -> Placement:
+    devices = {number: replace(device, undo="") for number, device in placement.devices.items()}
+    return replace(placement, devices=devices, pending={}, previous=None, interim={})
+
+
+def with_staged_epoch_begun(state: ClusterState) -> ClusterState:
+    """Begin an epoch that was staged before an upgrade, as soon as the format level allows it."""
+    is_due = state.placement.staged and state.formats >= LAYOUT_CHANGES
+    return _with_placement(state, _begin_epoch(state, state.placement)) if is_due else state
 
 
 def _put_heal_settings(state: ClusterState, command: PutHealSettings) -> ClusterState:
@@ -296,7 +355,10 @@ LAYOUT_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterSta
     SetDeviceState: _set_device_state,
     ReplaceDevices: _replace_devices,
     RemoveDevices: _remove,
+    MoveDevices: _move_devices,
     PutProfile: _put_profile,
+    PutConversion: _put_conversion,
+    RetireProfiles: _retire_profiles,
     GroupsMoved: _groups_moved,
     PutHealSettings: _put_heal_settings,
 }

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 from app.core.cluster.remotes import Remote, Tier
 from app.core.limits import ROLE_SESSION_SECONDS
 from app.core.model import iso_time
-from app.core.placement.cluster_map import EMPTY_PLACEMENT, Placement
+from app.core.placement.cluster_map import EMPTY_PLACEMENT, OMITTED_IF_DEFAULT, Placement
 from app.core.policy.document import SERVICE_ACCOUNT_POLICY, AttachedPolicy, Principal, account_root
 
 # Mappings by name. As in IAM, names that differ only in case are equal.
@@ -131,8 +131,6 @@ def no_such(kind: str, name: str) -> Refused:
 
 ACTIVE: Final = "Active"
 INACTIVE: Final = "Inactive"
-OMITTED_IF_DEFAULT: Final = {"omitted_if_default": True}
-"""Metadata of a field that is stored only where it is used, so that earlier releases can read everything else."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -424,7 +422,9 @@ SNAPSHOTS: Final = 5
 """Level of formats: buckets may have snapshots and schedules for them."""
 DEVICE_REPLACEMENT: Final = 6
 """Level of formats: the command ReplaceDevices."""
-FORMATS: Final = DEVICE_REPLACEMENT
+LAYOUT_CHANGES: Final = 7
+"""Level of formats: transitions are superseded and cancelled, devices change hosts, and profiles are converted."""
+FORMATS: Final = LAYOUT_CHANGES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
 

@@ -25,6 +25,7 @@ from app.core.cluster.commands import (
     Who,
 )
 from app.core.cluster.key_deletion import KEY_DELETION_TRANSITIONS, destroyed_key_count, existing_kms_key
+from app.core.cluster.layout_transitions import with_staged_epoch_begun
 from app.core.cluster.remotes import SEALED_AS
 from app.core.cluster.state import (
     BUILT_IN_POLICIES,
@@ -84,7 +85,7 @@ def _remove_manager(state: ClusterState, command: RemoveManagerAddress) -> Clust
 
 
 def _raise_formats(state: ClusterState, command: RaiseFormats) -> ClusterState:
-    return replace(state, formats=max(state.formats, command.formats))
+    return with_staged_epoch_begun(replace(state, formats=max(state.formats, command.formats)))
 
 
 MANAGER_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] = {
@@ -166,6 +167,7 @@ def _restored_placement(layout: RestoredLayout) -> Placement:
         automatic=layout.automatic,
         numbered=layout.numbered,
         healing=layout.healing,
+        conversions=layout.conversions,
     )
 
 
@@ -220,6 +222,8 @@ def _with_restored_map(placement: Placement, restored: RestoredMap) -> Placement
         former = placement.previous or Layout(0)
         return replace(placement, previous=replace(former, maps={**former.maps, restored.width: restored.groups}))
     current = replace(placement.current, maps={**placement.current.maps, restored.width: restored.groups})
+    if restored.interim:
+        placement = replace(placement, interim={**placement.interim, restored.width: restored.interim})
     pending = {**placement.pending, **({restored.width: frozenset(restored.pending)} if restored.pending else {})}
     return replace(placement, current=current, pending=pending)
 

@@ -13,6 +13,9 @@ from app.core.model import BlobId, ChunkId
 from app.core.placement.database_report import DatabaseReport
 from app.core.placement.savings import Savings
 
+OMITTED_IF_DEFAULT: Final = {"omitted_if_default": True}
+"""Metadata of a field that is stored only where it is used, so that earlier releases can read everything else."""
+
 # Profiles: how the chunks of a storage class are stored.
 
 NO_COMPRESSION = "none"
@@ -93,7 +96,7 @@ class Device:
 
     `number`: assigned at registration, never reused; layouts refer to it. `device_id`: 32 hex digits, as in the
     device's marker file. `capacity_bytes`: the weight in the layout. `silent`: OUT only because its node sends no
-    heartbeats; it returns to IN when they resume.
+    heartbeats; it returns to IN when they resume. `undo`: the state that cancels its unfinished addition or drain.
     """
 
     number: int
@@ -102,6 +105,7 @@ class Device:
     capacity_bytes: int
     state: str = WAITING
     silent: bool = False
+    undo: str = field(default="", metadata=OMITTED_IF_DEFAULT)
 
 
 GroupMap = tuple[tuple[int, ...], ...]
@@ -142,16 +146,37 @@ class HealSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class Conversion:
+    """The conversion of a storage class's objects to its current profile.
+
+    `number`: distinguishes it from earlier ones. `checked`, `failed`: versions and open uploads. `problem`: the first
+    failure.
+    """
+
+    storage_class: str
+    number: int
+    finished: bool = False
+    checked: int = 0
+    converted_bytes: int = 0
+    failed: int = 0
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Placement:
     """The whole placement of a cluster.
 
     - `classes`: storage class -> number of its present profile; STANDARD's for classes without an entry.
     - `previous`: the epoch before the transition in progress, None without one.
     - `pending`: width -> groups not yet reported complete under `current`.
-    - `staged`: devices changed since `current` was computed; the next epoch begins after this transition.
+    - `interim`: width -> the homes that pending groups had in superseded epochs, between `previous` and `current`.
+      The device at position p may hold fragment p modulo the width.
+    - `staged`: the next epoch begins after this transition. Only below the format level LAYOUT_CHANGES.
     - `automatic`: no operator has defined STANDARD, so its profile follows the number of nodes.
     - `numbered`: the highest device number ever assigned.
     - `healing`: kind -> settings; HealSettings() for kinds without an entry.
+    - `conversions`: the latest one of each storage class.
+    - `retired`: former profiles that are known to have no chunks.
     """
 
     groups: int = DEFAULT_GROUP_COUNT
@@ -166,6 +191,42 @@ class Placement:
     automatic: bool = True
     numbered: int = 0
     healing: Mapping[str, HealSettings] = field(default_factory=dict)
+    interim: Mapping[int, GroupMap] = field(default_factory=dict)
+    conversions: tuple[Conversion, ...] = ()
+    retired: tuple[int, ...] = ()
+
+    def profiles_in_use(self) -> list[Profile]:
+        """The profiles that may have chunks."""
+        return [profile for number, profile in self.profiles.items() if number not in self.retired]
+
+    def interim_homes(self, width: int, group: int) -> tuple[int, ...]:
+        """See `interim`; () once the group is complete."""
+        return self.interim[width][group] if width in self.interim and group in self.pending.get(width, ()) else ()
+
+    def interim_places(self, blob_id: BlobId) -> list[tuple[int, int]]:
+        """(fragment index, device) for the blob's homes in superseded epochs."""
+        profile = self.profile(blob_id) if self.interim else None
+        if profile is None:
+            return []
+        homes = self.interim_homes(profile.width, group_of(blob_id, self.groups))
+        return [(position % profile.width, number) for position, number in enumerate(homes)]
+
+    def holders(self, width: int, group: int) -> list[set[int]]:
+        """For each fragment index, the homes that may hold it. The fragments of one chunk move independently, so each
+        may be in a different epoch."""
+        layouts = [self.current.homes(width, group)]
+        if self.previous is not None and group in self.pending.get(width, ()):
+            layouts.append(self.previous.homes(width, group))
+        interim = self.interim_homes(width, group)
+        return [
+            {*(homes[index % len(homes)] for homes in layouts if homes), *interim[index::width]}
+            for index in range(width)
+        ]
+
+    def mapped_devices(self) -> set[int]:
+        """The devices that are homes of a group in the current epoch, or in one that is still being left."""
+        maps = [*self.current.maps.values(), *(self.previous or NO_LAYOUT).maps.values(), *self.interim.values()]
+        return {number for groups in maps for homes in groups for number in homes}
 
     def profile_for(self, storage_class: str) -> Profile | None:
         """The profile for new data of a storage class; None while there is no profile."""

@@ -435,16 +435,17 @@ class MapAdjuster:
 # Epochs: the next layout, the groups that still have to move, and the default profile.
 
 
-def next_epoch(placement: Placement) -> Placement:
+def next_epoch(placement: Placement, *, reverts: bool = False) -> Placement:
     """The next epoch, computed from the devices that are IN.
 
     During a transition, `previous` gets the present place of each group's data: the homes under `current` for a group
-    that was reported complete, else the homes before. A group therefore never has more than two places. Groups that
-    were pending stay pending. Without moves the transition ends at once.
+    that was reported complete, else the homes before. Groups that were pending stay pending. Without moves the
+    transition ends at once. `reverts`: derive the maps from those places, so that only what has moved is moved back.
     """
     placement = with_default_profile(placement)
-    maps = {width: _map(placement, width, placement.current.maps.get(width)) for width in widths(placement)}
-    former = {width: _homes_of_bytes(placement, width, groups) for width, groups in placement.current.maps.items()}
+    former = maps_of_data(placement)
+    base = former if reverts else placement.current.maps
+    maps = {width: _map(placement, width, base.get(width)) for width in widths(placement)}
     pending = {
         width: frozenset(group for group, homes in enumerate(groups) if _has_moved(former.get(width), group, homes))
         | placement.pending.get(width, frozenset())
@@ -454,6 +455,26 @@ def next_epoch(placement: Placement) -> Placement:
     current = Layout(placement.current.epoch + 1, maps)
     previous = Layout(placement.current.epoch, former) if pending else None
     return replace(placement, current=current, previous=previous, pending=pending, staged=False)
+
+
+def maps_of_data(placement: Placement) -> dict[int, GroupMap]:
+    """By width, the homes under which each group was last complete."""
+    return {width: _homes_of_bytes(placement, width, groups) for width, groups in placement.current.maps.items()}
+
+
+def interim_maps(placement: Placement) -> dict[int, GroupMap]:
+    """Placement.interim for an epoch that supersedes the current one. Its size is bounded by the number of devices,
+    however many epochs are superseded."""
+
+    def homes(width: int, group: int) -> tuple[int, ...]:
+        current, earlier = placement.current.homes(width, group), placement.interim_homes(width, group)
+        columns = [sorted({current[index % len(current)], *earlier[index::width]}) for index in range(width)]
+        return tuple(column[row % len(column)] for row in range(max(map(len, columns))) for column in columns)
+
+    return {
+        width: tuple(homes(width, group) if group in pending else () for group in range(placement.groups))
+        for width, pending in sorted(placement.pending.items())
+    }
 
 
 def with_missing_maps(placement: Placement) -> Placement:
@@ -549,7 +570,9 @@ def with_profile(placement: Placement, profile: Profile) -> Placement:
     if number is None:
         return placement
     profiles = {**placement.profiles, number: replace(profile, number=number)}
-    return replace(placement, profiles=profiles, classes={**placement.classes, profile.storage_class: number})
+    classes = {**placement.classes, profile.storage_class: number}
+    retired = tuple(one for one in placement.retired if one != number)
+    return replace(placement, profiles=profiles, classes=classes, retired=retired)
 
 
 def number_for_profile(profiles: Mapping[int, Profile], profile: Profile) -> int | None:

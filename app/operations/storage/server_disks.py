@@ -129,7 +129,7 @@ class ServerDisks:
     def count_needed(self) -> int:
         """How many of the known disks must work so that every object is readable."""
         placement = self._placement()
-        spare = min((one.width - one.needed for one in placement.profiles.values()), default=0)
+        spare = min((one.width - one.needed for one in placement.profiles_in_use()), default=0)
         return max(1, len(self.known()) - spare)
 
     def use(self, disks: Mapping[str, str]) -> None:

@@ -159,6 +159,7 @@ def begin_restore_command(contents: ClusterState, restore_id: str) -> BeginResto
         staged=placement.staged,
         automatic=placement.automatic,
         numbered=placement.numbered,
+        conversions=placement.conversions,
     )
     return BeginRestore("", restore_id, contents.version, contents.cluster_id, contents.database_id, layout)
 
@@ -213,7 +214,9 @@ def _items(contents: ClusterState) -> Iterator[RestoreItem]:
 
 def _maps(placement: Placement) -> Iterator[RestoredMap]:
     for width, groups in placement.current.maps.items():
-        yield RestoredMap(width, False, groups, tuple(sorted(placement.pending.get(width, ()))))
+        yield RestoredMap(
+            width, False, groups, tuple(sorted(placement.pending.get(width, ()))), placement.interim.get(width, ())
+        )
     for width, groups in (placement.previous or Layout(0)).maps.items():
         yield RestoredMap(width, True, groups)
 

@@ -1,7 +1,7 @@
 """Decides whether devices can be given up without losing data.
 
 Sweeps count only chunks of which a working device has a fragment. The layout must therefore show that every placement
-group remains readable, for every profile that was ever in force.
+group remains readable, for every profile that may have chunks.
 """
 
 from collections import Counter
@@ -76,7 +76,7 @@ def classes_on_silent_devices(placement: Placement) -> list[str]:
 
 def _absent_by_profile(placement: Placement, leaving: Set[int], absent: Set[int]) -> dict[Profile, int]:
     found = {}
-    for profile in placement.profiles.values():
+    for profile in placement.profiles_in_use():
         smallest, largest = _before_marking_out(placement, profile, leaving, absent)
         earlier = smallest if smallest == profile.width else largest  # sweeps count a chunk that has a fragment left
         found[profile] = max(earlier, _most_fragments_absent(placement, profile, leaving, absent))
@@ -116,17 +116,14 @@ def _worst_case(placement: Placement, devices: Sequence[Device], width: int, abs
 
 def _most_fragments_absent(placement: Placement, profile: Profile, leaving: Set[int], absent: Set[int]) -> int:
     """The most fragments of one chunk that belong on absent devices, among the groups that use a leaving device."""
-    width = profile.width
-    groups = set(placement.current.maps.get(width, ()))
-    if placement.previous is not None:
-        groups |= {placement.previous.homes(width, group) for group in placement.pending.get(width, ())}
-    affected = (homes for homes in groups if not leaving.isdisjoint(homes))
-    return max((sum(homes[index % len(homes)] in absent for index in range(width)) for homes in affected), default=0)
+    groups = (placement.holders(profile.width, group) for group in range(placement.groups))
+    affected = (holders for holders in groups if not all(map(leaving.isdisjoint, holders)))
+    return max((sum(not absent.isdisjoint(each) for each in holders) for holders in affected), default=0)
 
 
 def _depends_on_absent(placement: Placement, holders: Set[int], remaining: Set[int]) -> bool:
     """Whether chunks that were written only to `holders` would be unreadable."""
-    written = (one for one in placement.profiles.values() if one.needed <= len(holders) < one.quorum)
+    written = (one for one in placement.profiles_in_use() if one.needed <= len(holders) < one.quorum)
     return any(len(holders & remaining) < one.needed for one in written)
 
 

@@ -78,12 +78,13 @@ def _waiting(level: str, counts: RedundancyCounts, facts: DeviceFacts) -> int:
 
 def has_unreachable_group(placement: Placement, profile: Profile, down: Collection[int]) -> bool:
     """Whether too few home devices of some placement group work to read its chunks. Sweeps cannot count a chunk of
-    which no working device has a fragment. A group that is being moved has chunks in both layouts."""
+    which no working device has a fragment. A group that is being moved has chunks in several layouts."""
     if not down:
         return False
-    groups = list(placement.current.maps.get(profile.width, ()))
-    if placement.previous is not None:
-        groups += [placement.previous.homes(profile.width, group) for group in placement.pending.get(profile.width, ())]
+    groups = placement.current.maps.get(profile.width, ())
+    moving = (placement.holders(profile.width, group) for group in placement.pending.get(profile.width, ()))
+    if any(sum(each.isdisjoint(down) for each in holders) < profile.needed for holders in moving):
+        return True
     return any(
         sum(homes[index % len(homes)] not in down for index in range(profile.width)) < profile.needed
         for homes in groups

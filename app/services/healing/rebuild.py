@@ -130,7 +130,7 @@ class BulkRebuild:
 
     def _digests(self, view: ClusterView, keys: Sequence[GroupKey]) -> _Digests:
         """By group and device, for the groups whose available homes, current and former, all have digests."""
-        near = {key: view.up.intersection((*view.homes(key), *view.former_homes(key))) for key in keys}
+        near = {key: view.up.intersection(view.all_homes(key)) for key in keys}
         held = {
             number: digests_of(self._data.device, view, number, [key[1] for key in keys if number in near[key]])
             for number in frozenset[int]().union(*near.values())

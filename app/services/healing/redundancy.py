@@ -95,6 +95,10 @@ class ClusterView:
         previous = self.placement.previous
         return previous.homes(*key) if previous is not None and self.is_pending(key) else ()
 
+    def all_homes(self, key: GroupKey) -> list[int]:
+        """Home devices in the current epoch, then in those that the group has not finished leaving."""
+        return list(dict.fromkeys((*self.homes(key), *self.placement.interim_homes(*key), *self.former_homes(key))))
+
     def leader(self, key: GroupKey) -> int | None:
         """The device whose node heals the group: the first home device that is up, then the first handoff device, so
         that a group whose home devices were all lost can still complete its epoch. None when no device is up."""

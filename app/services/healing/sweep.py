@@ -281,7 +281,7 @@ class GroupWalk:
 
         Home devices come last, so that a fragment that moves home meanwhile is found on one of the two.
         """
-        near = [n for n in dict.fromkeys((*self.homes, *self.former_homes)) if n in self.view.up]
+        near = [n for n in self.view.all_homes(self.key) if n in self.view.up]
         far = sorted(self.view.up.difference(near)) if self.repairs and self.is_moving() else []
         return far + near[::-1]
 

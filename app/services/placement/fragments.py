@@ -101,14 +101,16 @@ def copies_near(
     current.sort(key=lambda place: (not is_up(place[1]), not is_local(place[1])))
     former_homes = placement.former_homes(blob_id)
     former = [(index, home_of(former_homes, index)) for index in range(profile.width)] if former_homes else []
-    places = [*current, *(place for place in former if place not in current)]
+    places = dict.fromkeys([*current, *former, *placement.interim_places(blob_id)])
     return [place for place in places if is_in_service(placement, place[1])]
 
 
 def home_devices(placement: Placement, blob_id: BlobId, index: int) -> Iterator[int]:
-    """The home devices of fragment `index`: in the current epoch, then in the previous one."""
+    """The home devices of fragment `index`: in the current epoch, then in those that are being left."""
     homes, former = placement.homes(blob_id), placement.former_homes(blob_id)
     numbers = dict.fromkeys(home_of(each, index) for each in (homes, former) if each)
+    if placement.interim:
+        numbers |= {number: None for held, number in placement.interim_places(blob_id) if held == index}
     return (number for number in numbers if is_in_service(placement, number))
 
 

@@ -112,7 +112,7 @@ class ClusterChunkStore:
 def delete_from_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> list[bool]:
     """See ChunkStore.delete_many: True only for blobs deleted from every device that may hold a fragment.
 
-    These are the home devices of both epochs and the first `width` handoff devices; the orphan sweep deletes fragments
+    These are the home devices of all epochs and the first `width` handoff devices; the orphan sweep deletes fragments
     elsewhere. The response is False when a device does not respond: the blob stays queued, and deletion is tried again.
     """
     placement = deps.placement()
@@ -207,6 +207,7 @@ def _fragments_and_devices(placement: Placement, blob_id: BlobId) -> tuple[list[
     numbers = [
         *placement.homes(blob_id),
         *placement.former_homes(blob_id),
+        *(number for _, number in placement.interim_places(blob_id)),
         *handoffs(placement, blob_id)[: profile.width],
     ]
     in_service = [number for number in dict.fromkeys(numbers) if is_in_service(placement, number)]
