@@ -16,7 +16,7 @@ from app.core.errors import StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES
-from app.core.placement.cluster_map import NodeReport, Placement
+from app.core.placement.cluster_map import Device, NodeReport, Placement
 from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
 from app.services.cluster.conditions import disk_down
@@ -56,6 +56,7 @@ class FileHost:
         self._settings = running.config.settings
         self._opened: dict[str, IsolatedDevice] = {}
         self._registered: Mapping[str, int] = {}
+        self._has_joined = False
         self._healing = False
         self._refused = "this host is not registered yet"
         self.devices = NodeDevices(running, self._settings.node_id, self._opened, self._placement)
@@ -69,20 +70,26 @@ class FileHost:
         if not self._healing:
             self._opened.update(open_devices(self._running, cluster_id))
             self._start_healing()
+        placement = self._placement()
         up = {device_id for device_id, one in self._opened.items() if is_up(one)}
-        known = self._placement().nodes.get(self._settings.node_id)
+        foreign = {one.device_id for one in self._foreign_devices()}
+        # A device that was removed while it was down is registered again when it returns.
+        kept = (up | {one.device_id for one in placement.devices.values()}) - foreign
+        self._registered = {device_id: size for device_id, size in self._registered.items() if device_id in kept}
+        known = placement.nodes.get(self._settings.node_id)
         elsewhere = known is not None and known.address != self._address()
-        if up and (elsewhere or up - self._registered.keys()):
+        if up and (elsewhere or not self._has_joined or up - foreign - self._registered.keys()):
             try:
-                self._register({**self._registered, **{device_id: self._capacity(device_id) for device_id in up}})
+                self._register({**self._registered, **{one: self._capacity(one) for one in up - foreign}})
             except StoreError as error:
                 self._refused = str(error)
+                self._has_joined &= not elsewhere
 
     def readiness(self) -> Iterator[Condition]:
         """Report why this host is not ready."""
         if not self._cluster.state().cluster_id:
             yield codes.NOT_JOINED("no manager has responded yet")
-        elif not self._registered:
+        elif not self._has_joined:
             yield codes.NOT_JOINED(
                 next((why for one in self._opened.values() if (why := one.health().why)), self._refused)
             )
@@ -93,11 +100,28 @@ class FileHost:
         """Report a lost connection to the managers, a late scrub, and the devices that do not work."""
         yield from connection_conditions(self._cluster)
         yield from self.devices.conditions(self._settings.node_id)
+        yield from self._foreign_conditions()
         for device in list(self._opened.values()):
             if not is_up(device):
                 yield disk_down(str(device.root), device.health().status, device.health().why)
 
     # --- within
+
+    def _foreign_devices(self) -> list[Device]:
+        """Disks of other hosts. Only an operator can tell whether they were moved or copied."""
+        devices = self._placement().devices.values()
+        return [one for one in devices if one.device_id in self._opened and one.node_id != self._settings.node_id]
+
+    def _foreign_conditions(self) -> Iterator[Condition]:
+        """ClusterChanges.add finds moved disks by the subjects."""
+        name = self._settings.node_id
+        for one in self._foreign_devices():
+            if is_up(self._opened[one.device_id]):
+                yield codes.FOREIGN_DEVICE(
+                    f"{name} has the disk of device {one.number}, which belongs to {one.node_id}",
+                    subject=f"{name}/device-{one.number}",
+                    remedy=codes.FOREIGN_DEVICE.remedy.replace("HOST", str(one.number)),
+                )
 
     def _start_healing(self) -> None:
         running, cluster = self._running, self._cluster
@@ -117,11 +141,12 @@ class FileHost:
     def _beat(self) -> None:
         """A host registers with its first working device. Until then, a recovery keeps it from being marked out."""
         is_recovering = any(one.health().recovering for one in self._opened.values())
-        if self._registered or (is_recovering and self._settings.node_id in self._placement().nodes):
+        if self._has_joined or (is_recovering and self._settings.node_id in self._placement().nodes):
             self._cluster.send_heartbeat(self._report())
 
     def _report(self) -> NodeReport:
-        conditions = tuple(self.devices.conditions(self._settings.node_id))
+        conditions = (*self.devices.conditions(self._settings.node_id), *self._foreign_conditions())
+        conditions = conditions[: limits.NODE_CONDITIONS_MAX]
         return replace(self.devices.report(self._address()), node_tls=self._settings.node_tls, conditions=conditions)
 
     def _address(self) -> str:
@@ -146,4 +171,4 @@ class FileHost:
         )
         if outcome.error:
             raise Unavailable(f"the managers refused to register this node: {outcome.message}")
-        self._registered = capacities
+        self._registered, self._has_joined = capacities, True

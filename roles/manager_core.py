@@ -47,7 +47,7 @@ class ManagerCore:
         self.member = manager_bootstrap.own_member(config.settings)
         self.machine = ControlStateMachine(self._halt)
         self.raft: ReplicatedLog = self._opened()
-        self.heartbeats = HeartbeatRegistry(now_ms, monotonic)
+        self.heartbeats = HeartbeatRegistry(now_ms, monotonic, lambda: self.machine.state().placement)
         self.authority = ControlPlane(self.raft, self.machine, COMMAND_CODEC, new_id)
         self._silence = SilentNodeMonitor(
             self.heartbeats,

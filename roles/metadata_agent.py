@@ -21,6 +21,7 @@ from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.database import gateway_database
+from app.operations.node.credentials import command_submitter
 from app.operations.node.data_dir import DataDir
 from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import (
@@ -44,7 +45,7 @@ from roles.node.components import Component, endpoints_of
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage import cluster_stores, declared_buckets, savings
+from roles.storage import cluster_stores, conversion, declared_buckets, savings
 from roles.storage.database_binding import start_binding
 
 if TYPE_CHECKING:
@@ -75,6 +76,7 @@ def build(config: InheritedConfig) -> Application:
     def view() -> ClusterView:
         return ClusterView(cluster.state().placement, frozenset(), cluster.health())
 
+    conversion.start(running, command_submitter(cluster, CLOCK_AND_IDS), store, opened.chunks, view)
     components = [
         _control_state(cluster),
         agent_components.start_collection(running, deps, _track_reads(running, store), database),

@@ -31,6 +31,10 @@ class OutputFailed(Exception):
         self.code = code
 
 
+class WorkFailed(Exception):
+    """The work that a command waited for has ended without success."""
+
+
 def print_line(line: str) -> None:
     """Print a line on standard output."""
     sys.stdout.write(line + "\n")
@@ -176,6 +180,7 @@ def format_status(response: Row) -> list[str]:
         f"releases    {_releases(response.get('releases', {}))}",
         *_node_tls(response.get("node_tls")),
         f"devices     {states or 'none'}; {filled}",
+        *_capacity(devices, response, 12),
         *_savings(response, 12),
         f"transition  {_transition(transition)}",
         "",
@@ -196,6 +201,36 @@ def _health(status: Row, width: int) -> list[str]:
         if problem.remedy not in lines[-1]:
             lines.append("  next step".ljust(width) + problem.remedy)
     return lines
+
+
+def _capacity(capacity: Row, status: Row, width: int) -> list[str]:
+    """The usable capacity and the conversions. Releases before 0.4.0 send neither."""
+    if not capacity.get("bytes_usable") and not capacity.get("fullest_percent"):
+        return []
+    room = f"{format_size(capacity['bytes_usable_free'])} of {format_size(capacity['bytes_usable'])} free for objects"
+    name = "disk" if "disks" in status else f"device ({capacity['fullest_device'] or 'unknown'})"
+    return [
+        "usable".ljust(width) + f"{room}; the fullest {name} is {capacity['fullest_percent']} % full",
+        *("conversion".ljust(width) + format_conversion(one) for one in status["conversions"]),
+    ]
+
+
+def format_conversion(row: Row) -> str:
+    """The progress or the result of a conversion."""
+    state = "running" if not row["finished"] else "incomplete" if row["problem"] else "finished"
+    counts = (
+        f"{row['checked']} objects checked, {format_size(row['converted_bytes'])} converted, {row['failed']} failed"
+    )
+    return f"{row['storage_class']} {state}: {counts}" + (f"; {printable(row['problem'])}" if row["problem"] else "")
+
+
+def format_profile_change(response: Row | None) -> list[str]:
+    """The result of `cluster profile`."""
+    if response is None:
+        return ["cluster profile: done"]
+    if response.get("dry_run"):
+        return format_rehearsal(response)
+    return ["existing objects are being converted; `zapfs admin cluster status` shows the progress"]
 
 
 def _savings(response: Row, width: int) -> list[str]:
@@ -304,7 +339,8 @@ def _transition(report: Row | None) -> str:
         return "none"
     follows = "; another transition is queued" if report["another_follows"] else ""
     epochs = f"epoch {report['from_epoch']} to {report['to_epoch']}"
-    left = f"{report['groups_pending']} groups remaining, ETA {_eta(report['eta_s'])}"
+    outlook = "blocked" if report.get("blocked_by") else f"ETA {_eta(report['eta_s'])}"
+    left = f"{report['groups_pending']} groups remaining, {outlook}"
     return f"{epochs}: {report['complete_percent']} % complete, {left}{follows}"
 
 
@@ -352,6 +388,7 @@ def format_disks(response: Row) -> list[str]:
     return [
         *heads,
         *_metadata(response.get("metadata"), 14, problems="health" not in response),
+        *_capacity(response.get("capacity", {}), response, 14),
         *_savings(response, 14),
         *_health(response, 14),
         "",
@@ -422,14 +459,16 @@ def format_device_changes(response: Row) -> list[str]:
 
 def format_rehearsal(response: Row) -> list[str]:
     """The effects that a change would have."""
-    space = response["space"]
+    space, shown_as_harm = response["space"], response["risk_of_loss"] if response.get("harm") else ""
     changed = [f"{what}: {', '.join(map(str, found))}" for what, found in response.items() if _is_numbers(found)]
     lines = [
         "dry run: nothing was changed. The change would have these effects:",
         *changed,
         f"moves   about {format_size(space['bytes_to_move'])}",
         f"used    {space['filled_percent']} % now, {space['filled_percent_after']} % afterwards",
-        *(f"note: {line}" for line in response["effects"]),
+        *_capacity_change(space),
+        *(f"note: {line}" for line in response["effects"] if line != shown_as_harm),
+        *format_harm(response.get("harm", ()), "--lost"),
         "",
     ]
     columns = ("objects", "storage_class", "kept_as", "hosts_may_fail", "disks_may_fail")
@@ -438,6 +477,14 @@ def format_rehearsal(response: Row) -> list[str]:
         for one in response["redundancy"]
     ]
     return lines + format_table(rows)
+
+
+def _capacity_change(space: Row) -> list[str]:
+    if "bytes_usable" not in space:  # a release before 0.4.0
+        return []
+    now, then = (format_size(space[name]) for name in ("bytes_usable_free", "bytes_usable_free_after"))
+    fullest = f"{space['fullest_percent_after']} % afterwards ({space['fullest_name_after']})"
+    return [f"fullest {space['fullest_percent']} % now, {fullest}", f"usable  {now} free now, {then} afterwards"]
 
 
 def _is_numbers(value: Any) -> bool:
@@ -473,7 +520,8 @@ def transition_progress(response: Any) -> ProgressReport:
     transition = response["transition"]
     if transition is None:
         return None
-    return transition["complete_percent"] / 100, f"{transition['groups_pending']} groups remaining"
+    left = [f"{transition['groups_pending']} groups remaining", *transition.get("blocked_by", ())]
+    return transition["complete_percent"] / 100, "; ".join(left)
 
 
 def repair_progress(response: Any) -> ProgressReport:

@@ -324,11 +324,13 @@ groups:
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsSpaceLow
-        expr: max by (job) (zapfs_cluster_free_bytes / zapfs_cluster_size_bytes) < 0.15
+        expr: >-
+          max by (job) (1 - zapfs_cluster_fullest_device_ratio) < 0.15
+          or max by (job) (zapfs_cluster_free_bytes / zapfs_cluster_size_bytes) < 0.15
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has {{ $value | humanizePercentage }} of its capacity free"
+          summary: "The fullest device of {{ $labels.job }} has {{ $value | humanizePercentage }} free"
           description: >-
             Without free space, repair after a failure is impossible, and uploads eventually fail. Add disks or hosts,
             or delete objects.
@@ -380,6 +382,7 @@ groups:
           max by (job) (zapfs_cluster_warnings) > 0
           or max by (job) (
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
+          or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device"}
           or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|gateway_down"}
           or zapfs_condition{code=~"disk_full|maintenance_paused|scrub_late|files_set_aside"})
         for: 1h

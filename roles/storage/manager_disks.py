@@ -76,7 +76,7 @@ from app.services.placement.former_disk import FormerChunks, GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
-from roles.storage import redundancy_file
+from roles.storage import conversion, redundancy_file
 from roles.storage.node_devices import CLOCKS, NodeDevices, ProgressFile, run_without_pause, scrub_time, work_gauges
 from roles.storage.server_storage import ServerStorage
 
@@ -84,7 +84,6 @@ _WATCH_SECONDS = 1.0
 _REMOVAL_SECONDS = 5.0
 _SETTLE_SECONDS = 2 * limits.DEVICE_CHECK_SECONDS + limits.CLUSTER_POLL_SECONDS
 _EMPTY_SECONDS = 10.0
-_EMPTY_BYTES_PER_S = 64 * limits.MIB  # chunks are rewritten as by a client, so the budget of the disks does not apply
 _RESERVE_SECONDS = 5.0
 
 
@@ -128,9 +127,11 @@ def start(
     status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
     status.is_converting = _empty_former_disk(running, placement, store, storage.chunks)
     status.verdict = sources.verdict
+    status.disk_paths = disks.known
     shown = DiskStatus(status, disks)
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
     _record_degraded_writes(running, degraded, lambda: degraded.observe(placement(), disks.is_up, status.is_healed))
+    conversion.start(running, commands, store, storage.chunks, partial(_view, own, placement))
     rehearsal = Rehearsal(commands, own, wide=False)
     rehearse = partial(rehearsal.disks, disks, copies=copies, compression=compression)
     endpoints = [
@@ -254,7 +255,7 @@ def _empty_former_disk(
         return bool
     settings, profiles = running.config.settings, ProfileSelector(placement)
     rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000)
-    throttle = Throttle(lambda: settings.heal_bytes_per_s or _EMPTY_BYTES_PER_S, monotonic, gevent.sleep)
+    throttle = Throttle(lambda: settings.heal_bytes_per_s or conversion.REWRITE_BYTES_PER_S, monotonic, gevent.sleep)
     emptier = FormerDiskEmptier(store, chunks.former, rewriter, profiles, throttle)
     running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step)
     return lambda: not emptier.is_done

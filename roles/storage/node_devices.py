@@ -104,7 +104,7 @@ class NodeDevices:
         return {**device_gauges(report), **_gauges_by_path({paths[one.number]: one for one in report.devices})}
 
     def _numbers_by_id(self) -> dict[str, int]:
-        return {one.device_id: number for number, one in self._placement().devices.items()}
+        return {one.device_id: n for n, one in self._placement().devices.items() if one.node_id == self._node_id}
 
     def _device_report(self, number: int, device: IsolatedDevice) -> DeviceReport:
         health = device.health()

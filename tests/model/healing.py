@@ -11,7 +11,8 @@ from unittest.mock import patch
 import gevent
 
 from app.core import limits
-from app.core.cluster.commands import PutHealSettings
+from app.core.cluster.commands import PutHealSettings, RaiseFormats
+from app.core.cluster.state import LAYOUT_CHANGES
 from app.core.placement.cluster_map import IN, OUT, SCRUB, HealSettings, blob_id_of, fragment_id, fragment_index
 from app.services.healing.redundancy import fragment_homes
 from tests.model.healing_world import World
@@ -24,7 +25,10 @@ def run(seed, steps):
     gevent.get_hub().exception_stream = None  # turns are killed on purpose
     bulk_min = 1 if seed % 2 else limits.BULK_FRAGMENTS_MIN  # half of the histories heal in disk order
     with patch.multiple(limits, BULK_FRAGMENTS_MIN=bulk_min, BULK_PAGE_NAMES=8):
-        return _run(World(seed), steps)
+        world = World(seed)
+        if seed % 4 < 2:  # the others stage changes, as during a rolling upgrade
+            world.command(RaiseFormats("", LAYOUT_CHANGES))
+        return _run(world, steps)
 
 
 def _run(world, steps):

@@ -438,7 +438,7 @@ class DeviceDirectory:
         if device is None or device.state == OUT:
             raise Unavailable(f"device {number} is not part of the cluster")
         local = self._local.get(device.device_id)
-        if local is not None:
+        if local is not None and device.node_id == self._identity.node_id:  # otherwise it may be a copy
             return local
         node = placement.nodes.get(device.node_id)
         if node is None or not node.address:

@@ -27,13 +27,25 @@ class DevicesShape(Shape):
     dry_run: bool = False
 
 
+class DrainedDevicesShape(DevicesShape):
+    """Devices to drain. `force`: start even if their data does not fit on the other devices."""
+
+    force: bool = False
+
+
+class CancelledChangeShape(Shape):
+    """A cancellation. `dry_run`: only report the effect on redundancy and space."""
+
+    dry_run: bool = False
+
+
 class RemovedDevicesShape(DevicesShape):
     """Devices to remove. `lost`: remove them even if they work or may have the only copy, and discard their data."""
 
     lost: bool = False
 
 
-class ReplacedDevicesShape(DevicesShape):
+class ReplacedDevicesShape(DrainedDevicesShape):
     """Devices to replace. `by`: the numbers of the replacement devices. `lost`: give up those that are down even if
     they may have the only copy of some data."""
 
@@ -43,13 +55,19 @@ class ReplacedDevicesShape(DevicesShape):
 
 class ProfileShape(Shape):
     """How objects of a storage class are stored: specify either `copies`, or `data` and `parity` fragments.
-    `compression`: zstd or none (default). `inline_bytes`: objects up to this size are stored in the database."""
+    `compression`: zstd or none (default). `inline_bytes`: objects up to this size are stored in the database.
+
+    `convert`: also convert existing objects. `force`: even if they do not fit. `dry_run`: only report the effect.
+    """
 
     copies: int | None = None
     data: int | None = None
     parity: int | None = None
     compression: str | None = None
     inline_bytes: int | None = None
+    convert: bool = False
+    force: bool = False
+    dry_run: bool = False
 
 
 class HealingShape(Shape):
@@ -79,7 +97,7 @@ def cluster_endpoints(status: ClusterStatus, changes: ClusterChanges, rehearsal:
     return [
         *_status_endpoints(status),
         *_device_endpoints(changes, rehearsal),
-        _profile_endpoint(changes),
+        _profile_endpoint(changes, rehearsal),
         *_healing_endpoints(changes),
     ]
 
@@ -129,11 +147,12 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
 
 
 def _selected(body: Any) -> DeviceSelection:
-    return DeviceSelection(tuple(body.devices), tuple(body.nodes), body.waiting, lost=getattr(body, "lost", False))
+    lost, force = getattr(body, "lost", False), getattr(body, "force", False)
+    return DeviceSelection(tuple(body.devices), tuple(body.nodes), body.waiting, lost, force)
 
 
 DeviceChange = Callable[[ClusterChanges, Any], Mapping[str, Any]]
-_DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[DevicesShape]], ...]] = (
+_DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[Shape]], ...]] = (
     (
         "add",
         "Add devices to the layout. Data is rebalanced onto them, starting with the next epoch.",
@@ -144,7 +163,7 @@ _DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[DevicesShape]], 
         "drain",
         "Move all data off devices. They serve reads until they are empty.",
         lambda changes, body: changes.drain(_selected(body)),
-        DevicesShape,
+        DrainedDevicesShape,
     ),
     (
         "remove",
@@ -157,6 +176,12 @@ _DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[DevicesShape]], 
         "Replace devices with new ones. The data of the old devices is moved or rebuilt.",
         lambda changes, body: changes.replace(_selected(body), tuple(body.by)),
         ReplacedDevicesShape,
+    ),
+    (
+        "cancel-change",
+        "Cancel the unfinished drains and additions of devices or, without any, the running conversions.",
+        lambda changes, _: changes.cancel(),
+        CancelledChangeShape,
     ),
 )
 """Verb of the path, summary, what is done, and the body."""
@@ -176,7 +201,7 @@ def _device_endpoints(changes: ClusterChanges, rehearsal: Rehearsal) -> list[End
         Endpoint(
             "POST",
             f"/cluster/{verb}",
-            f"{verb.capitalize()}Devices",
+            "CancelLayoutChange" if body is CancelledChangeShape else f"{verb.capitalize()}Devices",
             summary,
             changing(change),
             SYSTEM_SCOPE,
@@ -187,15 +212,19 @@ def _device_endpoints(changes: ClusterChanges, rehearsal: Rehearsal) -> list[End
     ]
 
 
-def _profile_endpoint(changes: ClusterChanges) -> Endpoint:
-    def put(request: AdminRequest) -> None:
-        changes.put_profile(request.path_parameters["storage_class"], request.body.model_dump(exclude_none=True))
+def _profile_endpoint(changes: ClusterChanges, rehearsal: Rehearsal) -> Endpoint:
+    def put(request: AdminRequest) -> UntypedResponse | None:
+        storage_class, options = request.path_parameters["storage_class"], request.body.model_dump(exclude_none=True)
+        if request.body.dry_run:
+            return UntypedResponse(rehearsal.profile(storage_class, options))
+        conversion = changes.put_profile(storage_class, options)
+        return None if conversion is None else UntypedResponse({"conversion": asdict(conversion)})
 
     return Endpoint(
         "PUT",
         "/cluster/profiles/{storage_class}",
         "PutProfile",
-        "Set how new objects of a storage class are stored.",
+        "Set how objects of a storage class are stored. With `convert` or `dry_run`, the response is 200 with JSON.",
         put,
         SYSTEM_SCOPE,
         body=ProfileShape,

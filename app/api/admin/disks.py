@@ -47,7 +47,10 @@ class DiskShape(DiskChangeShape):
 
 
 class RemovedDiskShape(DiskShape):
-    """A request to remove a disk. `lost`: do not move data off the disk first; rebuild it from the other disks."""
+    """A request to remove a disk. `lost`: do not move data off the disk first; rebuild it from the other disks.
+    `force`: start even if its data does not fit on them."""
+
+    force: bool = False
 
 
 _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object], type[Shape]], ...]] = (
@@ -69,7 +72,7 @@ _CHANGES: Final[tuple[tuple[str, str, str, Callable[[DiskChanges, Any], object],
         "remove",
         "RemoveDisk",
         "Move all data off a disk, then stop using it.",
-        lambda disks, body: disks.remove(body.path, body.lost),
+        lambda disks, body: disks.remove(body.path, body.lost, body.force),
         RemovedDiskShape,
     ),
 )

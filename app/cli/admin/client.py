@@ -211,9 +211,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     command = find_command(given)
     try:
         client = connect(given, settings)
-        _send_command(client, command, given)
-        if command.settled is not None and given.wait:
-            return _wait(client, command, given)
+        response = _send_command(client, command, given)
+        if command.settled is not None and given.wait and not vars(given).get("dry_run"):
+            return _wait(client, command, given, response)
     except (OSError, ValueError) as error:
         print_error(f"invalid arguments: {_error_text(error)}")
         return _USAGE_ERROR
@@ -243,18 +243,18 @@ def _error_text(error: OSError | ValueError) -> str:
     return f"{error.filename}: {error.strerror}" if named else str(error)  # type: ignore[union-attr]
 
 
-def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> None:
-    """Send the request and print the response. Raises OSError and ValueError for wrong arguments, RequestRefused,
-    OutputFailed."""
+def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> Any:
+    """Send the request, then print and return the response. Raises OSError and ValueError for wrong arguments,
+    RequestRefused, OutputFailed."""
     chosen = vars(given)
     command.check(chosen)
     if command.runs is not None:
         command.runs(client.request, chosen)
-        return
+        return None
     target = command.request_target(chosen)
     if command.saves:
         _save_response(client.request_bytes, command, target, Path(chosen[command.saves]))
-        return
+        return None
     if command.sends:
         text = client.request_bytes(command.method, target, Path(chosen[command.sends]).read_bytes())
         response = json.loads(text) if text else None
@@ -268,6 +268,7 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
         raise RequestRefused(reason)
     if bucket := command.bucket(chosen):
         _warn_if_missing(client, bucket)
+    return response
 
 
 def _final_response(client: AdminClient, command: AdminCommand, response: Any) -> Any:
@@ -327,10 +328,16 @@ def _write(file: Any, content: bytes, path: Path) -> None:
         raise OSError(error.errno, error.strerror, str(path)) from error
 
 
-def _wait(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> int:
-    assert command.settled is not None
+def _wait(client: AdminClient, command: AdminCommand, given: argparse.Namespace, response: Any) -> int:
+    def progress(status: Any) -> output.ProgressReport:
+        assert command.settled is not None
+        left = command.outcome(client.request, response)
+        return command.settled(status) or left
+
     try:
-        output.wait_until_done(lambda: client.request("GET", "/v1/cluster"), command.settled, given.verb)
+        output.wait_until_done(lambda: client.request("GET", "/v1/cluster"), progress, given.verb)
+    except output.WorkFailed as error:
+        raise RequestRefused(str(error)) from error
     except KeyboardInterrupt:
         print_error("stopped waiting; the operation continues, and `zapfs admin cluster status` shows its progress")
         return EXIT_INTERRUPTED

@@ -5,10 +5,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from app.cli import output
+from app.cli.admin.layout_progress import conversion_outcome, drain_outcome
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody
 from app.cli.output import ProgressOf, parse_size
 
 _CLUSTER: Final = "/v1/cluster"
+_HELPS: Final = {
+    "force": "start even if the data would fill a device",
+    "convert": "also convert existing objects, in the background",
+}
 
 
 def _devices(given: Arguments) -> RequestBody:
@@ -18,7 +23,7 @@ def _devices(given: Arguments) -> RequestBody:
         "devices": [int(one) for one in what if one.isdigit()],
         "nodes": [one.removeprefix("node=") for one in what if not one.isdigit()],
     }
-    content |= _flags(given, "waiting", "lost", "dry_run")
+    content |= _flags(given, "waiting", "lost", "force", "dry_run")
     if not what and not given.get("waiting"):
         raise ValueError("specify at least one device (by number) or node")
     return content
@@ -38,7 +43,7 @@ def _profile(given: Arguments) -> RequestBody:
         content["compression"] = given["compression"]
     if given.get("inline"):
         content["inline_bytes"] = parse_size(given["inline"])
-    return content
+    return content | _flags(given, "convert", "force", "dry_run")
 
 
 def _healing(given: Arguments) -> RequestBody:
@@ -66,6 +71,8 @@ def _device_command(verb: str, text: str, *options: str, settled: ProgressOf | N
         _devices,
         output.format_device_changes,
         settled=settled,
+        outcome=drain_outcome,
+        helps=_HELPS,
     )
 
 
@@ -98,6 +105,7 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "drain-devices": _device_command(
         "drain",
         "move all data off devices; they keep serving it until it has moved",
+        "force!",
         settled=output.transition_progress,
     ),
     "remove-devices": _device_command("remove", "remove devices that are drained, or whose node is down", "lost!"),
@@ -106,18 +114,35 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "POST",
         f"{_CLUSTER}/replace",
         ("what*",),
-        ("by*", "lost!", "dry_run!"),
+        ("by*", "lost!", "force!", "dry_run!"),
         lambda given: {**_devices(given), "by": _numbers(given.get("by"))},
         output.format_device_changes,
         settled=output.transition_progress,
+        outcome=drain_outcome,
+        helps=_HELPS,
+    ),
+    "cancel-change": AdminCommand(
+        "cancel unfinished drains and additions of devices or, without any, running conversions",
+        "POST",
+        f"{_CLUSTER}/cancel-change",
+        (),
+        ("dry_run!",),
+        lambda given: {"dry_run": bool(given.get("dry_run"))},
+        output.format_device_changes,
+        settled=output.transition_progress,
+        outcome=drain_outcome,
     ),
     "profile": AdminCommand(
-        "set the redundancy of a storage class for new objects",
+        "set the redundancy of a storage class for new objects, or with --convert for all",
         "PUT",
         f"{_CLUSTER}/profiles/{{storage_class}}",
         ("storage_class", "redundancy"),
-        ("compression", "inline"),  # --inline-bytes is the setting of one machine
+        ("compression", "inline", "convert!", "force!", "dry_run!"),  # --inline-bytes is the setting of one machine
         _profile,
+        output.format_profile_change,
+        settled=lambda _: None,
+        outcome=conversion_outcome,
+        helps=_HELPS,
     ),
     "repair": _healing_command(
         "repair", "limit, pause or resume the repair of missing copies and fragments", output.repair_progress
@@ -191,7 +216,7 @@ def _absolute(given: Arguments) -> RequestBody:
 
 def _disk(given: Arguments) -> RequestBody:
     content: dict[str, Any] = {"path": str(Path(given["disk"]).absolute())}
-    return content | _flags(given, "lost", "dry_run")
+    return content | _flags(given, "lost", "force", "dry_run")
 
 
 def _flags(given: Arguments, *names: str) -> dict[str, bool]:
@@ -226,8 +251,9 @@ DISK_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "POST",
         f"{_DISKS}/remove",
         ("disk",),
-        ("lost!", "dry_run!"),
+        ("lost!", "force!", "dry_run!"),
         _disk,
         output.format_disks,
+        helps=_HELPS,
     ),
 }

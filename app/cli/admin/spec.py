@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from app.cli.output import ProgressOf
+from app.cli.output import ProgressOf, ProgressReport
 from app.core.typed_text import parse_json
 
 RequestBody = Mapping[str, Any]
@@ -38,6 +38,7 @@ class AdminCommand:
     - `columns`: of a list; () for all.
     - `sends`, `saves`: the argument that names the file to send as the body, or in which to save the response.
     - `settled`: progress of the work that continues after the response, for --wait.
+    - `outcome`: for --wait, what remains to be done for the command with this response. Raises WorkFailed.
     - `check`: raises ValueError for arguments that do not go together.
     - `bucket`: the bucket that is configured, if it need not exist yet; a warning is printed if it does not.
     - `failure`: why the response, which is printed anyway, means exit code 1; "" for success.
@@ -60,6 +61,7 @@ class AdminCommand:
     sends: str = ""
     saves: str = ""
     settled: ProgressOf | None = None
+    outcome: Callable[[SendRequest, Any], ProgressReport] = lambda _send, _response: None
     check: Callable[[Arguments], object] = lambda _: None
     bucket: Callable[[Arguments], str] = lambda _: ""
     failure: Callable[[Any], str] = lambda _: ""

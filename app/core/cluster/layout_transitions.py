@@ -256,7 +256,14 @@ def _put_profile(state: ClusterState, command: PutProfile) -> ClusterState:
     if number_for_profile(placement.profiles, profile) is None:
         check_limit(PROFILES_MAX + 1, PROFILES_MAX, "Profiles")
     automatic = placement.automatic and profile.storage_class != STANDARD
-    return _with_placement(state, with_missing_maps(replace(with_profile(placement, profile), automatic=automatic)))
+    changed = with_profile(placement, profile)
+    conversions = tuple(
+        one
+        if one.finished or changed.classes[one.storage_class] == placement.classes[one.storage_class]
+        else replace(one, finished=True, failed=0, problem="the profile was changed again")
+        for one in placement.conversions
+    )
+    return _with_placement(state, with_missing_maps(replace(changed, automatic=automatic, conversions=conversions)))
 
 
 def _check_profile(profile: Profile) -> None:

@@ -303,6 +303,30 @@ SCRUB_LATE: Final = ConditionKind(
     "the scrub will not verify all data within `scrub_days`",
     "lengthen `scrub_window` or `scrub_days`, or raise the rate limit if one is set",
 )
+MOVE_BLOCKED: Final = ConditionKind(
+    "move_blocked",
+    WARNING,
+    "a move of data cannot finish, because a device is full or unreachable",
+    "bring the device back online, add capacity, or run `zapfs admin cluster cancel-change`",
+)
+CONVERSION_INCOMPLETE: Final = ConditionKind(
+    "conversion_incomplete",
+    WARNING,
+    "objects could not be converted to the profile of their storage class",
+    "fix the cause, or stop the conversion with `zapfs admin cluster cancel-change`",
+)
+DUPLICATE_HOST: Final = ConditionKind(
+    "duplicate_host",
+    WARNING,
+    "two file hosts have the same node_id",
+    "stop the copy, and give it a new node_id and empty devices",
+)
+FOREIGN_DEVICE: Final = ConditionKind(
+    "foreign_device",
+    WARNING,
+    "a file host has a disk that belongs to another host",
+    "if the disk was moved, run `zapfs admin cluster add-devices HOST`; if it is a copy, remove it from `devices`",
+)
 LAYOUT_DEGRADED: Final = ConditionKind(
     "layout_degraded",
     WARNING,

@@ -150,7 +150,7 @@ class Conversion:
     """The conversion of a storage class's objects to its current profile.
 
     `number`: distinguishes it from earlier ones. `checked`, `failed`: versions and open uploads. `problem`: the first
-    failure.
+    failure, or why it waits or was stopped.
     """
 
     storage_class: str

@@ -127,7 +127,7 @@ def _enter_disks(settings: StorageOptions, disks: ServerDisks, changes: DiskChan
         )
     disks.use({path: prepared[path].device_id for path in new})
     changes.register(prepared.values())
-    changes.use_waiting()
+    changes.use_waiting(returned=[prepared[path].device_id for path in new])
     if not settings.dev:
         for one, other in shared_file_systems(map(Path, disks.known())):
             warn(f"{one} and {other} are on the same file system: if that disk fails, both are lost")

@@ -1,6 +1,6 @@
 """Rewrites the chunks of versions with another redundancy profile, or to other disks.
 
-Memory holds one chunk at a time. A chunk is durable in its new place before the version refers to it.
+Memory holds one chunk at a time. A chunk is durable and verified in its new place before the version refers to it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -21,6 +21,9 @@ from app.services.lookups import all_buckets
 from app.services.storage.reader import ChunkOpener
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import CHUNK_ID_ALGORITHM
+
+_Misplaced = Callable[[BlobId], bool]
+_Moved = Callable[[int], None] | None
 
 
 class ChunkRewriter:
@@ -54,8 +57,9 @@ class ChunkRewriter:
         if profile:
             self.move(version, profile, lambda blob_id: profile_number_of(blob_id) != profile)
 
-    def move(self, version: Version, profile: int, is_misplaced: Callable[[BlobId], bool]) -> int:
-        """Store the misplaced chunks of a version again, with this profile. Returns their bytes.
+    def move(self, version: Version, profile: int, is_misplaced: _Misplaced, on_moved: _Moved = None) -> int:
+        """Store the misplaced chunks of a version again, with this profile. Returns their bytes. `on_moved` gets the
+        length of each, and may raise to interrupt the move.
 
         Raises Missing or Conflict when the version was deleted or changed meanwhile, Corrupt for a damaged chunk,
         Full, and Unavailable.
@@ -63,13 +67,15 @@ class ChunkRewriter:
         if not version.attributes.is_here:
             return 0
         contents = self._parts(version.ref_id) if version.part_count else [version.ref_id]
-        return self._move_contents(contents, profile, is_misplaced)
+        return self._move_contents(contents, profile, is_misplaced, on_moved)
 
-    def move_upload(self, upload: Upload, profile: int, is_misplaced: Callable[[BlobId], bool]) -> int:
+    def move_upload(self, upload: Upload, profile: int, is_misplaced: _Misplaced, on_moved: _Moved = None) -> int:
         """As `move`, for the parts of an open multipart upload."""
-        return self._move_contents(self._parts(upload.upload_id), profile, is_misplaced)
+        return self._move_contents(self._parts(upload.upload_id), profile, is_misplaced, on_moved)
 
-    def _move_contents(self, contents: Iterable[RefId], profile: int, is_misplaced: Callable[[BlobId], bool]) -> int:
+    def _move_contents(
+        self, contents: Iterable[RefId], profile: int, is_misplaced: _Misplaced, on_moved: _Moved
+    ) -> int:
         moved = 0
         for ref_id in contents:
             number, more = 0, True
@@ -79,6 +85,8 @@ class ChunkRewriter:
                     if is_misplaced(entry.blob_id):
                         self._move(ref_id, number, entry, profile)
                         moved += entry.length
+                        if on_moved is not None:
+                            on_moved(entry.length)
                 number, more = number + 1, page.more
         return moved
 
@@ -99,8 +107,13 @@ class ChunkRewriter:
             # deletes the blob as an orphan.
             self._chunks.put(BlobName(blob_id, chunk_id, self._sources.new_id()), memoryview(data))
         new = ChunkEntry(chunk_id, blob_id, old.length)
-        now_ms = self._sources.now_ms()
+        del data
         try:
+            try:
+                self._read(new)
+            except Missing as error:
+                raise Conflict("the new blob was deleted as an orphan before it was verified") from error
+            now_ms = self._sources.now_ms()
             if uploaded and not 0 <= now_ms - begun_ms <= limits.ATTEMPT_SECONDS_MAX * 1000:
                 raise Conflict("the write took so long that its blob may have been deleted as an orphan")
             self._store.chunk_move(ChunkMove(ref_id, page, old, new, uploaded, now_ms + self._grace_ms))

@@ -16,6 +16,7 @@ from app.core.health.conditions import Condition
 from app.core.health.verdict import Verdict, judge
 from app.core.limits import HEARTBEAT_SECONDS_MAX
 from app.core.metadata_copies import MetadataCopies
+from app.core.placement.capacity import Capacity
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
@@ -56,6 +57,7 @@ from app.services.cluster.metadata_status import (
     metadata_of_server,
     server_metadata_conditions,
 )
+from app.services.cluster.moves import DiskPaths, blocked_moves, conversion_conditions
 from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
@@ -101,6 +103,7 @@ class ClusterStatus:
         """Whether a server's objects from before it had devices may still be only in its data directory."""
         self.verdict: Callable[[], Verdict] = lambda: judge(self.conditions())
         """The verdict that the summary shows. A process replaces it with that of its health registry."""
+        self.disk_paths: Callable[[], DiskPaths] = empty_dict
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
         self._seen = (0, 0, 0)  # an epoch, when its status was first read here, and the groups pending then
@@ -122,6 +125,10 @@ class ClusterStatus:
         releases = node_releases(placement, health, self._managers())
         metadata = self.metadata()
         node_tls = node_tls_status(placement, health)
+        transition = self._transition(placement)
+        work = [_work(placement, health, kind) for kind in ("repair", "rebalance", "scrub")]
+        if transition and transition["blocked_by"]:
+            work = [one | {"eta_s": None} if one["waiting"] and one["kind"] != "scrub" else one for one in work]
         return {
             "cluster_id": state.cluster_id,
             "version": state.version,
@@ -135,12 +142,27 @@ class ClusterStatus:
             "formats": state.written_formats,
             **({} if self._copies else {"node_tls": node_tls, "savings": _newest_savings(health)}),
             "nodes": {node_id: _node_status(health.get(node_id)) for node_id in sorted({*placement.nodes, *health})},
-            "devices": _devices_summed(placement, health),
+            "devices": _devices_summed(placement, health) | self.capacity(),
+            "conversions": self.conversions(),
             "redundancy": self.redundancy(),
-            "transition": self._transition(placement),
+            "transition": transition,
             "profiles": self.profiles(),
-            "work": [_work(placement, health, kind) for kind in ("repair", "rebalance", "scrub")],
+            "work": work,
         }
+
+    def capacity(self) -> JsonObject:
+        """The usable capacity, and the fullest device."""
+        return Capacity(self._cluster.state().placement, self._heartbeats.health()).summary()
+
+    def conversions(self) -> list[JsonObject]:
+        """The latest conversion of each storage class."""
+        return [asdict(one) for one in self._cluster.state().placement.conversions]
+
+    def _blocked_moves(self, placement: Placement) -> list[Condition]:
+        if not placement.pending:
+            return []
+        health = self._heartbeats.health()
+        return list(blocked_moves(placement, health, reports_by_device(placement, health), self.disk_paths()))
 
     def is_healed(self) -> bool:
         """Whether everything is known to be fully redundant."""
@@ -220,7 +242,7 @@ class ClusterStatus:
             down,
             reported=all(device.number in heard for device in inside),
             by_hosts=len({device.node_id for device in inside}) > 1,
-            repairing=not placement.heal_settings(REPAIR).paused,
+            repairing=not (placement.heal_settings(REPAIR).paused or self._blocked_moves(placement)),
         )
 
     def _losses_survived(self, placement: Placement) -> dict[int, tuple[int, int]]:
@@ -230,6 +252,7 @@ class ClusterStatus:
             found = {
                 number: (host_losses_survived(placement, profile), disk_losses_survived(placement, profile))
                 for number, profile in placement.profiles.items()
+                if number not in placement.retired
             }
             self._survived = placement, found
         return self._survived[1]
@@ -246,6 +269,8 @@ class ClusterStatus:
         yield from self.layout_conditions()
         yield from self._stranded_conditions(placement)
         yield from repair_conditions(placement)
+        yield from self._blocked_moves(placement)
+        yield from conversion_conditions(placement)
         if self.is_converting():
             yield codes.CONVERTING()
         if self._copies is None:
@@ -270,7 +295,7 @@ class ClusterStatus:
 
     def _stranded_conditions(self, placement: Placement) -> Iterator[Condition]:
         """Sweeps do not see chunks that exist only on devices that are out. Cheap within one epoch."""
-        inputs = placement.current.epoch, placement.devices, placement.profiles
+        inputs = placement.current.epoch, placement.devices, placement.profiles_in_use()
         if self._stranded[0] != inputs:
             self._stranded = inputs, classes_on_silent_devices(placement)
         for name in self._stranded[1]:
@@ -311,6 +336,7 @@ class ClusterStatus:
             ),
             "zapfs_cluster_size_bytes": ("Capacity of the devices in service.", float(capacity["bytes_total"])),
             "zapfs_cluster_free_bytes": ("Free bytes on the devices in service.", float(capacity["bytes_free"])),
+            **_capacity_gauges(capacity),
             "zapfs_cluster_warnings": ("Warnings in the cluster's status.", float(len(summary["warnings"]))),
             **_work_gauges(summary["work"]),
             "zapfs_cluster_scrubbed_timestamp_seconds": (
@@ -322,13 +348,14 @@ class ClusterStatus:
 
     def _transition(self, placement: Placement) -> JsonObject | None:
         """The progress of a transition, None without one. `eta_s`: by the rate since its status was first read here;
-        None until a group has moved."""
+        None until a group has moved, and while the move is blocked."""
         if placement.previous is None:
             return None
         epoch, now_ms = placement.current.epoch, self._now_ms()
         groups = sum(len(groups) for groups in placement.current.maps.values())
         pending = sum(len(groups) for groups in placement.pending.values())
-        if self._seen[0] != epoch:
+        blocked = [one.message for one in self._blocked_moves(placement)]
+        if self._seen[0] != epoch or blocked or placement.heal_settings(REPAIR).paused:
             self._seen = epoch, now_ms, pending
         moved = self._seen[2] - pending
         return {
@@ -338,6 +365,8 @@ class ClusterStatus:
             "complete_percent": (groups - pending) * 100 // max(1, groups),
             "eta_s": pending * (now_ms - self._seen[1]) // moved // 1000 if moved > 0 else None,
             "another_follows": placement.staged,
+            "blocked_by": blocked,
+            "can_cancel": any(one.undo for one in placement.devices.values()),
         }
 
     def nodes(self) -> list[JsonObject]:
@@ -405,6 +434,7 @@ class ClusterStatus:
                 "compression": profile.compression,
                 "inline_bytes": profile.inline_bytes,
                 **asdict(_sum_ledgers(placement, health, number)),
+                "retired": number in placement.retired,
             }
             for number, profile in sorted(placement.profiles.items())
         ]
@@ -520,6 +550,17 @@ def _cluster_gauges(
             float(redundancy["hosts_may_fail"]),
         ),
         "zapfs_cluster_gateways_unready": ("Gateways that are up but cannot serve requests.", float(unready)),
+    }
+
+
+def _capacity_gauges(capacity: JsonObject) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
+    return {
+        "zapfs_cluster_usable_bytes": ("Object data that the devices can hold.", float(capacity["bytes_usable"])),
+        "zapfs_cluster_usable_free_bytes": (
+            "Object data that can be added before the first device is full.",
+            float(capacity["bytes_usable_free"]),
+        ),
+        "zapfs_cluster_fullest_device_ratio": ("Used share of the fullest device.", capacity["fullest_percent"] / 100),
     }
 
 

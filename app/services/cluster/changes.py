@@ -2,18 +2,31 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
-from app.core.cluster.commands import PutHealSettings, PutProfile, RemoveDevices, ReplaceDevices, SetDeviceState
-from app.core.cluster.state import DEVICE_REPLACEMENT
+from app.core.cluster.commands import (
+    MoveDevices,
+    PutConversion,
+    PutHealSettings,
+    PutProfile,
+    RemoveDevices,
+    ReplaceDevices,
+    SetDeviceState,
+)
+from app.core.cluster.state import DEVICE_REPLACEMENT, LAYOUT_CHANGES
 from app.core.errors import CommandRefused
+from app.core.health import codes
 from app.core.limits import INLINE_BYTES_MAX, SCRUB_DAYS_MAX, TIB
+from app.core.placement.capacity import Capacity
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
     NO_COMPRESSION,
     OUT,
+    STANDARD,
     WAITING,
+    Conversion,
     Device,
     HealSettings,
     NodeHealth,
@@ -25,21 +38,31 @@ from app.core.placement.group_assignment import (
     with_default_profile,
     with_missing_maps,
 )
+from app.core.placement.local_disks import profile_after_change
 from app.ports.cluster import HeartbeatClient
+from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.admin import n_hosts, redundancy_text, reports_by_device
 from app.services.cluster.last_copies import require_other_copies
+from app.services.cluster.moves import (
+    device_name,
+    overflow_text,
+    require_space,
+    settled,
+)
 from app.services.context import CommandSubmitter
 
 
 @dataclass(frozen=True, slots=True)
 class DeviceSelection:
     """Devices chosen by number or node. `waiting`: only those that are waiting, all of them if none is named. `lost`:
-    give them up although their node is up, or although they may have the only copy of some data."""
+    give them up although their node is up, or although they may have the only copy of some data. `force`: drain them
+    although their data does not fit on the others."""
 
     devices: tuple[int, ...] = ()
     nodes: tuple[str, ...] = ()
     waiting: bool = False
     lost: bool = False
+    force: bool = False
 
 
 DeviceChanges = dict[str, list[int] | list[str]]
@@ -56,14 +79,63 @@ class ClusterChanges:
         self._wide = wide
 
     def add(self, chosen: DeviceSelection) -> DeviceChanges:
-        """Put devices in: from the next epoch on they store their share. Also for devices that are draining or out."""
-        before, devices = self._placement(), self._devices(chosen, WAITING, DRAINING, OUT)
-        return self._with_effects(before, {"added": self._set_device_state(devices, IN)})
+        """Put devices in: from the next epoch on they store their share. Also for devices that are draining or out, and
+        for disks that were moved to a chosen node from another one."""
+        before = self._placement()
+        moved = {} if chosen.waiting else self._moved_devices(chosen)
+        adopted = [number for numbers in moved.values() for number in numbers]
+        devices = self._devices(chosen, WAITING, DRAINING, OUT, may_be_none=bool(moved))
+        for node_id, numbers in moved.items():
+            self._commands.submit(partial(MoveDevices, numbers=tuple(numbers), node_id=node_id))
+        return self._with_effects(before, {"added": sorted({*adopted, *self._set_device_state(devices, IN)})})
+
+    def _moved_devices(self, chosen: DeviceSelection) -> dict[str, list[int]]:
+        """The chosen devices that are attached to another host than their own, by that host."""
+        placement, health = self._placement(), self._heartbeats.health()
+        conditions = (each for one in health.values() if one.up and one.report for each in one.report.conditions)
+        moved: dict[str, list[int]] = {}
+        for subject in (one.subject for one in conditions if one.code == codes.FOREIGN_DEVICE.code):
+            node_id, _, number = subject.rpartition("/device-")
+            device = placement.devices.get(int(number))
+            if device and device.node_id != node_id and (node_id in chosen.nodes or device.number in chosen.devices):
+                self._require_upgraded("moving a disk to another host")
+                if _is_reported_working(device, health):
+                    text = f"{device_name(device, {})} still works there, so {node_id} has a copy of it"
+                    raise CommandRefused("InvalidInput", f"{text}: remove the copy from that host's `devices`")
+                moved.setdefault(node_id, []).append(device.number)
+        return moved
 
     def drain(self, chosen: DeviceSelection) -> DeviceChanges:
         """Drain devices: the next epoch does not use them, and they serve until it is complete."""
         before, devices = self._placement(), self._devices(chosen, IN)
+        if devices and not chosen.force:
+            self._require_space(SetDeviceState("", tuple(one.number for one in devices), DRAINING))
         return self._with_effects(before, {"draining": self._set_device_state(devices, DRAINING)})
+
+    def cancel(self) -> DeviceChanges:
+        """Cancel all unfinished drains and additions: draining devices return to service, and new ones are drained.
+        Without any, stop the running conversions."""
+        self._require_upgraded("cancelling a change")
+        before = self._placement()
+        added, draining = ([n for n, one in sorted(before.devices.items()) if one.undo == to] for to in (IN, DRAINING))
+        if not added and not draining:
+            return self._stop_conversions()
+        self._commands.submit(lambda command_id: ReplaceDevices(command_id, tuple(added), tuple(draining), ()))
+        if not self._wide and (standard := before.profile_for(STANDARD)):
+            disks = sum(one.state == IN for one in self._placement().devices.values())
+            if profile := profile_after_change(before, disks, standard.compression):
+                self._commands.submit(partial(PutProfile, profile=profile))
+        return self._with_effects(before, {"added": added, "draining": draining})
+
+    def _stop_conversions(self) -> DeviceChanges:
+        running = [one for one in self._placement().conversions if not one.finished]
+        if not running:
+            text = "no drain, addition or conversion is in progress. To return a device to service, add it again"
+            raise CommandRefused("InvalidInput", text)
+        for one in running:
+            stopped = replace(one, finished=True, failed=0, problem="it was cancelled")
+            self._commands.submit(partial(PutConversion, conversion=stopped))
+        return {"added": [], "draining": [], "stopped": [one.storage_class for one in running], "effects": []}
 
     def remove(self, chosen: DeviceSelection) -> DeviceChanges:
         """Remove devices that are waiting, out, or drained and empty.
@@ -72,7 +144,7 @@ class ClusterChanges:
         transition; repeat the call when it has ended."""
         placement = self._placement()
         devices = self._devices(chosen, WAITING, IN, DRAINING, OUT)
-        used = devices_in_maps(placement)
+        used = placement.mapped_devices()
         lost = [d for d in devices if d.state == IN or (d.state == DRAINING and d.number in used)]
         health = self._heartbeats.health()
         for device in lost:
@@ -87,7 +159,7 @@ class ClusterChanges:
             _check_empty([device for device in devices if device.state == DRAINING and device not in lost], health)
             require_other_copies(placement, health, [*lost, *still_out])
         out = self._set_device_state([*lost, *still_out], OUT) if lost or still_out else []
-        used = devices_in_maps(self._placement())
+        used = self._placement().mapped_devices()
         free = [device.number for device in devices if device.number not in used]
         if free:
             self._commands.submit(lambda command_id: RemoveDevices(command_id, tuple(free)))
@@ -105,8 +177,10 @@ class ClusterChanges:
         broken = [device for device in leaving if device not in working]
         if not chosen.lost:
             require_other_copies(before, health, broken)
+        added, draining, out = (tuple(one.number for one in each) for each in (coming, working, broken))
+        if working and not chosen.force:
+            self._require_space(ReplaceDevices("", added, draining, out))
         if coming and self._commands.cluster.state().written_formats >= DEVICE_REPLACEMENT:
-            added, draining, out = (tuple(one.number for one in each) for each in (coming, working, broken))
             self._commands.submit(lambda command_id: ReplaceDevices(command_id, added, draining, out))
             return self._with_effects(before, {"added": list(added), "draining": list(draining), "out": list(out)})
         numbers = {
@@ -116,9 +190,10 @@ class ClusterChanges:
         }
         return self._with_effects(before, numbers)
 
-    def put_profile(self, storage_class: str, options: Mapping[str, Any]) -> None:
+    def put_profile(self, storage_class: str, options: Mapping[str, Any]) -> Conversion | None:
         """Define the profile of a storage class for new objects. `options`: `copies`, or `data` and `parity`; optional
-        `compression` and `inline_bytes`."""
+        `compression` and `inline_bytes`. With `convert`, start the conversion of existing objects and return it; with
+        `force`, even if they do not fit."""
         erasure = "data" in options or "parity" in options
         if erasure == ("copies" in options):
             raise CommandRefused("InvalidInput", "specify either copies, or data and parity")
@@ -130,7 +205,21 @@ class ClusterChanges:
         if profile.width > inside and not self._wide:
             text = f"{redundancy_text(profile)} needs {profile.width} disks, and there are {inside}: add disks first"
             raise CommandRefused("InvalidInput", text)
+        if options.get("convert"):
+            self._require_upgraded("converting objects")
+            if profile.width > inside:
+                text = f"converting to {redundancy_text(profile)} needs {profile.width} devices, and there are {inside}"
+                raise CommandRefused("InvalidInput", f"{text}: add devices first")
+            if not options.get("force"):
+                self._require_space(PutProfile("", profile), storage_class)
         self._commands.submit(lambda command_id: PutProfile(command_id, profile))
+        if not options.get("convert"):
+            return None
+        # Based on the clock, so that a restored control state does not resume from another conversion's position.
+        number = max([self._commands.now_ms(), *(one.number + 1 for one in self._placement().conversions)])
+        conversion = Conversion(storage_class, number)
+        self._commands.submit(partial(PutConversion, conversion=conversion))
+        return conversion
 
     def heal(self, kind: str, options: Mapping[str, Any]) -> HealSettings:
         """Change the settings of one kind of healing; returns all of them. `options`, all optional: `rate` (bytes a
@@ -157,7 +246,19 @@ class ClusterChanges:
         return self._commands.cluster.state().placement
 
     def _with_effects(self, before: Placement, numbers: dict[str, list[int]]) -> DeviceChanges:
-        return {**numbers, "effects": change_effects(before, self._placement())}
+        after = settled(self._placement())
+        fill = Capacity(before, self._heartbeats.health()).overflow(after)
+        return {
+            **numbers,
+            "effects": change_effects(before, after) + ([overflow_text(after, fill, {})] if fill else []),
+        }
+
+    def _require_space(self, change: SetDeviceState | ReplaceDevices | PutProfile, converted: str = "") -> None:
+        require_space(self._commands.cluster.state(), self._heartbeats.health(), change, {}, converted)
+
+    def _require_upgraded(self, action: str) -> None:
+        if self._commands.cluster.state().written_formats < LAYOUT_CHANGES:
+            raise CommandRefused("InvalidInput", f"{action} needs release 0.4.0 on all nodes: finish the upgrade first")
 
     def _set_device_state(self, devices: list[Device], state: str) -> list[int]:
         numbers = tuple(device.number for device in devices)
@@ -165,9 +266,9 @@ class ClusterChanges:
             self._commands.submit(lambda command_id: SetDeviceState(command_id, numbers, state))
         return list(numbers)
 
-    def _devices(self, chosen: DeviceSelection, *states: str) -> list[Device]:
+    def _devices(self, chosen: DeviceSelection, *states: str, may_be_none: bool = False) -> list[Device]:
         """The chosen devices: those given by number in any state, those of nodes only in one of `states`. There may be
-        none only when those that are waiting were asked for."""
+        none only with `may_be_none`, or when those that are waiting were asked for."""
         placement = self._placement()
         unknown = [str(number) for number in chosen.devices if number not in placement.devices]
         unknown += [node_id for node_id in chosen.nodes if node_id not in placement.nodes]
@@ -182,7 +283,7 @@ class ClusterChanges:
         ]
         if chosen.waiting:
             return [device for device in found if device.state == WAITING]
-        if not found:
+        if not found and not may_be_none:
             raise CommandRefused("InvalidInput", f"the selection contains no device that is {' or '.join(states)}")
         return found
 
@@ -193,7 +294,13 @@ def _may_work(placement: Placement, device: Device, health: Mapping[str, NodeHea
     if node_health is None or not node_health.up:
         return False
     report = reports_by_device(placement, health).get(device.number)
-    return report is None or report.status != "down"
+    return report is None or report.status != DEVICE_DOWN
+
+
+def _is_reported_working(device: Device, health: Mapping[str, NodeHealth]) -> bool:
+    node = health.get(device.node_id)
+    reports = node.report.devices if node and node.up and node.report else ()
+    return any(one.number == device.number and one.status != DEVICE_DOWN for one in reports)
 
 
 def _check_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> None:
@@ -207,12 +314,6 @@ def _check_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> Non
         if fragments:
             text = f"device {device.number} still has {fragments} fragments: wait until they are moved"
             raise CommandRefused("DeleteConflict", f"{text}, or declare it lost")
-
-
-def devices_in_maps(placement: Placement) -> set[int]:
-    """The numbers of devices that are homes of a group, in the current or in the previous epoch."""
-    layouts = [placement.current] if placement.previous is None else [placement.current, placement.previous]
-    return {n for one in layouts for groups in one.maps.values() for homes in groups for n in homes}
 
 
 def change_effects(before: Placement, after: Placement) -> list[str]:

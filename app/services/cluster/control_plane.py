@@ -7,10 +7,12 @@ docs/internals/cluster.md.
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import astuple, dataclass, replace
+from typing import Final
 
 from app.core.cluster import ClusterState, Command, Outcome
 from app.core.cluster.commands import PutManagerAddress, RemoveManagerAddress, SetDeviceState
 from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
+from app.core.health import codes
 from app.core.limits import (
     CONDITION_CHARS_MAX,
     CONTROL_COMMAND_BYTES_MAX,
@@ -185,10 +187,27 @@ class ManagerMembership:
         return self.remove(node_id) if node_id in {one.node_id for one in status.nodes} else status
 
 
+_RIVAL_SECONDS: Final = 60.0  # a refused host is forgotten once it has stopped trying for this long
+
+
+@dataclass(slots=True)
+class _Rival:
+    """A file host that was refused because its name is in use, with the monotonic times of its attempts."""
+
+    address: str
+    first_s: float
+    last_s: float
+
+
 class HeartbeatRegistry:
     """The newest heartbeat of each node, in the memory of the managers' leader. Thread-safe."""
 
-    def __init__(self, now_ms: Callable[[], int], monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self, now_ms: Callable[[], int], monotonic: Callable[[], float], placement: Callable[[], Placement] = Placement
+    ) -> None:
+        self._placement = placement
+        self._rivals: dict[str, _Rival] = {}
+        self._former_addresses: dict[str, str] = {}
         self._now_ms = now_ms
         self._monotonic = monotonic
         self._turn = threading.Lock()
@@ -199,6 +218,7 @@ class HeartbeatRegistry:
         """Forget all heartbeats. Called when the leader changes, since another manager received those in between."""
         with self._turn:
             self._last.clear()
+            self._rivals.clear()
             self._begun = self._monotonic()
 
     def record(self, report: NodeReport, release: NodeRelease = FIRST_RELEASE) -> None:
@@ -209,11 +229,43 @@ class HeartbeatRegistry:
         now = self._monotonic()
         with self._turn:
             at, last = self._last.get(report.node_id, (0.0, None))
+            self._check_address(report, now)
             if last is None:
                 self._evict_longest_down(now)
             elif at >= now - HEARTBEAT_SECONDS_MAX:
                 _check_same_node(last.report or report, report)
             self._last[report.node_id] = now, health
+
+    def _check_address(self, report: NodeReport, now: float) -> None:
+        """A file host may change its address, but one that ran at the same time as the registered host is a copy of it.
+        A host that was displaced from its address may return to it. Raises Conflict."""
+        name, node = report.node_id, self._placement().nodes.get(report.node_id)
+        at, last = self._last.get(name, (self._begun, None))
+        if node is None or report.address in (node.address, last and last.report and last.report.address):
+            return
+        rival = self._rivals.get(name)
+        if rival is None or rival.address != report.address or now - rival.last_s > _RIVAL_SECONDS:
+            rival = self._rivals[name] = _Rival(report.address, now, now)
+        rival.last_s = now
+        if at >= now - HEARTBEAT_SECONDS_MAX:
+            _check_same_node(last.report if last and last.report else report, report)
+            raise Conflict(f"{name} is registered at {node.address}; waiting to see whether it is still up there")
+        is_returning = report.address == self._former_addresses.get(name)
+        if at > rival.first_s and not is_returning:
+            raise Conflict(
+                f"{report.address} is a copy of {name} at {node.address}, so it needs a different node_id. To replace "
+                f"that host, stop both for {_RIVAL_SECONDS:.0f} s, then start this one"
+            )
+        del self._rivals[name]
+        self._former_addresses[name] = "" if is_returning else node.address
+
+    def _with_rival(self, health: NodeHealth, at: float) -> NodeHealth:
+        rival, report = self._rivals.get(health.node_id), health.report
+        if rival is None or report is None or not rival.first_s < at < rival.last_s + HEARTBEAT_SECONDS_MAX:
+            return health
+        message = f"{health.node_id} is in use at {report.address}, and another host at {rival.address} is refused"
+        condition = codes.DUPLICATE_HOST(message, subject=health.node_id)
+        return replace(health, report=replace(report, conditions=(*report.conditions, condition)))
 
     def silent_s(self, node_id: str) -> float:
         """Seconds since the node's last heartbeat; without one, since the start or the last `clear`."""
@@ -230,7 +282,10 @@ class HeartbeatRegistry:
         """Every node with a heartbeat since the start or the last `clear`."""
         oldest = self._monotonic() - HEARTBEAT_SECONDS_MAX
         with self._turn:
-            return [health if at >= oldest else replace(health, up=False) for at, health in self._last.values()]
+            return [
+                self._with_rival(health, at) if at >= oldest else replace(health, up=False)
+                for at, health in self._last.values()
+            ]
 
     def _evict_longest_down(self, now: float) -> None:
         """Make room for another node: forget the one that has been down longest."""

@@ -50,6 +50,8 @@ class DiskStatus:
             **({"converting": True} if self._status.is_converting() else {}),
             "kept_as": "" if standard is None else standard["redundancy"],
             "metadata": self._status.metadata().as_json(),
+            "capacity": self._status.capacity(),
+            "conversions": self._status.conversions(),
             "disks": self._rows(),
         }
 

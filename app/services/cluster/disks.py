@@ -4,8 +4,8 @@ Each disk is a device of a layout whose only node is this machine. So placement,
 cluster (docs/internals/cluster.md).
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+import threading
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from typing import Final
 
@@ -28,16 +28,15 @@ from app.core.placement.cluster_map import (
     NO_COMPRESSION,
     OUT,
     SERVER_GROUP_COUNT,
-    STANDARD,
     WAITING,
     Device,
     NodeReport,
     Placement,
 )
-from app.core.placement.local_disks import NODE_ID, profile_for_disks
+from app.core.placement.local_disks import NODE_ID, profile_after_change
 from app.ports.storage import DEVICE_UP, DiskDirectories, PreparedDisk
-from app.services.cluster.changes import devices_in_maps
 from app.services.cluster.last_copies import Health, require_other_copies
+from app.services.cluster.moves import require_space
 from app.services.context import CommandSubmitter
 
 UNDRAINABLE: Final = (
@@ -82,6 +81,7 @@ class DiskChanges:
         self._disks = disks
         self._settle = settle
         self._copies = copies
+        self._membership = threading.Lock()  # a returning disk must not be forgotten before it is in service
 
     def found(self) -> str:
         """Begin a layout unless there is one; the id to which the disks belong."""
@@ -94,11 +94,15 @@ class DiskChanges:
             lambda command_id: RegisterNode(command_id, NODE_ID, _ADDRESS, _ZONE, capacities, self._commands.now_ms())
         )
 
-    def use_waiting(self, replaced: Device | None = None) -> None:
+    def use_waiting(self, replaced: Device | None = None, returned: Collection[str] = ()) -> None:
         """Let all registered disks that store nothing yet take their share. `replaced`: a disk that is given up in the
-        same epoch, so that only its fragments move."""
+        same epoch, so that only its fragments move. `returned`: ids of disks to use even if they were leaving."""
         placement = self._placement()
-        waiting = tuple(number for number, device in placement.devices.items() if device.state == WAITING)
+        waiting = tuple(
+            number
+            for number, device in placement.devices.items()
+            if device.state == WAITING or (device.state != IN and device.device_id in returned)
+        )
         if waiting:
             staying = [one for one in _in_use(placement) if replaced is None or one.number != replaced.number]
             self._follow_number(placement, len(staying) + len(waiting))
@@ -108,19 +112,25 @@ class DiskChanges:
             self._commands.submit(lambda command_id: SetDeviceState(command_id, waiting, IN))
 
     def add(self, paths: Sequence[str]) -> None:
-        """Take new disks into use. They get their share of the data in the background."""
+        """Take disks into use. They get their share of the data in the background. The data on a disk that was removed
+        or replaced becomes readable again."""
         known = self._disks.known()
+        leaving = {one.device_id for one in self._placement().devices.values() if one.state != IN and not one.silent}
         for path in paths:
-            if path in known:
+            if path in known and not (known[path] in leaving and self._disks.identify(path) == known[path]):
                 raise CommandRefused("InvalidInput", f"{path} is already a disk of this server")
             self._refuse_own_disk(path, only_working=True)
-        self._disks.check_new(paths)
+        self._disks.check_new([path for path in paths if path not in known])
         cluster_id = self.found()
-        prepared = {path: self._disks.prepare(path, cluster_id) for path in paths}
-        self._disks.use({path: disk.device_id for path, disk in prepared.items()})
-        self.register(prepared.values())
-        self._settle()
-        self.use_waiting()
+        opened = {path: PreparedDisk(known[path], self._disks.size(path)) for path in paths if path in known}
+        self._enter({path: opened.get(path) or self._disks.prepare(path, cluster_id) for path in paths})
+
+    def _enter(self, prepared: Mapping[str, PreparedDisk], replaced: Device | None = None) -> None:
+        with self._membership:
+            self._disks.use({path: disk.device_id for path, disk in prepared.items()})
+            self.register(prepared.values())
+            self._settle()
+            self.use_waiting(replaced, [disk.device_id for disk in prepared.values()])
 
     def replace(self, path: str, lost: bool = False) -> None:
         """Take the new, empty disk at `path` into use, and give up the one that was there. What was on that one is made
@@ -142,14 +152,11 @@ class DiskChanges:
         new = self._disks.prepare(path, self.found())
         if new.device_id == old.device_id:
             raise CommandRefused("InvalidInput", f"the disk at {path} is the old disk; it will be back in use shortly")
-        self._disks.use({path: new.device_id})
-        self.register([new])
-        self._settle()
-        self.use_waiting(replaced=old)
+        self._enter({path: new}, replaced=old)
 
-    def remove(self, path: str, lost: bool = False) -> None:
+    def remove(self, path: str, lost: bool = False, force: bool = False) -> None:
         """Move everything off a disk, then stop using it; `finish_removals` does the last step. `lost`: give up what is
-        on it at once."""
+        on it at once. `force`: even if its data does not fit on the others."""
         device = self._device_at(path)
         self._require_others(device, path)
         if self._copies is not None and PurePath(self._copies().path).is_relative_to(path):
@@ -160,6 +167,9 @@ class DiskChanges:
             )
         if device.silent and not lost:
             raise CommandRefused("InvalidInput", f"the disk at {path} is down: {UNDRAINABLE}")
+        if device.state == IN and not (lost or force):
+            drain = SetDeviceState("", (device.number,), DRAINING)
+            require_space(self._commands.cluster.state(), self._health(), drain, self._disks.known())
         if device.state == IN:
             placement = self._placement()
             self._follow_number(placement, len(_in_use(placement)) - 1)
@@ -170,6 +180,10 @@ class DiskChanges:
     def finish_removals(self, report: NodeReport) -> list[str]:
         """Forget disks that were drained or given up once no data is expected on them; a line for each. To be called
         regularly. `report`: how much each disk holds."""
+        with self._membership:
+            return self._finish_removals(report)
+
+    def _finish_removals(self, report: NodeReport) -> list[str]:
         placement, lines = self._placement(), []
         fragments = {one.number: one.fragments for one in report.devices if one.status == DEVICE_UP}
         paths = {device_id: path for path, device_id in self._disks.known().items()}
@@ -178,7 +192,7 @@ class DiskChanges:
                 device.state == DRAINING and fragments.get(number) == 0
             )
             path = paths.get(device.device_id)
-            if not leaving or number in devices_in_maps(placement) or (path and self._has_metadata(path)):
+            if not leaving or number in placement.mapped_devices() or (path and self._has_metadata(path)):
                 continue
             self._commands.submit(lambda command_id, number=number: RemoveDevices(command_id, (number,)))  # type: ignore[misc]
             if path is not None:
@@ -206,14 +220,7 @@ class DiskChanges:
             )
 
     def _follow_number(self, placement: Placement, disks: int) -> None:
-        """Define STANDARD for this number of disks, unless an operator chose a profile of his own."""
-        found, wanted = (
-            placement.profile_for(STANDARD),
-            replace(profile_for_disks(disks), compression=self._compression),
-        )
-        present = None if found is None else replace(found, number=0)
-        default = profile_for_disks(len(_in_use(placement)))
-        if present in (None, default, replace(default, compression=self._compression)) and present != wanted:
+        if wanted := profile_after_change(placement, disks, self._compression):
             self._commands.submit(lambda command_id: PutProfile(command_id, wanted))
 
     def _device_at(self, path: str) -> Device:

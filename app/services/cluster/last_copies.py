@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence, Set
 
 from app.core.errors import CommandRefused
+from app.core.harm import UNREADABLE, Harm
 from app.core.placement.cluster_map import OUT, WAITING, Device, NodeHealth, NodeReport, Placement, Profile
 from app.core.placement.group_assignment import spread_bounds
 from app.ports.storage import DEVICE_UP
@@ -18,10 +19,18 @@ Health = Mapping[str, NodeHealth]
 def require_other_copies(
     placement: Placement, health: Health, leaving: Sequence[Device], up: Set[int] | None = None
 ) -> None:
-    """Raise CommandRefused if there is a `risk_of_loss`."""
-    if risk := risk_of_loss(placement, health, leaving, up):
-        advice = "Bring the devices back online, or use --lost to give up their data permanently"
-        raise CommandRefused("DeleteConflict", f"{risk}. {advice}")
+    """Raise CommandRefused if there is a `harm_of_loss`. The error code is that of earlier releases."""
+    for harm in harm_of_loss(placement, health, leaving, up):
+        advice = "Bring the devices back online, or use --lost to give up their data"
+        raise CommandRefused("DeleteConflict", f"{harm.explanation} would become {harm.kind}. {advice}")
+
+
+def harm_of_loss(
+    placement: Placement, health: Health, leaving: Sequence[Device], up: Set[int] | None = None
+) -> list[Harm]:
+    """The `risk_of_loss` as a preview. Devices know only chunks, so the number of objects is unknown."""
+    risk = risk_of_loss(placement, health, leaving, up)
+    return [Harm(UNREADABLE, f"objects that depend on these devices ({risk})", 0, complete=False)] if risk else []
 
 
 def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device], up: Set[int] | None = None) -> str:

@@ -25,7 +25,7 @@ class DeviceFacts(NamedTuple):
     """The cluster state that affects the redundancy level.
 
     `down`: devices that are in and do not work. `reported`: all others have reported on the current epoch.
-    `by_hosts`: more than one host is in. `repairing`: repair is not paused.
+    `by_hosts`: more than one host is in. `repairing`: repair is neither paused nor blocked.
     """
 
     down: Sequence[Device]

@@ -4,24 +4,37 @@ The change is made in a copy of the control state, by the same code and with the
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from itertools import count
 from typing import Any
 
 from app.core.cluster import ClusterState, Command, Outcome, apply
-from app.core.placement.cluster_map import DRAINING, IN, NO_COMPRESSION, Device, DeviceReport, Placement, Profile
+from app.core.placement.capacity import Capacity, fullest
+from app.core.placement.cluster_map import (
+    DRAINING,
+    IN,
+    NO_COMPRESSION,
+    STANDARD,
+    Device,
+    DeviceReport,
+    Placement,
+    Profile,
+)
 from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
-    next_epoch,
-    with_default_profile,
-    with_missing_maps,
 )
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
 from app.services.cluster.admin import redundancy_text
 from app.services.cluster.changes import ClusterChanges, change_effects
 from app.services.cluster.disks import DiskChanges, ReadCopies
-from app.services.cluster.last_copies import is_given_up, risk_of_loss
+from app.services.cluster.last_copies import harm_of_loss, is_given_up, risk_of_loss
+from app.services.cluster.moves import (
+    DiskPaths,
+    device_name,
+    overflow_text,
+    settled,
+)
 from app.services.context import CommandSubmitter
 
 JsonObject = dict[str, Any]
@@ -34,6 +47,7 @@ class Rehearsal:
     - `redundancy`: a row for new objects of each storage class, and for the stored objects of each profile: `kept_as`
       and how many hosts or disks may fail at once, now and after the change.
     - `space`: bytes that move or are made again, and how full the devices are, now and then.
+    - `harm`: what `lost` gives up. Without `lost`, the same harm is the reason for a refusal.
 
     Raises CommandRefused and StoreError as the change does.
     """
@@ -48,7 +62,14 @@ class Rehearsal:
         """A change of a cluster's devices."""
         copy = _Copy(self._commands.cluster)
         result = change(ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide))
-        return {**result, **self._compare(copy)}
+        return {**result, **self._compare(copy, {})}
+
+    def profile(self, storage_class: str, options: Mapping[str, Any]) -> JsonObject:
+        """A change of a profile; see ClusterChanges.put_profile."""
+        copy = _Copy(self._commands.cluster)
+        changes = ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide)
+        converts = changes.put_profile(storage_class, options) is not None
+        return self._compare(copy, {}, storage_class, storage_class if converts else "")
 
     def disks(
         self,
@@ -60,18 +81,32 @@ class Rehearsal:
         """A change of a single machine's disks. `copies`, `compression`: as in DiskChanges."""
         copy = _Copy(self._commands.cluster)
         commands, health = self._commands.with_cluster(copy), self._heartbeats.health
-        change(DiskChanges(commands, _UnchangedDisks(disks), copies=copies, compression=compression, health=health))
-        return self._compare(copy)
+        unchanged = _UnchangedDisks(disks)
+        change(DiskChanges(commands, unchanged, copies=copies, compression=compression, health=health))
+        return self._compare(copy, unchanged.known())
 
-    def _compare(self, copy: "_Copy") -> JsonObject:
-        before, after = self._commands.cluster.state().placement, _settled(copy.state().placement)
+    def _compare(
+        self, copy: "_Copy", paths: DiskPaths, storage_class: str = STANDARD, converted: str = ""
+    ) -> JsonObject:
+        before, after = self._commands.cluster.state().placement, settled(copy.state().placement)
         reports = {
             each.number: each for one in self._heartbeats.health().values() if one.report for each in one.report.devices
         }
-        space = _space(before, after, reports)
+        capacity = Capacity(before, self._heartbeats.health())
+        fills = capacity.projected(after, converted)
+        most = fullest(fills)
+        space = _space(before, after, reports) | capacity.summary(storage_class)
+        space["bytes_usable_after"] = capacity.usable_bytes(after, {}, storage_class)
+        space["bytes_usable_free_after"] = capacity.usable_bytes(after, fills, storage_class)
+        space["fullest_percent_after"] = most.percent if most else 0
+        space["fullest_name_after"] = device_name(after.devices[most.number], paths) if most else ""
+        if converted:
+            used = sum(one.used for one in fills.values())
+            space |= {"bytes_to_move": used, "filled_percent_after": used * 100 // max(1, space["bytes_total_after"])}
         effects = change_effects(before, after)
-        if space["bytes_used"] > space["bytes_total_after"]:
-            effects.append("the remaining devices do not have enough space for all data: add devices first")
+        if fill := capacity.overflow(after, converted):
+            effects.append(overflow_text(after, fill, paths))
+        harms = harm_of_loss(before, self._heartbeats.health(), _given_up(before, after))
         risk = risk_of_loss(before, self._heartbeats.health(), _given_up(before, after))
         ledgers = [one.report.ledger for one in self._heartbeats.health().values() if one.report]
         if any(counts.lost or counts.unreadable for ledger in ledgers for counts in ledger.values()):
@@ -83,7 +118,8 @@ class Rehearsal:
             "dry_run": True,
             "effects": effects,
             "risk_of_loss": risk,
-            "redundancy": _redundancy(before, after, stored & before.profiles.keys()),
+            "harm": [one._replace(allowed=True).to_json() for one in harms],
+            "redundancy": _redundancy(before, after, stored & before.profiles.keys(), converted),
             "space": space,
         }
 
@@ -110,6 +146,7 @@ class _UnchangedDisks:
     def __init__(self, disks: DiskDirectories) -> None:
         self._disks = disks
         self._new: dict[str, str] = {}
+        self._ids = count()
 
     def known(self) -> Mapping[str, str]:
         return {**self._disks.known(), **self._new}
@@ -124,7 +161,7 @@ class _UnchangedDisks:
         return self._disks.size(path)
 
     def prepare(self, path: str, cluster_id: str) -> PreparedDisk:
-        return PreparedDisk(f"{len(self._new):032x}", self.size(path))
+        return PreparedDisk(self.identify(path) or f"{next(self._ids):032x}", self.size(path))
 
     def use(self, disks: Mapping[str, str]) -> None:
         self._new |= disks
@@ -139,31 +176,23 @@ def _given_up(before: Placement, after: Placement) -> list[Device]:
     return [one for n, one in before.devices.items() if n not in after.devices or is_given_up(after.devices[n])]
 
 
-def _settled(placement: Placement) -> Placement:
-    """The placement when the change is complete: a staged epoch has begun, and has the default profile's map."""
-    if placement.staged:
-        placement = next_epoch(replace(placement, previous=None, pending={}))
-    return with_missing_maps(with_default_profile(placement))
-
-
 def _stored_profiles(report: Any) -> set[int]:
     """Numbers of the profiles that chunks on this node have."""
     ledger = {} if report is None else report.ledger
     return {int(number) for number, one in ledger.items() if one.full or one.reduced or one.critical}
 
 
-def _redundancy(before: Placement, after: Placement, stored: set[int]) -> list[JsonObject]:
+def _redundancy(before: Placement, after: Placement, stored: set[int], converted: str) -> list[JsonObject]:
     rows = [
         _row(storage_class, before.profiles[before.classes[storage_class]], after.profiles[number], (before, after))
         | {"objects": "new"}
         for storage_class, number in sorted(after.classes.items())
         if storage_class in before.classes
     ]
-    return rows + [
-        _row(before.profiles[number].storage_class, before.profiles[number], before.profiles[number], (before, after))
-        | {"objects": "stored"}
-        for number in sorted(stored)
-    ]
+    for now in (before.profiles[number] for number in sorted(stored)):
+        then = after.profiles[after.classes[converted]] if now.storage_class == converted else now
+        rows.append(_row(now.storage_class, now, then, (before, after)) | {"objects": "stored"})
+    return rows
 
 
 def _row(storage_class: str, now: Profile, then: Profile, placements: tuple[Placement, Placement]) -> JsonObject:

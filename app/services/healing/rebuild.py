@@ -192,10 +192,10 @@ class BulkRebuild:
         """Ask the current and former homes for some of the fragments."""
         places: dict[GroupKey, list[FragmentPlace]] = {}
         wanted: dict[int, list[tuple[FragmentLocations, int]]] = defaultdict(list)
-        for key, profile, blob, *_ in jobs:
+        for key, _, blob, *_ in jobs:
             if key not in places:
-                both = {*fragment_homes(profile, view.homes(key)), *fragment_homes(profile, view.former_homes(key))}
-                places[key] = [(index, number) for index, number in both if number in view.up and is_wanted(key, index)]
+                held = [(index, number) for index, each in enumerate(view.placement.holders(*key)) for number in each]
+                places[key] = [(index, number) for index, number in held if number in view.up and is_wanted(key, index)]
             for index, number in places[key]:
                 wanted[number].append((blob, index))
         if not all(bulk.run_all(partial(query_device, self._data.device, *each) for each in wanted.items())):

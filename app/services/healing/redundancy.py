@@ -67,6 +67,12 @@ class ClusterView:
         """Devices that may hold fragments: those that are in or draining."""
         return frozenset(n for n, device in self.placement.devices.items() if device.state in (IN, DRAINING))
 
+    @cached_property
+    def addresses(self) -> frozenset[str]:
+        """Those of the hosts with serving devices."""
+        names = {self.placement.devices[number].node_id for number in self.serving}
+        return frozenset(node.address for name, node in self.placement.nodes.items() if name in names)
+
     def _is_up(self, number: int) -> bool:
         health = self.health.get(self.placement.devices[number].node_id)
         # This process reaches the devices of its own node, also when the managers do not reach the node.

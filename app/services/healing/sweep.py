@@ -67,7 +67,8 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
     asked = frozenset((*homes, *former))
     if former:  # a group completes a new epoch only after every device was asked
         asked = view.serving
-    return view.placement.current.epoch, homes, former, asked & view.up, asked & view.serving
+    # A host at a new address may be an outdated copy of the one that was compared.
+    return view.placement.current.epoch, homes, former, asked & view.up, asked & view.serving, view.addresses
 
 
 @dataclass(slots=True)

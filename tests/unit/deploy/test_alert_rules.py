@@ -137,8 +137,16 @@ CASES: Mapping[str, Case] = {
     ),
     "ZapfsSpaceLow": Case(
         15,
-        {"zapfs_cluster_free_bytes": "14+0x20", "zapfs_cluster_size_bytes": "100+0x20"},
-        {"zapfs_cluster_free_bytes": "16+0x20", "zapfs_cluster_size_bytes": "100+0x20"},
+        {
+            "zapfs_cluster_fullest_device_ratio": "0.86+0x20",
+            "zapfs_cluster_free_bytes": "60+0x20",
+            "zapfs_cluster_size_bytes": "100+0x20",
+        },
+        {
+            "zapfs_cluster_fullest_device_ratio": "0.84+0x20",
+            "zapfs_cluster_free_bytes": "16+0x20",
+            "zapfs_cluster_size_bytes": "100+0x20",
+        },
     ),
     "ZapfsDataDirFull": Case(
         15,

@@ -80,6 +80,8 @@ def _step(given: "MultiDict[str, str]") -> LayoutStep:
         path = given.get("path", "").strip()
         body: dict[str, Any] = {"paths": [path] if path else []} if what == "disk-add" else {"path": path}
         return LayoutStep(what, f"/v1/disks/{what.removeprefix('disk-')}", body | lost, [path])
+    if what == "cancel":
+        return LayoutStep(what, "/v1/cluster/cancel-change", {"dry_run": False}, [])
     if what not in _OF_CLUSTER:
         raise ApiError(404, "NoSuchPage", say("machines.form_too_old"))
     numbers = {name: [int(one) for one in given.getlist(name) if one.isdecimal()] for name in ("device", "by")}

@@ -184,7 +184,7 @@ def test_adding_waiting_devices_is_idempotent_and_skips_drained_ones(rig):
     assert rig("add-devices", "--waiting", "file-2") == "added: 3, 4\n"
     assert rig("add-devices", "--waiting") == "added: 1, 2\n"
     rig.settle()
-    rig("drain-devices", "1")
+    rig("drain-devices", "1", "--force")
     assert rig("add-devices", "--waiting", "file-1", "file-2") == "nothing changed\n"
     assert rig("add-devices", "--waiting") == "nothing changed\n"
     assert rig.json("status")["devices"]["draining"] == 1
@@ -221,7 +221,7 @@ def test_nothing_short_unswept_moving_or_down_is_called_healed(rig):
     # By now, other nodes report the groups that a failed node led.
     assert rig.json("status")["profiles"][0]["full"] == 20
     rig.settle()
-    rig("drain", "1")
+    rig("drain", "1", "--force")
     assert "a transition is in progress" in rig.json("status")["not_healed_because"]
 
 
@@ -246,7 +246,7 @@ def test_a_node_is_drained_and_then_removed_with_its_devices(rig):
     rig("add", "file-1", "file-2", "file-3", "7", "8")
     rig.settle()
     assert "device 7 is in service: drain it first, or declare it lost" in rig.refused("remove", "file-4")
-    assert rig("drain", "file-4") == "draining: 7, 8\n"
+    assert rig("drain", "file-4", "--force").startswith("draining: 7, 8\nnote: the data does not fit")
     assert "epoch 1 to 2" in rig("status")
     assert "device 7 is draining: wait until it is drained" in rig.refused("remove", "file-4")
     rig.settle()
@@ -306,7 +306,7 @@ def test_change_that_reduces_redundancy_of_new_objects_warns(rig):
     rig.settle()
     assert rig.json("status")["warnings"] == []
     said = "new objects of STANDARD are stored as 3 copies instead of 4+2"
-    assert rig("drain", "file-2").splitlines() == ["draining: 3, 4", f"note: {said}"]
+    assert rig("drain", "file-2", "--force").splitlines()[:2] == ["draining: 3, 4", f"note: {said}"]
     assert rig.json("status")["warnings"] == [f"{said}, with 5 hosts in service"]
     assert f"warning     {said}" in rig("status")
     rig.settle()
@@ -320,7 +320,7 @@ def test_profile_too_wide_for_remaining_hosts_causes_warning(rig):
     rig("profile", "STANDARD", "2+1")
     rig.settle()
     assert rig.json("status")["warnings"] == []
-    reported = rig("drain", "file-3").splitlines()[1]
+    reported = rig("drain", "file-3", "--force").splitlines()[1]
     assert reported == "note: new objects of STANDARD survive the loss of no host instead of 1"
     (warning,) = rig.json("status")["warnings"]
     assert warning == "STANDARD (2+1) does not survive the loss of one host: with 2 hosts it needs another profile"
@@ -428,19 +428,19 @@ def test_dry_run_reports_effect_and_changes_nothing(rig):
     rig("add", "--waiting")
     rig.settle()
     before = rig.writer.state()
-    reported = rig.json("drain", "file-3", "--dry-run")
+    reported = rig.json("drain", "file-3", "--dry-run", "--force")
     assert reported["draining"] == [5, 6]
     assert reported["effects"] == [
         "new objects of STANDARD are stored as 2 copies instead of 3 copies",
         "new objects of STANDARD survive the loss of 1 host instead of 2",
-        "the remaining devices do not have enough space for all data: add devices first",
+        "the data does not fit: device 1 of file-1 would be 112 % full",
     ]
     new, stored = reported["redundancy"]
     assert (new["kept_as"], new["kept_as_after"], new["hosts_may_fail_after"]) == ("3 copies", "2 copies", 1)
     assert (stored["kept_as_after"], stored["hosts_may_fail"], stored["hosts_may_fail_after"]) == ("3 copies", 2, 1)
     assert (reported["space"]["filled_percent"], reported["space"]["filled_percent_after"]) == (75, 112)
     assert reported["space"]["bytes_to_move"] == 2 * (TIB - TIB // 4)
-    assert "3 copies -> 2 copies" in rig("drain", "file-3", "--dry-run")
+    assert "3 copies -> 2 copies" in rig("drain", "file-3", "--dry-run", "--force")
     assert rig.writer.state() is before
 
 

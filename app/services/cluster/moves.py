@@ -1,0 +1,112 @@
+"""Whether the data of a layout change fits, and what keeps a move or a conversion from finishing."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from shlex import quote
+
+from app.core.cluster import ClusterState, Command, apply
+from app.core.errors import CommandRefused
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.limits import CHUNK_BYTES_MAX
+from app.core.placement.capacity import Capacity, Fill
+from app.core.placement.cluster_map import DRAINING, IN, Device, DeviceReport, Placement
+from app.core.placement.group_assignment import next_epoch, with_default_profile, with_missing_maps
+from app.ports.storage import DEVICE_DOWN
+from app.services.cluster.last_copies import Health
+
+DiskPaths = Mapping[str, str]
+"""The device ids of a server's disks by path; empty in a cluster."""
+
+
+def device_name(device: Device, paths: DiskPaths) -> str:
+    """A device in messages."""
+    path = _path_of(device, paths)
+    return f"disk {path}" if path else f"device {device.number} of {device.node_id}"
+
+
+def _path_of(device: Device, paths: DiskPaths) -> str:
+    return next((path for path, device_id in paths.items() if device_id == device.device_id), "")
+
+
+def settled(placement: Placement) -> Placement:
+    """The placement that a change leads to: a staged epoch has begun, and has the default profile's map."""
+    if placement.staged:
+        placement = next_epoch(replace(placement, previous=None, pending={}))
+    return with_missing_maps(with_default_profile(placement))
+
+
+def overflow_text(placement: Placement, fill: Fill, paths: DiskPaths) -> str:
+    """Describe the result of Capacity.overflow."""
+    return f"the data does not fit: {device_name(placement.devices[fill.number], paths)} would be {fill.percent} % full"
+
+
+def require_space(state: ClusterState, health: Health, change: Command, paths: DiskPaths, converted: str = "") -> None:
+    """Raise CommandRefused if `change` would fill a device. `converted`: see Capacity.projected."""
+    changed, outcome = apply(replace(state, outcomes={}), change)
+    if outcome.error:
+        raise CommandRefused(outcome.error, outcome.message)
+    target = settled(changed.placement)
+    if fill := Capacity(state.placement, health).overflow(target, converted):
+        advice = "Add devices or delete objects first, or use --force to start anyway"
+        raise CommandRefused("InvalidInput", f"{overflow_text(target, fill, paths)}. {advice}")
+
+
+def blocked_moves(
+    placement: Placement, health: Health, reports: Mapping[int, DeviceReport], paths: DiskPaths
+) -> Iterator[Condition]:
+    """A condition for each device that keeps the transition from finishing. No group is complete until every device in
+    service has been asked for its fragments."""
+    for number, device in sorted(placement.devices.items()) if placement.pending else ():
+        node, report = health.get(device.node_id), reports.get(number)
+        if device.state not in (IN, DRAINING) or node is None:
+            continue
+        path, problem, remedy = _path_of(device, paths), "", ""
+        if not node.up or (report and report.status == DEVICE_DOWN):
+            remove = f"disk remove {quote(path)} --lost --dry-run" if path else f"cluster remove-devices {number}"
+            verb = "preview its removal" if path else "remove it"
+            problem = "unreachable"
+            remedy = f"bring it back online. If it has failed permanently, {verb} with `zapfs admin {remove}`"
+        elif report and report.bytes_free < CHUNK_BYTES_MAX:
+            problem, remedy = "full", _remedy_if_space_is_needed(placement, health, number, is_server=bool(paths))
+        if remedy:
+            message = f"the move of data cannot finish, because {device_name(device, paths)} is {problem}"
+            yield codes.MOVE_BLOCKED(message, subject=path or f"{device.node_id}/device-{number}", remedy=remedy)
+
+
+def _remedy_if_space_is_needed(placement: Placement, health: Health, number: int, *, is_server: bool) -> str:
+    """For a full device; "" if the move does not involve it, or frees enough space on it."""
+    is_home = receives = gives = False
+    for width, groups in placement.pending.items():
+        for group in groups:
+            homes = placement.current.homes(width, group)
+            is_home |= number in homes
+            for index, holders in enumerate(placement.holders(width, group)):
+                if number in holders and len(holders) > 1:
+                    receives |= homes[index % len(homes)] == number
+                    gives |= homes[index % len(homes)] != number
+    fill = Capacity(placement, health).projected(placement).get(number)
+    if not is_home or (gives and (fill is None or fill.ratio < 1)):
+        return ""
+    add = "disk add DIRECTORY" if is_server else "cluster add-devices --waiting"
+    remedy = f"free space on it, or add capacity with `zapfs admin {add}`"
+    can_cancel = receives and any(one.undo for one in placement.devices.values())
+    return f"run `zapfs admin cluster cancel-change`, {remedy}" if can_cancel else remedy
+
+
+def conversion_conditions(placement: Placement) -> Iterator[Condition]:
+    """Report the conversions that have left objects behind, or that cannot continue."""
+    for one in placement.conversions:
+        profile = placement.profiles[placement.classes[one.storage_class]]
+        if one.failed and one.finished:
+            redundancy = f"{profile.data}+{profile.parity}" if profile.erasure else profile.width
+            options = f"--compression {profile.compression} --inline {profile.inline_bytes} --convert"
+            yield codes.CONVERSION_INCOMPLETE(
+                f"{one.failed} objects of {one.storage_class} were not converted: {one.problem}",
+                subject=one.storage_class,
+                remedy="restore or delete the objects that `zapfs fsck` lists, then run "
+                f"`zapfs admin cluster profile {one.storage_class} {redundancy} {options}`",
+            )
+        elif one.problem and not one.finished:
+            message = f"the conversion of {one.storage_class} has a problem: {one.problem}"
+            yield codes.CONVERSION_INCOMPLETE(message, subject=one.storage_class)

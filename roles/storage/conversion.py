@@ -1,0 +1,55 @@
+"""Starts the conversion of objects between profiles, on a gateway or a server with several disks."""
+
+from collections.abc import Callable
+from time import monotonic
+from typing import Final
+
+import gevent
+
+from app.core import limits
+from app.core.cluster.state import LAYOUT_CHANGES
+from app.core.placement.cluster_map import REBALANCE
+from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.ports.metadata import MetadataStore
+from app.ports.storage import ChunkStore
+from app.runtime.tasks import Throttle
+from app.services.background.conversion import ConversionDeps, ProfileConverter, ProfileRetirer
+from app.services.background.rewriting import ChunkRewriter
+from app.services.context import CommandSubmitter
+from app.services.healing.redundancy import ClusterView
+from app.services.leases import Lease
+from app.services.storage.storage_classes import ProfileSelector
+from roles.node.process import WorkerProcess
+
+REWRITE_BYTES_PER_S: Final = 64 * limits.MIB  # chunks are written as by a client, outside the budget of the disks
+_LEASE_MS: Final = 60_000
+
+
+def start(
+    running: WorkerProcess,
+    commands: CommandSubmitter,
+    store: MetadataStore,
+    chunks: ChunkStore,
+    view: Callable[[], ClusterView],
+) -> None:
+    """Neither task uses the database while it has nothing to do."""
+    settings, state = running.config.settings, commands.cluster.state
+    deps, profiles = ConversionDeps(store, commands, view, monotonic), ProfileSelector(lambda: state().placement)
+    rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000)
+    lease = Lease(store, "conversion", settings.node_id or "manager", now_ms, _LEASE_MS)
+    retirer = ProfileRetirer(deps)
+
+    def rate() -> int:
+        return (
+            state().placement.heal_settings(REBALANCE).bytes_per_s or settings.heal_bytes_per_s or REWRITE_BYTES_PER_S
+        )
+
+    def retire() -> bool:
+        is_scanning = state().written_formats >= LAYOUT_CHANGES and retirer.step()
+        if is_scanning:
+            gevent.sleep(limits.SWEEP_ROWS / limits.SWEEP_ROWS_PER_SECOND)
+        return is_scanning
+
+    converter = ProfileConverter(deps, rewriter, lease, Throttle(rate, monotonic, gevent.sleep))
+    running.run_every_until_idle("conversion", limits.HEARTBEAT_SECONDS, converter.step)
+    running.run_every_until_idle("former profiles", limits.HEARTBEAT_SECONDS_MAX, retire)
