@@ -41,7 +41,7 @@ def build(config: InheritedConfig) -> Application:
     host = FileHost(running, cluster)
     running.run_every("join", _JOIN_SECONDS, host.join)
     components = [Component(DEVICES, gauges=host.devices.gauges, conditions=host.conditions)]
-    probes = node_health.publish(running, node_health.registry(running, host.readiness), components)
+    probes = node_health.publish(running, node_health.registry(running, cluster, host.readiness), components)
     access = MetricsAccess(config.settings.metrics_token, config.settings.dev)
     report = partial(running.log.failure, "operations request failed")
     return Application(ProbeApplication(probes, access, report), running)

@@ -5,7 +5,6 @@ with 503.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import Final
@@ -15,6 +14,7 @@ from app.adapters.kms.local import Sealer
 from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
+from app.api.admin.health import health_endpoints, stop_check_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
 from app.config.settings import Settings
 from app.config.values import Bind
@@ -33,6 +33,7 @@ from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.control_plane import ManagerMembership
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.cluster.rollout import Rollout
+from app.services.cluster.silences import Silences
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
 from roles.admin import admin_api, console, live, node_health
@@ -41,6 +42,7 @@ from roles.admin.nodes import nodes_of_cluster
 from roles.control import cluster_client
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
+from roles.control.observed_nodes import ObservedNodes
 from roles.control.sealing import build_sealer
 from roles.node.components import Component, endpoints_of
 from roles.node.inherited_config import InheritedConfig
@@ -58,7 +60,6 @@ def build(config: InheritedConfig) -> Application:
     cluster = follow_managers(running, own_grpc_address(settings))
     sealer = build_sealer(running)
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
-    running.run_every("health", limits.HEARTBEAT_SECONDS, lambda: _refresh_health(cluster))
     api = _admin_api(running, cluster, sealer)
     flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
     deps = ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_cluster(cluster))
@@ -76,19 +77,25 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, build_key_services(running, cluster.state))
     rollout = Rollout(cluster, cluster, cluster, submitter, monotonic)
     running.run_every("rollout", limits.HEARTBEAT_SECONDS, lambda: rollout.step(leads()))
-    status = ClusterStatus(cluster, cluster, now_ms, rollout.managers, redundancy_file.open_history(running))
-    running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
-    changes, membership = ClusterChanges(submitter, cluster), ManagerMembership(cluster)
+    nodes = ObservedNodes(cluster)
+    running.run_every("health", limits.HEARTBEAT_SECONDS, nodes.refresh).run_now()
+    status = ClusterStatus(cluster, nodes, now_ms, rollout.managers, redundancy_file.open_history(running))
+    running.run_every("redundancy", limits.HEARTBEAT_SECONDS, lambda: status.observe(is_current=nodes.is_current()))
+    changes, membership = ClusterChanges(submitter, nodes), ManagerMembership(cluster)
     raft = _RaftStatusPoller(settings)
     running.at_end(raft.core.close)
     running.run_every("managers", limits.HEARTBEAT_SECONDS, raft.poll)
-    health = node_health.registry(running, partial(_readiness, cluster))
+    health = node_health.registry(running, cluster, partial(_readiness, cluster))
     status.verdict = health.verdict
     components = [
         Component("control state", gauges=partial(cluster_client.control_state_gauges, cluster)),
         Component("managers", manager_endpoints(membership), raft.gauges),
         Component(
-            DEVICES, cluster_endpoints(status, changes, Rehearsal(submitter, cluster)), status.gauges, status.conditions
+            DEVICES, cluster_endpoints(status, changes, Rehearsal(submitter, nodes)), status.gauges, status.conditions
+        ),
+        Component(
+            "health",
+            [*health_endpoints(health.verdict, Silences(submitter, now_ms)), *stop_check_endpoints(nodes.stop_check)],
         ),
         backups,
     ]
@@ -108,12 +115,6 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
             *live.common_endpoints(running),
         ],
     )
-
-
-def _refresh_health(cluster: RemoteCluster) -> None:
-    """Fetch the health of the nodes from the leader; without a leader the last known health stays."""
-    with suppress(Unavailable):
-        cluster.fetch_health()
 
 
 class _RaftStatusPoller:

@@ -27,6 +27,7 @@ from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import (
     ClusterReadTracker,
 )
+from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
 from app.services.cluster.database_binding import DatabaseBinding
@@ -46,6 +47,7 @@ from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores, conversion, declared_buckets, savings
+from roles.storage.census import CensusStores, NodeCensus
 from roles.storage.database_binding import start_binding
 
 if TYPE_CHECKING:
@@ -70,7 +72,7 @@ def build(config: InheritedConfig) -> Application:
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
     _start_database_backups(running, deps, sealer, heartbeat)
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
-    health = node_health.registry(running, _readiness(running, deps, sealer, database).conditions)
+    health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database).conditions)
     meter = savings.start(running, store, opened.chunks)
 
     def view() -> ClusterView:
@@ -79,6 +81,7 @@ def build(config: InheritedConfig) -> Application:
     conversion.start(running, command_submitter(cluster, CLOCK_AND_IDS), store, opened.chunks, view)
     components = [
         _control_state(cluster),
+        *_start_census(running, deps, cluster, heartbeat),
         agent_components.start_collection(running, deps, _track_reads(running, store), database),
         *agent_components.start(running, deps, sealer, meter, is_muted=lambda: False),
     ]
@@ -124,6 +127,20 @@ def _control_state(cluster: RemoteCluster) -> Component:
         yield from quorum_conditions(cluster.state().placement, cluster_client.current_health(cluster), is_cluster=True)
 
     return Component(DEVICES, (), partial(cluster_client.control_state_gauges, cluster), conditions)
+
+
+def _start_census(
+    running: WorkerProcess, deps: BackgroundDeps, cluster: RemoteCluster, heartbeat: GatewayHeartbeat
+) -> list[Component]:
+    def is_responsible() -> bool:
+        """With an outdated control state or the wrong master key, a gateway would take keys and devices for lost."""
+        is_able = heartbeat.is_ready and cluster.is_current()
+        return is_able and census_exchange.is_responsible(running.config.settings.node_id, cluster.health())
+
+    census = NodeCensus(running, CensusStores(deps.store, deps.chunks, cluster, deps.sealing), is_responsible)
+    census.start(lambda: census_exchange.evidence_of(cluster.state().placement, cluster.health()))
+    heartbeat.census = census.report
+    return census.components()
 
 
 def _start_database_backups(

@@ -58,7 +58,6 @@ from app.services.s3.multipart import MultipartUploads
 from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
 from app.services.s3.tags_and_locks import ObjectLocks, ObjectTags
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ObjectReader
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
 from app.services.tiering.restore import ObjectRestorer
@@ -69,6 +68,7 @@ from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
 from roles.jobs import background
 from roles.jobs.read_through import CopierDeps, reading_through
+from roles.jobs.transfers import build_reader
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import declared_buckets
@@ -165,7 +165,7 @@ def _handler_table(
     blobs = ObjectWriter(
         store, chunks, BufferPool(settings.buffer_pool_bytes, spill_directory=spill), running.offload, CLOCK_AND_IDS
     )
-    reading = ObjectReader(store, chunks, CLOCK_AND_IDS, remotes)
+    reading = build_reader(running, store, chunks, remotes)
     reads = FileReadTracker(DataDir(settings.data_dir).reads)
     running.run_every("reads", limits.READ_TRACKER_SECONDS, lambda: reads.publish(reading.oldest_ms()))
     objects = Objects(store, blobs, reading, guard, builder, settings.inline_bytes)

@@ -11,6 +11,7 @@ from app.adapters.standby.files import CONTROL_STATE
 from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.endpoints import Endpoint
+from app.api.admin.health import health_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
@@ -21,11 +22,11 @@ from app.operations.database import gateway_database
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import copied_files
-from app.operations.storage import last_check
 from app.ports.metadata import MetadataStore
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
 from app.services.cluster.database_binding import DatabaseBinding
+from app.services.cluster.silences import Silences
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
@@ -45,6 +46,7 @@ from roles.node.components import Component, endpoints_of
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import declared_buckets, manager_disks, savings
+from roles.storage.census import CensusStores, NodeCensus
 from roles.storage.database_binding import start_binding
 from roles.storage.server_storage import open_storage
 
@@ -70,10 +72,13 @@ def build(config: InheritedConfig) -> Application:
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
     process = BackupProcess(settings, running.log, running.offload, config.master_keys)
     preconditions = partial(_preconditions, binding, declared_buckets.start(running, store, cluster))
-    health = node_health.registry(running, Readiness(config, store, preconditions).conditions)
+    health = node_health.registry(running, cluster, Readiness(config, store, preconditions).conditions)
     meter = savings.start(running, store, storage.chunks)
 
-    sources = manager_disks.StatusSources(health.verdict, meter.current)
+    census = NodeCensus(
+        running, CensusStores(deps.store, deps.chunks, cluster, deps.sealing), is_responsible=lambda: True
+    )
+    sources = manager_disks.StatusSources(health.verdict, meter.current, census)
     disks, devices = manager_disks.start(running, submitter, store, storage, sources)
     components = [
         disks,
@@ -83,7 +88,8 @@ def build(config: InheritedConfig) -> Application:
         admin_api.start_backups(
             running, submitter, sealer, lambda: not is_isolated(store), partial(_owns_buckets, store)
         ),
-        Component("fsck", conditions=partial(last_check.conditions, settings.data_dir)),
+        *census.components(),
+        Component("health", health_endpoints(health.verdict, Silences(submitter, CLOCK_AND_IDS.now_ms))),
         Component("KMS keys", conditions=lambda: key_deletion_conditions(cluster.state(), CLOCK_AND_IDS.now_ms())),
     ]
     preparations = [binding.require_bound] if binding else []

@@ -17,7 +17,7 @@ from app.adapters.storage.repair_queue import RemoteRepairQueue
 from app.cli.database_commands import migrate_server, print_checks
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
-from app.core.cluster.state import DELETED
+from app.core.cluster import ClusterState
 from app.core.errors import StoreError
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.database import gateway_database
@@ -62,14 +62,15 @@ def fsck(settings: Settings, *, resume: bool = False) -> int:
     except (OSError, sqlite3.Error) as error:
         print_error(f"{settings.data_dir}: {error}")
         return 1
-    if not settings.cluster_secret:
-        _record(settings, report)
+    _record(settings, report)
     return _print_report(report) or int(has_problem)
 
 
 def _record(settings: Settings, report: CheckReport) -> None:
     try:
-        last_check.record(settings.data_dir, report.unreadable, CLOCK_AND_IDS.now_ms())
+        last_check.record(
+            settings.data_dir, report.unreadable - report.suspected, report.suspects, CLOCK_AND_IDS.now_ms()
+        )
     except OSError as error:
         print_error(f"warning: the server's status will not show this result: {error}")
 
@@ -96,8 +97,12 @@ def _run_check(settings: Settings, journal: JournalFile, *, is_running: bool) ->
         with _open_chunks(settings, offload) as chunks:
             cluster = StateFileFollower(DataDir(settings.data_dir).cluster)
             tiers = _tier_check(settings, store, cluster)
-            destroyed = {key.arn for key in cluster.state().kms_keys.values() if key.state == DELETED}
-            return ConsistencyCheck(store, chunks, CLOCK_AND_IDS, print_error, tiers, destroyed).run(journal)
+
+            def state() -> ClusterState:
+                cluster.refresh()  # keys can be created while a running server is checked
+                return cluster.state()
+
+            return ConsistencyCheck(store, chunks, CLOCK_AND_IDS, print_error, tiers, state).run(journal)
     finally:
         store.close()
         offload.close()

@@ -420,7 +420,7 @@ def _next_failure(response: Row) -> str:
     spare = response["disks_may_fail"]
     data = response.get("data_disks_may_fail", spare)
     if response["redundancy"] == "lost":
-        return "some objects are unreadable: bring the unavailable disks back online, then run `zapfs fsck`"
+        return "some objects are unreadable: bring the unavailable disks back online, then run `zapfs admin loss list`"
     if response.get("converting"):
         return "objects that have not moved to the devices yet will be lost if the disk of the data directory fails"
     if not response.get("may_fail_known", True):

@@ -534,6 +534,9 @@ class MetadataStore(SnapshotStore, Protocol):
     def chunks_walk(self, after: ChunkId, limit: int) -> list[ReferencedBlob]:
         """Every live chunk row by chunk id > `after`."""
 
+    def chunk_references(self, chunk_id: ChunkId, after: RefId, limit: int) -> list[RefId]:
+        """The contents and writes that refer to a chunk, by id > `after`."""
+
     # --- durable queues and notes of background work
     def tasks_put(self, queue: str, tasks: Sequence[Task]) -> None:
         """Queue tasks. A task replaces a queued one of the same id, which is how a retry is postponed."""

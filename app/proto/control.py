@@ -4,12 +4,13 @@ Fields have the same names and order in the messages and in core.placement.clust
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, fields
 from functools import cache
 from importlib.metadata import version
 from typing import Any, Final
 
 from app.core.cluster.state import FORMATS
+from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.limits import CONTROL_PROTOCOL
 from app.core.placement.cluster_map import (
@@ -69,20 +70,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
             )
             for device in message.devices
         ),
-        {
-            profile: RedundancyCounts(
-                counts.full,
-                counts.reduced,
-                counts.critical,
-                counts.lost,
-                counts.unswept,
-                counts.verified_ms,
-                counts.unreadable,
-                counts.hosts_survived if counts.HasField("hosts_survived") else None,
-                counts.disks_survived if counts.HasField("disks_survived") else None,
-            )
-            for profile, counts in message.ledger.items()
-        },
+        {profile: _counts_value(counts) for profile, counts in message.ledger.items()},
         tuple(
             HealingProgress(work.kind, work.done, work.waiting, work.bytes_per_s, work.errors) for work in message.work
         ),
@@ -97,12 +85,32 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         snapshot_warning=message.snapshot_warning,
         conditions=tuple(map(_condition_value, message.conditions)),
         database_report=_database_value(message.database_report) if message.HasField("database_report") else None,
+        census=_census_value(message.census) if message.HasField("census") else None,
+        damaged=tuple(message.damaged),
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
+    )
+
+
+def _counts_value(counts: pb.LedgerReport) -> RedundancyCounts:
+    return RedundancyCounts(
+        counts.full,
+        counts.reduced,
+        counts.critical,
+        counts.lost,
+        counts.unswept,
+        counts.verified_ms,
+        counts.unreadable,
+        counts.hosts_survived if counts.HasField("hosts_survived") else None,
+        counts.disks_survived if counts.HasField("disks_survived") else None,
     )
 
 
 def _condition_value(message: pb.Condition) -> Condition:
     return Condition(message.code, message.severity, message.subject, message.message, message.remedy)
+
+
+def _census_value(message: pb.CensusReport) -> CensusReport:
+    return CensusReport(*(getattr(message, field.name) for field in fields(CensusReport)))
 
 
 def _savings_value(message: pb.Savings) -> Savings:

@@ -133,7 +133,7 @@ class Savings(_message.Message):
     def __init__(self, object_bytes: _Optional[int] = ..., deduplication_bytes: _Optional[int] = ..., compression_bytes: _Optional[int] = ..., estimated: _Optional[bool] = ..., measured_ms: _Optional[int] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "node_tls")
+    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "census", "damaged", "node_tls")
     class LedgerEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -160,6 +160,8 @@ class NodeReport(_message.Message):
     SAVINGS_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_WARNING_FIELD_NUMBER: _ClassVar[int]
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    CENSUS_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FIELD_NUMBER: _ClassVar[int]
     NODE_TLS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     role: str
@@ -180,8 +182,30 @@ class NodeReport(_message.Message):
     savings: Savings
     snapshot_warning: str
     conditions: _containers.RepeatedCompositeFieldContainer[Condition]
+    census: CensusReport
+    damaged: _containers.RepeatedScalarFieldContainer[str]
     node_tls: str
-    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., node_tls: _Optional[str] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ...) -> None: ...
+
+class CensusReport(_message.Message):
+    __slots__ = ("unreadable", "acknowledged", "is_identifying", "unconfirmed", "basis", "swept_lost", "checked_ms", "running")
+    UNREADABLE_FIELD_NUMBER: _ClassVar[int]
+    ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
+    IS_IDENTIFYING_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    BASIS_FIELD_NUMBER: _ClassVar[int]
+    SWEPT_LOST_FIELD_NUMBER: _ClassVar[int]
+    CHECKED_MS_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    unreadable: int
+    acknowledged: int
+    is_identifying: bool
+    unconfirmed: str
+    basis: str
+    swept_lost: int
+    checked_ms: int
+    running: str
+    def __init__(self, unreadable: _Optional[int] = ..., acknowledged: _Optional[int] = ..., is_identifying: _Optional[bool] = ..., unconfirmed: _Optional[str] = ..., basis: _Optional[str] = ..., swept_lost: _Optional[int] = ..., checked_ms: _Optional[int] = ..., running: _Optional[str] = ...) -> None: ...
 
 class Condition(_message.Message):
     __slots__ = ("code", "severity", "subject", "message", "remedy")

@@ -7,11 +7,11 @@ Encrypted objects are checked without their keys: length and hash of the encrypt
 See docs/internals/storage.md.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from app.core import limits
-from app.core.checksums import hasher
+from app.core.cluster import ClusterState
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
 from app.core.errors import Corrupt, Missing, Unavailable
@@ -20,8 +20,11 @@ from app.core.s3.versions import version_ref_of, version_text
 from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
-from app.services.background.bulk_check import BlobSet, BulkCheck, CheckJournal, matches_id
+from app.services.background.bulk_check import BlobSet, BulkCheck, CheckJournal
 from app.services.background.fragment_check import FragmentCheck
+from app.services.census.chunk_probe import read_chunk
+from app.services.census.object_probe import missing_key
+from app.services.census.suspects import Suspect, VersionAddress
 from app.services.context import ClockAndIds
 from app.services.lookups import all_buckets
 from app.services.tiering.check import TierCheck
@@ -43,7 +46,8 @@ class Finding:
 class CheckReport:
     """The result. `unreadable`: objects that cannot be read completely. `orphaned`: blobs that nothing refers to,
     which only take space until garbage collection deletes them. `bad_fragments`: copies or fragments of readable chunks
-    that are damaged, missing or unreachable."""
+    that are damaged, missing or unreachable. `suspects`: for the census, which then reports `suspected` of the
+    unreadable objects itself."""
 
     objects: int = 0
     object_bytes: int = 0
@@ -54,6 +58,8 @@ class CheckReport:
     findings: list[Finding] = field(default_factory=list)
     findings_dropped: int = 0
     bad_fragments: int = 0
+    suspects: list[Suspect] = field(default_factory=list)
+    suspected: int = 0
 
 
 def stored_bytes(size: int, encrypted: bool) -> int:
@@ -63,7 +69,7 @@ def stored_bytes(size: int, encrypted: bool) -> int:
 
 class ConsistencyCheck:
     """One check of everything. `progress` is called with a line after each stage. `tiers`: None leaves out what other
-    S3 servers have. `destroyed_keys`: the ARNs of the KMS keys whose material is destroyed."""
+    S3 servers have. `state`: returns the current control state; None leaves out the keys."""
 
     def __init__(
         self,
@@ -72,14 +78,14 @@ class ConsistencyCheck:
         sources: ClockAndIds,
         progress: Callable[[str], None],
         tiers: TierCheck | None = None,
-        destroyed_keys: Container[str] = (),
+        state: Callable[[], ClusterState] | None = None,
     ) -> None:
         self._store = store
         self._chunks = chunks
         self._sources = sources
         self._progress = progress
         self._tiers = tiers or TierCheck(store, {}, None)
-        self._destroyed_keys = destroyed_keys
+        self._state = state
         self._report = CheckReport()
         self._bucket_names: dict[BucketId, str] = {}
         self._bad: dict[ChunkId, str] = {}
@@ -118,11 +124,17 @@ class ConsistencyCheck:
         else:
             self._report.findings_dropped += 1
 
+    def _suspect(self, suspect: Suspect) -> bool:
+        if is_kept := len(self._report.suspects) < limits.HEAL_DAMAGED_KEPT_MAX:
+            self._report.suspects.append(suspect)
+        return is_kept
+
     def _check_chunk(self, row: ReferencedBlob) -> bool:
         """Check a chunk by itself; returns whether it has no problem."""
         self._blobs.add(row.blob_id)
         try:
-            problem = self._read_chunk(row)
+            read_chunk(self._chunks, row)
+            problem = ""
         except Missing:
             problem = "missing"
         except Corrupt as error:
@@ -131,6 +143,7 @@ class ConsistencyCheck:
             problem = f"unreachable: {error}"
         if problem:
             self._bad[row.chunk_id] = problem
+            self._suspect(Suspect(row.chunk_id))
             kind, _, why = problem.partition(": ")
             self._add_finding(
                 kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why or "its blob does not exist"
@@ -153,15 +166,6 @@ class ConsistencyCheck:
         for kind, why in problems:
             if kind:
                 self._add_finding(kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why)
-
-    def _read_chunk(self, row: ReferencedBlob) -> str:
-        hashing = hasher("BLAKE3")
-        with self._chunks.open(row.blob_id, row.length) as reader:
-            if reader.length != row.length:
-                return f"corrupt: {reader.length} bytes instead of {row.length}"
-            for start in range(0, row.length, limits.SLICE_BYTES):
-                hashing.update(reader.read(start, min(limits.SLICE_BYTES, row.length - start)))
-        return "" if matches_id(row, hashing.digest()) else "corrupt: checksum mismatch"
 
     def _check_versions(self) -> None:
         after: HolderCursor | None = None
@@ -206,6 +210,8 @@ class ConsistencyCheck:
             problem = f"missing: its content does not exist ({error})"
         if problem and not self._is_gone(version):
             self._report.unreadable += 1
+            if version.attributes.tier is None:
+                self._report.suspected += self._suspect(Suspect(version=VersionAddress.of(version)))
             kind, _, why = problem.partition(": ")
             self._add_finding(kind, self._name_of(holder), why)
 
@@ -228,8 +234,8 @@ class ConsistencyCheck:
 
     def _version_problem(self, version: Version) -> str:
         problem, encryption = self._tiers.problem(version), version.attributes.encryption
-        if encryption is not None and encryption.key_id in self._destroyed_keys:
-            return f"missing: its KMS key {encryption.key_id} was deleted"
+        if encryption and self._state and (cause := missing_key(self._state(), encryption)):
+            return f"missing: {cause}"
         if problem or not version.attributes.is_here:
             return problem
         encrypted = encryption is not None

@@ -1,14 +1,16 @@
 """Collects the conditions that the components of a process publish."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import gevent
 
 from app.core import limits
+from app.core.callbacks import empty_tuple
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.health.silences import Silence, unsilenced
 from app.core.health.verdict import Verdict, judge
 
 Publisher = Callable[[], Iterable[Condition]]
@@ -53,11 +55,16 @@ class HealthRegistry:
     """The health of one process. A check that fails or hangs becomes a condition, so it never counts as healthy."""
 
     def __init__(
-        self, readiness: Publisher, monotonic: Callable[[], float], report: Callable[[BaseException], object]
+        self,
+        readiness: Publisher,
+        monotonic: Callable[[], float],
+        report: Callable[[BaseException], object],
+        silences: Callable[[], Collection[Silence]] = empty_tuple,
     ) -> None:
         """The node is not ready without a result of `readiness`. `report` receives unexpected exceptions."""
         self._monotonic = monotonic
         self._report = report
+        self._silences = silences
         self._readiness = _Check(readiness, monotonic, report)
         self._checks: list[tuple[str, _Check]] = []
 
@@ -77,4 +84,4 @@ class HealthRegistry:
             found += (
                 [codes.CHECK_FAILED(f"the check of {name} {more}", subject=name)] if isinstance(more, str) else more
             )
-        return judge(found)
+        return judge(unsilenced(found, self._silences()))

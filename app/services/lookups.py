@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from app.core import limits
 from app.core.errors import Missing
-from app.core.model import Bucket
+from app.core.model import Bucket, ChunkId, ReferencedBlob
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
 
@@ -49,6 +49,12 @@ class IdleGate:
     def rest(self, until_ms: float = math.inf) -> None:
         """Record that the run was complete, and that nothing is due before `until_ms`."""
         self._until_ms = until_ms
+
+
+def live_chunk(store: MetadataStore, chunk_id: ChunkId) -> ReferencedBlob | None:
+    """The row of a live chunk. A prefix of an id sorts just before it."""
+    before = chunk_id[:-1] + (bytes([chunk_id[-1] - 1]) if chunk_id[-1] else b"")
+    return next((row for row in store.chunks_walk(before, 1) if row.chunk_id == chunk_id), None)
 
 
 def read_note(store: MetadataStore, name: str, parse: Callable[[bytes], T], absent: T) -> T:

@@ -52,7 +52,7 @@ groups:
         expr: >-
           max by (job) (sum by (job, instance) (zapfs_cluster_chunks{redundancy="lost"})) > 0
           or max by (job) (zapfs_redundancy{level="lost"}) > 0
-          or max by (job) (zapfs_condition{code=~"objects_lost|objects_unreadable|chunks_damaged|reads_unavailable"})
+          or max by (job) (zapfs_condition{code=~"objects_lost|objects_unreadable|reads_unavailable"})
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -384,7 +384,7 @@ groups:
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device"}
           or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|gateway_down"}
-          or zapfs_condition{code=~"disk_full|maintenance_paused|scrub_late|files_set_aside"})
+          or zapfs_condition{code=~"disk_full|disk_nearly_full|maintenance_paused|scrub_late|files_set_aside"})
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -412,7 +412,7 @@ groups:
       - alert: ZapfsDataStillMoving
         expr: >-
           max by (job, code)
-          (zapfs_condition{code=~"redundancy_unknown|converting"})
+          (zapfs_condition{code=~"redundancy_unknown|census_incomplete|converting"})
         for: 1d
         labels: {severity: warning}
         annotations:

@@ -5,15 +5,23 @@ from functools import partial
 from time import monotonic
 
 from app.api.admin.probes import Probes
+from app.operations.clock import now_ms
+from app.ports.cluster import Cluster
+from app.services.cluster.silences import active_silences
 from app.services.health import HealthRegistry, Publisher
 from roles.admin import node_metrics
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 
-def registry(running: WorkerProcess, readiness: Publisher) -> HealthRegistry:
+def registry(running: WorkerProcess, cluster: Cluster, readiness: Publisher) -> HealthRegistry:
     """Create the registry of a process."""
-    return HealthRegistry(readiness, monotonic, partial(running.log.failure, "health check failed"))
+    return HealthRegistry(
+        readiness,
+        monotonic,
+        partial(running.log.failure, "health check failed"),
+        lambda: active_silences(cluster.state(), now_ms()),
+    )
 
 
 def publish(running: WorkerProcess, health: HealthRegistry, components: Sequence[Component]) -> Probes:

@@ -15,6 +15,7 @@ from app.runtime.buffers import BufferPool
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
+from app.services.census.suspects import FailedReads
 from app.services.s3.objects import NewObjectBuilder, Objects
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.outgoing import OutgoingObjects
@@ -50,6 +51,16 @@ class Transfers(NamedTuple):
     writer: ObjectWriter
 
 
+def build_reader(
+    running: WorkerProcess, store: MetadataStore, chunks: ChunkStore, remotes: Callable[[], Remotes]
+) -> ObjectReader:
+    """A reader that reports its failures to the census."""
+    failed = FailedReads(store)
+    running.run_job("failed reads", limits.HEARTBEAT_SECONDS, failed.flush)
+    running.at_end(failed.flush)
+    return ObjectReader(store, chunks, CLOCK_AND_IDS, remotes, failed.note)
+
+
 def build_transfers(running: WorkerProcess, deps: BackgroundDeps) -> Transfers:
     """Garbage collection keeps what these still read."""
     settings, store = running.config.settings, deps.store
@@ -58,7 +69,7 @@ def build_transfers(running: WorkerProcess, deps: BackgroundDeps) -> Transfers:
     builder = NewObjectBuilder(authorizer, ownership, deps.sealing, settings.storage_classes, deps.profiles)
     pool = BufferPool(limits.TRANSFER_CHUNKS * limits.CHUNK_BYTES_MAX)
     blobs = ObjectWriter(store, deps.chunks, pool, running.offload, CLOCK_AND_IDS)
-    reader = ObjectReader(store, deps.chunks, CLOCK_AND_IDS, lambda: deps.remotes)
+    reader = build_reader(running, store, deps.chunks, lambda: deps.remotes)
     reads = FileReadTracker(DataDir(settings.data_dir).reads)
     running.run_every("reads here", limits.READ_TRACKER_SECONDS, lambda: reads.publish(reader.oldest_ms()))
     return Transfers(

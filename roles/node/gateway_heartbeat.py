@@ -9,6 +9,7 @@ from app.config.settings import Settings
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord
 from app.core.health import codes
+from app.core.health.census_report import CensusReport
 from app.core.health.verdict import Verdict, joined, judge, kind_of
 from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
@@ -33,7 +34,12 @@ class GatewayHeartbeat:
         self._observed_s = float("-inf")
         self._backup = _configured_backup(running.config.settings)
         self.savings: Callable[[], Savings | None] = lambda: None
+        self.census: Callable[[], CensusReport] = CensusReport
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
+
+    @property
+    def is_ready(self) -> bool:
+        return self._verdict.ready
 
     def watch(self, verdict: Callable[[], Verdict]) -> None:
         """Report the database and the gateway's health from now on."""
@@ -88,6 +94,7 @@ class GatewayHeartbeat:
                 database_replicas=self._replicas if is_recent else 0,
                 database_report=observed,
                 savings=self.savings(),
+                census=self.census(),
                 snapshot_warning=overdue[: limits.NODE_NAME_CHARS_MAX],  # for managers before 0.4.0
                 conditions=for_heartbeat(verdict, settings.node_id),
             )

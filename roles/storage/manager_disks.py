@@ -1,7 +1,7 @@
 """Builds disk repair, disk monitoring and the admin API for disks in the manager process of `zapfs server`."""
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,22 +18,19 @@ from app.api.admin.cluster import cluster_endpoints
 from app.api.admin.disks import ChangedDisks, disk_endpoints
 from app.config.settings import Settings
 from app.core import limits
+from app.core.cluster import ClusterState
 from app.core.cluster.state import FORMATS
 from app.core.errors import StoreError, result_or_error
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, Verdict
-from app.core.model import BlobId
 from app.core.placement.cluster_map import (
-    DRAINING,
-    IN,
     SCRUB,
     HealingProgress,
     NodeHealth,
     NodeRelease,
     NodeReport,
     Placement,
-    profile_number_of,
 )
 from app.core.placement.local_disks import NODE_ID
 from app.core.placement.savings import Savings, status_field
@@ -46,17 +43,21 @@ from app.operations.storage.degraded_writes import DegradedWrites
 from app.operations.storage.local_devices import index_conditions
 from app.operations.storage.server_disks import ServerDisks
 from app.ports.metadata import MetadataStore
-from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore, ScrubbedDevice
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
 from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
+from app.services.census.suspects import Suspect, queue_suspects
+from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus, safety_gauges
 from app.services.cluster.availability import (
     Availability,
     device_details,
 )
+from app.services.cluster.census_exchange import DeviceEvidence
 from app.services.cluster.changes import ClusterChanges
+from app.services.cluster.conditions import space_conditions
 from app.services.cluster.disk_status import (
     DiskStatus,
     server_status,
@@ -68,15 +69,15 @@ from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.metadata_status import metadata_of_server
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import CommandSubmitter
-from app.services.healing.census import CensusSchedule, ChunkCensus, FindAbsent, absent_blobs
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterDeps, ClusterView
-from app.services.healing.scrub import DAY_MS, Scrubber, ScrubSettings
+from app.services.healing.scrub import Scrubber, ScrubSettings
 from app.services.healing.scrub_targets import SingleDevice
-from app.services.placement.former_disk import FormerChunks, GrownChunkStore
+from app.services.placement.former_disk import GrownChunkStore
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 from roles.storage import conversion, redundancy_file
+from roles.storage.census import NodeCensus
 from roles.storage.node_devices import CLOCKS, NodeDevices, ProgressFile, run_without_pause, scrub_time, work_gauges
 from roles.storage.server_storage import ServerStorage
 
@@ -92,6 +93,7 @@ class StatusSources(NamedTuple):
 
     verdict: Callable[[], Verdict]
     savings: Callable[[], Savings | None]
+    census: NodeCensus
 
     def added_to(self, summary: Callable[[], Mapping[str, Any]]) -> Callable[[], Mapping[str, Any]]:
         """Extend a summary of the disks to the whole status."""
@@ -115,11 +117,13 @@ def start(
     def placement() -> Placement:
         return cluster.state().placement
 
-    census = _start_census(running, store, partial(_absent_from_disks, storage, placement), disks.opened.values)
     degraded = DegradedWrites(store, monotonic)
-    own = _OwnNode(NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, census, degraded)
+    own = _OwnNode(
+        NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, sources.census, degraded, cluster.state
+    )
     running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
     _start_healing(running, commands, disks, own)
+    sources.census.start(lambda: census_exchange.evidence_of(placement(), own.reported()))
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
     copies = partial(metadata_copies, running.config.settings)
     changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression, own.health)
@@ -141,7 +145,7 @@ def start(
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
     ]
     gauges = partial(_gauges, own, status, shown)
-    component = Component(DEVICES, endpoints, gauges, lambda: [*shown.conditions(), *own.devices.conditions()])
+    component = Component(DEVICES, endpoints, gauges, lambda: [*shown.conditions(), *own.conditions()])
     return component, lambda: device_details(placement(), own.health())
 
 
@@ -151,7 +155,7 @@ def _start_healing(running: WorkerProcess, commands: CommandSubmitter, disks: Se
         ClusterDeps(
             placement=lambda: cluster.state().placement,
             own=own.devices.numbers,
-            health=own.health,
+            health=own.reported,
             is_placement_confirmed=lambda: True,
             submit=cluster.submit,
             repair_queue=local_devices.repair_queue(running.config.settings),
@@ -194,8 +198,15 @@ class _OwnNode:
     """app.ports.cluster.HeartbeatClient for the only node there is, which needs no heartbeats."""
 
     def __init__(
-        self, devices: NodeDevices, is_up: Callable[[int], bool], census: ChunkCensus, degraded: DegradedWrites
+        self,
+        devices: NodeDevices,
+        is_up: Callable[[int], bool],
+        census: NodeCensus,
+        degraded: DegradedWrites,
+        state: Callable[[], ClusterState],
     ) -> None:
+        self._state = state
+        self._reported_s = monotonic()
         self._degraded = degraded
         self.devices = devices
         self._is_up = is_up
@@ -203,19 +214,24 @@ class _OwnNode:
         self._health = NodeHealth(NODE_ID, True, now_ms(), None, NodeRelease(version("zapfs"), FORMATS))
 
     def refresh(self) -> None:
-        """Take a new report, with the chunks that only the census can find. Called as often as a node of a cluster
-        sends one."""
-        report = self.devices.report("")
-        ledger = dict(report.ledger)
-        for blob_id in self._census.lost():
-            number = str(profile_number_of(blob_id))
-            number = number if number in ledger else next(iter(ledger))  # stored before there were disks
-            ledger[number] = replace(ledger[number], lost=ledger[number].lost + 1)
-        report = replace(report, ledger=ledger)
-        self._health = replace(self._health, seen_ms=now_ms(), report=report)
+        """Take a new report. Called as often as a node of a cluster sends one."""
+        self._health = replace(self._health, report=self.devices.report(""), seen_ms=now_ms())
+        self._reported_s = monotonic()
+
+    def conditions(self) -> Iterator[Condition]:
+        """Those of the devices, and whether their report is out of date."""
+        yield from self.devices.conditions()
+        if (age_s := monotonic() - self._reported_s) > limits.CENSUS_AGE_SECONDS_MAX:
+            yield codes.CHECK_FAILED(f"the last report of the disks is {age_s:.0f} s old", subject=DEVICES)
 
     def health(self) -> Mapping[str, NodeHealth]:
-        """See HeartbeatClient. A disk that has failed since the last report is down at once."""
+        """See HeartbeatClient."""
+        own = self.reported()[NODE_ID]
+        own = replace(own, report=own.report and replace(own.report, census=self._census.report()))
+        return census_exchange.without_settled_losses(self._state(), {NODE_ID: own})
+
+    def reported(self) -> Mapping[str, NodeHealth]:
+        """The health without the census. A disk that has failed since the last report is down at once."""
         own = replace(self._health, degraded_writes=self._degraded.holders)
         if own.report is None:
             return {NODE_ID: own}
@@ -261,40 +277,6 @@ def _empty_former_disk(
     return lambda: not emptier.is_done
 
 
-def _start_census(
-    running: WorkerProcess,
-    store: MetadataStore,
-    find_absent: FindAbsent,
-    devices: Callable[[], Iterable[ScrubbedDevice]],
-) -> ChunkCensus:
-    def fragments() -> object:
-        found = [result_or_error(device.stats) for device in list(devices())]
-        return [None if isinstance(stats, StoreError) else (stats.blobs, stats.bytes_live) for stats in found]
-
-    settings = running.config.settings
-    schedule = CensusSchedule(fragments, scrub_time(settings), now_ms, settings.scrub_days * DAY_MS // 2)
-    census = ChunkCensus(store, find_absent, ProgressFile(settings.data_dir / "census"), schedule)
-    running.run_every("census", limits.CENSUS_SECONDS, census.step)
-    return census
-
-
-def _absent_from(store: OnlyDevice | FormerChunks, blob_ids: Sequence[BlobId]) -> list[BlobId]:
-    return [blob_id for blob_id, held in zip(blob_ids, store.has_many(blob_ids), strict=True) if not held]
-
-
-def _absent_from_disks(
-    storage: ServerStorage, placement: Callable[[], Placement], blob_ids: Sequence[BlobId]
-) -> list[BlobId] | None:
-    """See FindAbsent."""
-    disks, now = storage.disks, placement()
-    serving = [number for number, device in now.devices.items() if device.state in (IN, DRAINING)]
-    if disks is None or not all(map(disks.is_up, serving)):
-        return None
-    if isinstance(storage.chunks, GrownChunkStore):
-        blob_ids = _absent_from(storage.chunks.former, blob_ids)
-    return absent_blobs(now, disks.device, serving, blob_ids)
-
-
 def _start_scrub(running: WorkerProcess, device: SingleDevice) -> Scrubber:
     settings, is_scrub_time = running.config.settings, scrub_time(running.config.settings)
     scrubber = Scrubber(
@@ -307,21 +289,29 @@ def _start_scrub(running: WorkerProcess, device: SingleDevice) -> Scrubber:
     return scrubber
 
 
+def _evidence_of_disk(device: OnlyDevice) -> DeviceEvidence:
+    stats = result_or_error(device.stats)
+    return (
+        DeviceEvidence(False, None)
+        if isinstance(stats, StoreError)
+        else DeviceEvidence(True, (stats.blobs, stats.bytes_live))
+    )
+
+
 def _only_disk(
     running: WorkerProcess, store: MetadataStore, device: OnlyDevice, sources: StatusSources
 ) -> tuple[Component, Callable[[], Availability]]:
     settings = running.config.settings
     reserve_bytes = settings.disk_reserve_bytes
-    census = _start_census(running, store, partial(_absent_from, device), lambda: [device])
-    scrubber = _start_scrub(running, SingleDevice(device, store.chunks_live))
+    scrubber = _start_scrub(running, SingleDevice(device, lambda chunk_id: queue_suspects(store, [Suspect(chunk_id)])))
+    sources.census.start(partial(_evidence_of_disk, device))
 
     def summary() -> Mapping[str, Any]:
         path = settings.data_dir.absolute()
         space = os.statvfs(path)
         sizes = {"bytes_total": space.f_blocks * space.f_frsize, "bytes_free": space.f_bavail * space.f_frsize}
         row = {"path": str(path), "why": device.problem, **sizes}
-        lost = len(census.lost()) + scrubber.damaged()
-        return single_disk_summary(row, metadata_of_server(metadata_copies(settings)), lost)
+        return single_disk_summary(row, metadata_of_server(metadata_copies(settings)), sources.census.report())
 
     def gauges() -> Readings:
         report = summary()
@@ -333,7 +323,10 @@ def _only_disk(
         yield from scrubber.conditions("")
         yield from index_conditions(settings)
         if scrubber.damaged():
-            yield codes.CHUNKS_DAMAGED()
+            yield codes.CHECK_FAILED("the scrub found damage that could not be recorded yet", subject="scrub")
+        if not isinstance(stats := result_or_error(device.stats), StoreError):
+            name = str(settings.data_dir.absolute())
+            yield from space_conditions(name, stats.bytes_allocated + stats.bytes_free, stats.bytes_free)
 
     component = Component(DEVICES, disk_endpoints(sources.added_to(summary), None), gauges, conditions)
     return component, lambda: Availability(drives=(single_drive(summary(), reserve_bytes),))

@@ -90,6 +90,7 @@ class NodeDevices:
             tuple(devices),
             {} if healing is None else healing.ledger(),
             () if healing is None else healing.work(),
+            damaged=() if healing is None else healing.irreparable(),
         )
 
     def conditions(self, node: str = "") -> list[Condition]:

@@ -138,6 +138,9 @@ class ConsoleCluster:
 
     # --- managers
 
+    def manager_releases(self) -> dict[str, NodeRelease]:
+        return dict.fromkeys(self.manager_ids, RELEASE)
+
     def managers(self) -> QuorumStatus:
         nodes = tuple(ManagerNode(name, f"{name}:8050", f"{name}:8051") for name in self.manager_ids)
         return QuorumStatus(self.manager_ids[0], self.manager_ids[0], 1, 1, 0, nodes, "c" * 32)

@@ -49,7 +49,7 @@ def test_a_damaged_object_is_named_with_exit_code_1_and_healed_by_its_bytes_sent
     assert "object 'chunk' in bucket checked, version null" in done.stdout
     assert "unreadable objects: 1" in done.stdout
     server.start()
-    assert "`zapfs fsck` found 1 unreadable objects" in server.admin("status")
+    assert eventually(lambda: "unreadable object versions: 1" in server.admin("status"))
     assert server.raw().call("PUT", "/checked/good", b"readable").status == 200
     assert server.raw().call("PUT", "/checked/good", headers={"x-amz-copy-source": "checked/chunk"}).status == 503
     assert server.raw().call("GET", "/checked/good").body == b"readable"
@@ -59,7 +59,7 @@ def test_a_damaged_object_is_named_with_exit_code_1_and_healed_by_its_bytes_sent
     for key in ("chunk", "again"):
         assert server.raw().call("GET", f"/checked/{key}").body == BODY, "bytes sent again heal what shares them"
     assert server.fsck().returncode == 0
-    assert eventually(lambda: "fsck" not in server.admin("status"))  # the scrub may have found the damage too
+    assert eventually(lambda: "unreadable" not in server.admin("status"))
     server.stop()
     assert server.fsck().returncode == 0
 
@@ -71,7 +71,7 @@ def test_scrub_of_a_server_with_one_disk_reports_damage(own_server):
     damage_segments(server.data_dir / "chunks" / "device-0")
     (server.data_dir / "scrub").unlink(missing_ok=True)
     server.start()
-    assert eventually(lambda: "the scrub found damaged object data" in server.admin("status"), interval_s=1)
+    assert eventually(lambda: "unreadable object versions: 1" in server.admin("status"), interval_s=1)
 
 
 def test_a_directory_that_is_no_store_is_refused_with_exit_code_1(tmp_path):

@@ -12,6 +12,7 @@ from app.api.admin.probes import Probes
 from app.api.minio.app import MinioApplication
 from app.api.wsgi import Request
 from app.cli.output import format_disks, format_status
+from app.core.health.census_report import CensusReport
 from app.core.health.codes import KINDS
 from app.core.health.conditions import INFO, READS, SERVING, WRITES
 from app.core.placement.cluster_map import NodeReport
@@ -59,7 +60,9 @@ def test_condition_reaches_every_view(code, cluster, alerts):
     assert ((kind.summary if kind.is_private else MESSAGE) in text) == is_problem
     assert not (kind.is_private and MESSAGE in text)
 
-    disk = single_disk_summary({"path": "/d", "why": "", "bytes_total": 2, "bytes_free": 1}, MetadataStatus("/d", 0), 0)
+    disk = single_disk_summary(
+        {"path": "/d", "why": "", "bytes_total": 2, "bytes_free": 1}, MetadataStatus("/d", 0), CensusReport()
+    )
     for summary, render in (
         (cluster.status.summary(), format_status),
         (server_status(health.verdict(), disk), format_disks),

@@ -28,6 +28,7 @@ from app.core.cluster import Account, ClusterState, Command, Entity, KmsKey, Lim
 from app.core.cluster.remotes import Remote, Tier
 from app.core.cluster.state import ENTITY_FIELDS, FORMATS, Staged, without_indices
 from app.core.errors import Corrupt, Full, LaterRelease, Unavailable
+from app.core.health.silences import Silence
 from app.core.placement.cluster_map import (
     EMPTY_PLACEMENT,
     OMITTED_IF_DEFAULT,
@@ -149,6 +150,8 @@ class StateCodec:
         }
         if state.database_position:
             head["database_position"] = state.database_position
+        if state.silences:
+            head["silences"] = to_json(state.silences)
         if state.staged is not None:
             staged = StateCodec().encode(state.staged.contents).decode("ascii")
             head["staged"] = [state.staged.restore_id, state.staged.pieces, staged]
@@ -205,6 +208,7 @@ class StateCodec:
             cluster_id=cluster_id,
             database_id=database_id,
             database_position=int(head.get("database_position", 0)),
+            silences=tuple(map(from_json_reader(Silence), head.get("silences", ()))),
             managers=managers,
             placement=placement,
             limits=limits,

@@ -157,6 +157,12 @@ def chunks_walk(db: SqlSession, after: ChunkId, limit: int) -> list[ReferencedBl
     return [ReferencedBlob(*row) for row in rows]
 
 
+def chunk_references(db: SqlSession, chunk_id: ChunkId, after: RefId, limit: int) -> list[RefId]:
+    """See MetadataStore.chunk_references."""
+    statement = "SELECT ref_id FROM chunk_ref WHERE chunk_id = ? AND ref_id > ? ORDER BY ref_id LIMIT ?"
+    return [ref_id for (ref_id,) in db.execute(statement, (chunk_id, after, limit)).fetchall()]
+
+
 def kept_values(claim: FoundBlob) -> tuple[bytes, ...]:
     """The values of the statement KEPT."""
     return claim.chunk_id, claim.blob_id, claim.chunk_id, claim.ref_id

@@ -432,6 +432,9 @@ class SqlStore:
     def chunks_walk(self, after: ChunkId, limit: int) -> list[ReferencedBlob]:
         return self._database.read(background.chunks_walk, after, limit)
 
+    def chunk_references(self, chunk_id: ChunkId, after: RefId, limit: int) -> list[RefId]:
+        return self._database.read(background.chunk_references, chunk_id, after, limit)
+
     # --- queues, notes and leases of background work
     def tasks_put(self, queue: str, tasks: Sequence[Task]) -> None:
         self._database.change(background.tasks_put, queue, tasks)

@@ -296,6 +296,7 @@ class ManagerShape(Shape):
     grpc_address: str
     raft_address: str
     leader: bool
+    reachable: bool
 
 
 class ManagersShape(Shape):
@@ -311,17 +312,17 @@ def manager_endpoints(membership: ManagerMembership) -> list[Endpoint]:
     """Managers serve them. A change that was interrupted is completed by repeating the request."""
 
     def listed(_: AdminRequest) -> ManagersShape:
-        return _managers_shape(membership.status())
+        return _managers_shape(membership, membership.status())
 
     def add(request: AdminRequest) -> ManagersShape:
-        return _managers_shape(membership.add(ManagerNode(**request.body.model_dump())))
+        return _managers_shape(membership, membership.add(ManagerNode(**request.body.model_dump())))
 
     def remove(request: AdminRequest) -> ManagersShape:
-        return _managers_shape(membership.remove(request.body.node_id))
+        return _managers_shape(membership, membership.remove(request.body.node_id))
 
     def replace(request: AdminRequest) -> ManagersShape:
         node = request.body.model_dump()
-        return _managers_shape(membership.replace(node.pop("replaced"), ManagerNode(**node)))
+        return _managers_shape(membership, membership.replace(node.pop("replaced"), ManagerNode(**node)))
 
     rows = (
         ("GET", "", "ListManagers", "List every manager.", listed, None),
@@ -351,13 +352,15 @@ def manager_endpoints(membership: ManagerMembership) -> list[Endpoint]:
     ]
 
 
-def _managers_shape(status: QuorumStatus) -> ManagersShape:
+def _managers_shape(membership: ManagerMembership, status: QuorumStatus) -> ManagersShape:
+    reachable = membership.reachable()
     managers = [
         ManagerShape(
             node_id=node.node_id,
             grpc_address=node.grpc_address,
             raft_address=node.raft_address,
             leader=node.node_id == status.leader,
+            reachable=node.node_id in reachable,
         )
         for node in status.nodes
     ]

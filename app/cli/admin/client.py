@@ -211,12 +211,15 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     command = find_command(given)
     try:
         client = connect(given, settings)
+        command.check(vars(given))
+        if command.runs is not None:
+            return command.runs(client.request, vars(given)) or 0
         response = _send_command(client, command, given)
-        if command.settled is not None and given.wait and not vars(given).get("dry_run"):
-            return _wait(client, command, given, response)
+        waits = command.settled is not None and given.wait and not vars(given).get("dry_run")
+        return _wait(client, command, given, response) if waits else 0
     except (OSError, ValueError) as error:
         print_error(f"invalid arguments: {_error_text(error)}")
-        return _USAGE_ERROR
+        return command.error_code or _USAGE_ERROR
     except Absent as error:
         print_error(f"{error}{'' if given.endpoint else '; use --endpoint URL for a server at another address'}")
         return _UNAVAILABLE
@@ -225,7 +228,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         return _UNAVAILABLE
     except (RequestRefused, CannotStart) as error:
         print_error(str(error))
-        return _REFUSED
+        return command.error_code or _REFUSED
     except KeyboardInterrupt as interrupt:
         unanswered = "interrupted before the response arrived; the server may still have executed the request"
         print_error(str(interrupt) or unanswered)
@@ -234,7 +237,6 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         if error.code != EXIT_PIPE_CLOSED:
             print_error(f"the command succeeded, but {error}")
         return error.code
-    return 0
 
 
 def _error_text(error: OSError | ValueError) -> str:
@@ -247,10 +249,6 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
     """Send the request, then print and return the response. Raises OSError and ValueError for wrong arguments,
     RequestRefused, OutputFailed."""
     chosen = vars(given)
-    command.check(chosen)
-    if command.runs is not None:
-        command.runs(client.request, chosen)
-        return None
     target = command.request_target(chosen)
     if command.saves:
         _save_response(client.request_bytes, command, target, Path(chosen[command.saves]))

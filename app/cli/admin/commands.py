@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from app.cli.admin.cluster_commands import CLUSTER_COMMANDS, DISK_COMMANDS, MANAGER_COMMANDS, STATUS
 from app.cli.admin.declared_commands import APPLY, CREATE_BUCKET, EXPORT
+from app.cli.admin.health_commands import CHECK, LOSS_COMMANDS, OK_TO_STOP
 from app.cli.admin.job_commands import JOB_ARGUMENTS, JOB_COMMANDS, RESTORE_TO_TIME, SNAPSHOT_JOB_COMMANDS
 from app.cli.admin.live_commands import AUDIT_COMMANDS, BUCKET_USAGE, HISTORY, REQUESTS_COMMANDS, USAGE, WORK
 from app.cli.admin.migration_commands import MIGRATION_COMMANDS
@@ -53,6 +54,7 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "limit": "quotas and rate limits of accounts and buckets",
     "cluster": "nodes, devices, storage classes and repair of a cluster",
     "disk": "disks of a single server",
+    "loss": "objects that cannot be read; in a cluster, use a gateway (--endpoint)",
     "remote": "connections to other S3 servers",
     "replication": "replication of objects to local and remote buckets",
     "tier": "storage classes whose data is stored on a remote; in a cluster, use a gateway (--endpoint)",
@@ -208,6 +210,9 @@ OLD_VERBS: Final[Mapping[str, Mapping[str, str]]] = {
 """Subject -> verb -> its old name, which still works."""
 _OLD_OPTIONS: Final = {"resume": "--go-on"}
 METAVARS: Final[Mapping[str, str]] = {
+    "silence": "CODE[:SUBJECT]",
+    "unsilence": "CODE[:SUBJECT]",
+    "for": "DURATION",
     "tag": "KEY=VALUE",
     "to": "NAME",
     "object": "KEY",
@@ -821,8 +826,9 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
     "snapshot": {**SNAPSHOT_COMMANDS, **SNAPSHOT_JOB_COMMANDS},
     "job": JOB_COMMANDS,
     "limit": LIMIT_COMMANDS,
-    "cluster": {**CLUSTER_COMMANDS, **MANAGER_COMMANDS},
+    "cluster": {**CLUSTER_COMMANDS, "ok-to-stop": OK_TO_STOP, **MANAGER_COMMANDS},
     "disk": DISK_COMMANDS,
+    "loss": LOSS_COMMANDS,
     "remote": REMOTE_COMMANDS,
     "replication": REPLICATION_COMMANDS,
     "tier": TIER_COMMANDS,
@@ -834,6 +840,7 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
     "audit": AUDIT_COMMANDS,
 }
 SINGLE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
+    "check": CHECK,
     "status": STATUS,
     "backup": BACKUP,
     "backups": BACKUPS,
@@ -897,7 +904,7 @@ def _add_command(
         parents=[common],
         help=command.text,
         description=f"{command.text[0].upper()}{command.text[1:]}.",
-        epilog=f"request: {command.method} {command.path}\n\n{EXIT_CODES_HELP}",
+        epilog=f"request: {command.method} {command.path}\n\n{command.exit_codes or EXIT_CODES_HELP}",
         formatter_class=_FORM,
     )
     helps = {**ARGUMENTS, **command.helps}

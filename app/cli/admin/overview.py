@@ -19,8 +19,8 @@ class HelpGroup(NamedTuple):
 TASKS: Final = (
     HelpGroup(
         "Monitor and troubleshoot",
-        ("status", "usage", "history", "work", "requests", "request", "audit", "config"),
-        ("status", "requests list --status 5xx"),
+        ("check", "status", "loss", "usage", "history", "work", "requests", "request", "audit", "config"),
+        ("check", "requests list --status 5xx"),
     ),
     HelpGroup(
         "Manage users and permissions",

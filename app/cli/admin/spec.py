@@ -45,6 +45,7 @@ class AdminCommand:
     - `pending`: for a response that is not final, the path to poll for the final one; otherwise "".
     - `progress`: a line about a pending response of a job. With it, polling survives a restart of the server.
     - `runs`: sends the requests and prints the output itself, for a command whose results arrive piece by piece.
+      It may return an exit code. `exit_codes` then explains those, and `error_code` is that of every failure.
     - `helps`: the help of those arguments whose general help does not fit this command.
     """
 
@@ -67,7 +68,9 @@ class AdminCommand:
     failure: Callable[[Any], str] = lambda _: ""
     pending: Callable[[Any], str] = lambda _: ""
     progress: Callable[[Any], str] | None = None
-    runs: Callable[[SendRequest, Arguments], None] | None = None
+    runs: Callable[[SendRequest, Arguments], int | None] | None = None
+    error_code: int = 0
+    exit_codes: str = ""
     helps: Mapping[str, str] = field(default_factory=dict)
 
     def request_target(self, given: Arguments) -> str:

@@ -23,6 +23,7 @@ from app.core.cluster.state import (
     ServiceTerms,
     User,
 )
+from app.core.health.silences import Silence
 from app.core.placement.cluster_map import OMITTED_IF_DEFAULT, Conversion, Device, GroupMap, HealSettings, Node, Profile
 
 # Cluster and placement. layout_transitions.py applies these.
@@ -561,6 +562,23 @@ class SetLimits:
     limits: Limits
 
 
+@dataclass(frozen=True, slots=True)
+class PutSilence:
+    """Add a silence, or replace that of the same code and subject. Expired ones are removed."""
+
+    command_id: str
+    silence: Silence
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveSilence:
+    """End a silence."""
+
+    command_id: str
+    code: str
+    subject: str
+
+
 # Other S3 servers. remote_transitions.py applies these.
 
 
@@ -726,7 +744,7 @@ EntityCommand = (
     | SetDefaultVersion
 )
 KmsCommand = CreateKmsKey | RotateKmsKey | SetKmsKeyState | ScheduleKmsKeyDestruction | DestroyKmsKey
-SystemCommand = SetLimits | Reseal | ResealMaterial
+SystemCommand = SetLimits | Reseal | ResealMaterial | PutSilence | RemoveSilence
 Command = (
     AccountCommand
     | EntityCommand

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeVar
 
 from app.core.cluster.remotes import Remote, Tier
+from app.core.health.silences import Silence
 from app.core.limits import ROLE_SESSION_SECONDS
 from app.core.model import iso_time
 from app.core.placement.cluster_map import EMPTY_PLACEMENT, OMITTED_IF_DEFAULT, Placement
@@ -422,6 +423,8 @@ SNAPSHOTS: Final = 5
 """Level of formats: buckets may have snapshots and schedules for them."""
 DEVICE_REPLACEMENT: Final = 6
 """Level of formats: the command ReplaceDevices."""
+SILENCES: Final = 7
+"""Level of formats: health conditions can be silenced."""
 LAYOUT_CHANGES: Final = 7
 """Level of formats: transitions are superseded and cancelled, devices change hosts, and profiles are converted."""
 FORMATS: Final = LAYOUT_CHANGES
@@ -469,6 +472,7 @@ class ClusterState:
     remotes: Mapping[str, Remote] = field(default_factory=dict)
     tiers: Mapping[str, Tier] = field(default_factory=dict)
     database_position: int = 0
+    silences: tuple[Silence, ...] = ()
 
     @property
     def written_formats(self) -> int:

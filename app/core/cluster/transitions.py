@@ -65,7 +65,15 @@ from app.core.cluster.state import (
     without_entries,
     without_named,
 )
-from app.core.limits import ACCESS_KEYS_MAX, ACCOUNTS_MAX, KMS_KEYS_MAX, KMS_VERSIONS_MAX, LIMITS_MAX, MANAGERS_MAX
+from app.core.limits import (
+    ACCESS_KEYS_MAX,
+    ACCOUNTS_MAX,
+    KMS_KEYS_MAX,
+    KMS_VERSIONS_MAX,
+    LIMITS_MAX,
+    MANAGERS_MAX,
+    SILENCES_MAX,
+)
 from app.core.placement.cluster_map import Layout, Placement
 
 # Addresses of managers, and what all nodes read.
@@ -755,6 +763,24 @@ def _with_kms_key(state: ClusterState, key: KmsKey) -> ClusterState:
 # --- limits, and secrets encrypted under a new master key
 
 
+def _put_silence(state: ClusterState, command: commands.PutSilence) -> ClusterState:
+    new = command.silence
+    kept = [
+        one
+        for one in state.silences
+        if (one.code, one.subject) != (new.code, new.subject) and one.is_active(new.since_ms)
+    ]
+    check_limit(len(kept) + 1, SILENCES_MAX, "Silences")
+    return replace(state, silences=(*kept, new))
+
+
+def _remove_silence(state: ClusterState, command: commands.RemoveSilence) -> ClusterState:
+    kept = tuple(one for one in state.silences if (one.code, one.subject) != (command.code, command.subject))
+    if kept == state.silences:
+        raise no_such("silence", f"{command.code}:{command.subject}".removesuffix(":"))
+    return replace(state, silences=kept)
+
+
 def _set_limits(state: ClusterState, command: commands.SetLimits) -> ClusterState:
     key = command.scope.key
     if command.limits == NO_LIMITS:
@@ -809,6 +835,8 @@ _TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] 
     **layout_transitions.LAYOUT_TRANSITIONS,
     **KEY_DELETION_TRANSITIONS,
     **MANAGER_TRANSITIONS,
+    commands.PutSilence: _put_silence,
+    commands.RemoveSilence: _remove_silence,
     **remote_transitions.REMOTE_TRANSITIONS,
     **RESTORE_TRANSITIONS,
 }

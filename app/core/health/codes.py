@@ -19,7 +19,7 @@ OBJECTS_LOST: Final = ConditionKind(
     "objects_lost",
     CRITICAL,
     "the redundancy of objects is lost",
-    "bring the unavailable disks and hosts back online, then run `zapfs fsck` to list the unreadable objects",
+    "bring the unavailable disks and hosts back online, then run `zapfs admin loss list`",
     has_field=True,
 )
 NO_GATEWAY: Final = ConditionKind(
@@ -113,17 +113,12 @@ WRITES_UNAVAILABLE: Final = ConditionKind(
     "bring the unavailable disks and hosts back online, delete objects, or add disks",
     blocks=WRITES,
 )
-CHUNKS_DAMAGED: Final = ConditionKind(
-    "chunks_damaged",
-    CRITICAL,
-    "the scrub found damaged object data that has no other copy",
-    "run `zapfs fsck` to list the affected objects, restore them from a backup, and check the disk",
-)
 OBJECTS_UNREADABLE: Final = ConditionKind(
     "objects_unreadable",
     CRITICAL,
-    "the last `zapfs fsck` found unreadable objects",
-    "run `zapfs fsck` with all disks online, and recover the objects that it lists",
+    "some objects are unreadable",
+    "bring unavailable disks and hosts back online, or restore or delete the objects that `zapfs admin loss list` "
+    "shows. To accept the loss, run `zapfs admin loss acknowledge --reason TEXT --all`",
 )
 INTEGRITY_CHECK_FAILED: Final = ConditionKind(
     "integrity_check_failed",
@@ -167,6 +162,13 @@ REDUNDANCY_UNKNOWN: Final = ConditionKind(
     is_routine=True,
     has_field=True,
 )
+CENSUS_INCOMPLETE: Final = ConditionKind(
+    "census_incomplete",
+    UNKNOWN,
+    "objects are not confirmed to be readable",
+    "wait; if it does not advance, bring unavailable disks and hosts back online, and see `zapfs admin work`",
+    is_routine=True,
+)
 DATABASE_UNKNOWN: Final = ConditionKind(
     "database_unknown",
     UNKNOWN,
@@ -207,6 +209,9 @@ DISK_DOWN: Final = ConditionKind(
 )
 DISK_FULL: Final = ConditionKind(
     "disk_full", WARNING, "a disk is full", "free space on it, delete objects, or add disks", has_field=True
+)
+DISK_NEARLY_FULL: Final = ConditionKind(
+    "disk_nearly_full", WARNING, "a disk is nearly full", "free space on it, delete objects, or add disks"
 )
 HOST_DOWN: Final = ConditionKind(
     "host_down",
@@ -374,6 +379,15 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
     "a component has no redundancy",
     "add redundancy, or keep backups on another machine; see docs/layouts.md",
     has_field=True,
+)
+LOSS_ACKNOWLEDGED: Final = ConditionKind(
+    "loss_acknowledged",
+    INFO,
+    "the loss of some objects was acknowledged",
+    "restore or delete the objects that `zapfs admin loss list --acknowledged` shows",
+)
+CENSUS_RUNNING: Final = ConditionKind(
+    "census_running", INFO, "a sample of the objects was checked, and the others are being checked", "wait"
 )
 
 KINDS: Final[Mapping[str, ConditionKind]] = {

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.model import BlobId, ChunkId
 from app.core.placement.database_report import DatabaseReport
@@ -382,6 +383,7 @@ class NodeReport:
     can. `database`: the address of its database. `database_replicas`: other hosts that have every acknowledged change.
     `database_report`: its members and backups. `savings`: of the whole cluster, as the gateway last measured them.
     `snapshot_warning`: about overdue snapshots, "" if there are none. `conditions`: of any node, since 0.4.0.
+    `census`: of a gateway. `damaged`: some blobs that a file host cannot repair, in hexadecimal. Both since 0.4.0.
 
     `node_tls`: the setting with which the node runs; "" for release 0.2.0 and earlier.
     """
@@ -406,6 +408,8 @@ class NodeReport:
     savings: Savings | None = None
     snapshot_warning: str = ""
     conditions: tuple[Condition, ...] = ()
+    census: CensusReport | None = None
+    damaged: tuple[str, ...] = ()
 
 
 class NodeRelease(NamedTuple):

@@ -1,6 +1,11 @@
-"""Records that `zapfs fsck` found unreadable objects; the server reports them until a later check finds none."""
+"""Passes the findings of `zapfs fsck`, which cannot write to the database, to the node that uses the data directory.
+
+The census takes over the suspects. Other unreadable objects, such as those in tiers, are only counted, and are reported
+until a later check finds none.
+"""
 
 import json
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -9,21 +14,45 @@ from typing import Final
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.runtime.durable_files import write_shared
+from app.services.census.suspects import Suspect
 
 _FILE: Final = "unreadable.json"
+_SUSPECTS_FILE: Final = "unreadable-suspects.json"
 
 
-def record(data_dir: Path, unreadable: int, now_ms: int) -> None:
+def record(data_dir: Path, others: int, suspects: Sequence[Suspect], now_ms: int) -> None:
     """Store the result of a complete check. Raises OSError."""
-    path = data_dir / _FILE
-    if unreadable:
-        write_shared(path, json.dumps({"objects": unreadable, "checked_ms": now_ms}).encode())
-    elif path.exists():
+    if suspects:
+        write_shared(data_dir / _SUSPECTS_FILE, json.dumps([one.as_json() for one in suspects]).encode())
+    if others:
+        write_shared(data_dir / _FILE, json.dumps({"objects": others, "checked_ms": now_ms}).encode())
+    else:
+        acknowledge(data_dir)
+
+
+def hand_over(data_dir: Path, queue: Callable[[Sequence[Suspect]], None]) -> bool:
+    """Pass the suspects to `queue`, then delete them. Returns whether there were any. Raises OSError."""
+    path = data_dir / _SUSPECTS_FILE
+    if not path.exists():
+        return False
+    try:
+        suspects = [Suspect.from_json(one) for one in json.loads(path.read_bytes())]
+    except (ValueError, TypeError, LookupError):
+        path.replace(data_dir / _FILE)  # damaged, but it still shows that there were findings
+    else:
+        queue(suspects)
         path.unlink()
+    return True
+
+
+def acknowledge(data_dir: Path) -> None:
+    """Stop reporting the objects that were only counted. Raises OSError."""
+    if (data_dir / _FILE).exists():
+        (data_dir / _FILE).unlink()
 
 
 def conditions(data_dir: Path) -> list[Condition]:
-    """Report the unreadable objects that the last check found."""
+    """Report the unreadable objects that were only counted."""
     path, found = data_dir / _FILE, "unreadable objects"
     if not path.exists():
         return []
@@ -31,5 +60,5 @@ def conditions(data_dir: Path) -> list[Condition]:
         result = json.loads(path.read_bytes())
         checked = datetime.fromtimestamp(result["checked_ms"] / 1000, UTC)
         found = f"{int(result['objects'])} {found} at {checked:%Y-%m-%d %H:%M} UTC"
-    remedy = "run it again with all disks online, and recover those that it lists"
-    return [codes.OBJECTS_UNREADABLE(f"the last `zapfs fsck` found {found}", remedy=remedy)]
+    remedy = "run it again with all disks and tiers online, and recover those that it lists"
+    return [codes.OBJECTS_UNREADABLE(f"the last `zapfs fsck` found {found}", subject="fsck", remedy=remedy)]

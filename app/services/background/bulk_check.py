@@ -20,6 +20,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, DiskPosition, OrderedDevice, StoredFragment, in_portions
 from app.services.healing import bulk
 from app.services.healing.redundancy import FragmentLocations, fragment_homes, query_device
+from app.services.lookups import live_chunk
 from app.services.placement.compressed_disk import CompressedDisk
 from app.services.placement.former_disk import GrownChunkStore
 from app.services.placement.fragments import PlacementDeps, member_devices, uncompressed_fragment_bytes
@@ -145,11 +146,9 @@ class BulkCheck:
         return [one for one in chunks if present.get(one.row.blob_id) != one.profile.width]
 
     def _row_to_check(self, chunk_id: ChunkId, blob_id: BlobId) -> ReferencedBlob | None:
-        """The row of a live blob that has not been checked. A prefix of an id sorts just before it."""
-        if blob_id in self._checked:
-            return None
-        before = chunk_id[:-1] + (bytes([chunk_id[-1] - 1]) if chunk_id[-1] else b"")
-        return next((row for row in self._store.chunks_walk(before, 1) if row.blob_id == blob_id), None)
+        """The row of a live blob that has not been checked."""
+        row = None if blob_id in self._checked else live_chunk(self._store, chunk_id)
+        return row if row is not None and row.blob_id == blob_id else None
 
     def _judge(self, deps: PlacementDeps, batch: tuple[list[_Chunk], Mapping[BlobId, memoryview]]) -> None:
         chunks, found = batch

@@ -31,6 +31,14 @@ def end_pause(store: MetadataStore) -> None:
     store.note_put(PAUSE_NOTE, None)
 
 
+def last_deletion_pause_ms(store: MetadataStore) -> int:
+    """When the last pause of lifecycle rules began, as after every restore; 0 without one. Raises StoreError."""
+    pause = read_pause(store)
+    if pause is None or not pause.lifecycle:
+        pause = read_note(store, _ENDED_NOTE, Pause.decode, None)
+    return 0 if pause is None else pause.since_ms
+
+
 def were_deletions_paused(store: MetadataStore, after_ms: int, now_ms: int) -> bool:
     """Whether a pause of lifecycle rules began after `after_ms`, even if it has ended. Raises StoreError."""
     pause = read_pause(store)  # read first, because `end_pause` removes it last

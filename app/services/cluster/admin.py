@@ -12,7 +12,8 @@ from typing import Any
 from app.core.callbacks import always_false, empty_dict
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
-from app.core.health.conditions import Condition
+from app.core.health.census_report import CensusReport
+from app.core.health.conditions import INFO, Condition
 from app.core.health.verdict import Verdict, judge
 from app.core.limits import HEARTBEAT_SECONDS_MAX
 from app.core.metadata_copies import MetadataCopies
@@ -41,6 +42,7 @@ from app.core.placement.margins import Margin, smallest
 from app.core.placement.savings import status_field
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.services.cluster.availability import drives_of, quorum_conditions
+from app.services.cluster.census_exchange import result_of
 from app.services.cluster.conditions import (
     disk_down,
     node_conditions,
@@ -114,12 +116,13 @@ class ClusterStatus:
 
     def summary(self) -> JsonObject:
         """An overview of everything. `healed`: every placement group was compared and is full, on devices that are
-        up, and no transition is in flight."""
+        up, no transition is in flight, and the census confirms that no object is missing."""
         verdict = self.verdict()
         state, health = self._cluster.state(), self._heartbeats.health()
         placement = state.placement
         reasons = [
             *_reasons_not_healed(placement, health),
+            *(one.message for one in self._census().conditions() if one.severity != INFO),
             *([codes.CONVERTING.summary] if self.is_converting() else []),
         ]
         releases = node_releases(placement, health, self._managers())
@@ -169,10 +172,13 @@ class ClusterStatus:
         reasons = _reasons_not_healed(self._cluster.state().placement, self._heartbeats.health())
         return not (any(reasons) or self.is_converting())
 
-    def observe(self) -> None:
-        """Remember since when the redundancy is not full. To be called every few seconds."""
+    def observe(self, *, is_current: bool = True) -> None:
+        """Remember since when the redundancy is not full. To be called every few seconds. Unless the heartbeats are
+        current, a missing one says nothing about its node."""
         nodes, health = self._cluster.state().placement.nodes, self._heartbeats.health()
-        self._unheard = {one: self._unheard.get(one, self._now_ms()) for one in nodes.keys() - health.keys()}
+        self._unheard = {
+            one: self._unheard.get(one, self._now_ms()) for one in nodes.keys() - health.keys() if is_current
+        }
         self.history.observe({subject: (one.level, one.waiting) for subject, one in self._levels().items()})
 
     def metadata(self) -> MetadataStatus:
@@ -207,8 +213,21 @@ class ClusterStatus:
             whole |= {f"data_{name}": whole[name], name: min(whole[name], survived)}
         return {**whole, "profiles": rows}
 
+    def _census(self) -> CensusReport:
+        found = result_of(self._cluster.state(), self._heartbeats.health())
+        return CensusReport() if found is None else found[0]
+
     def _levels(self) -> dict[str, Redundancy]:
-        """By profile number, and for everything."""
+        """By profile number, and for everything, which includes the objects that no device lists."""
+        levels, census = self._swept_levels(), self._census()
+        if census.loss:
+            levels[_EVERYTHING] = Redundancy(LOST, 0, Margin(0, 0))
+        elif census.unconfirmed and levels[_EVERYTHING].level == FULL:
+            levels[_EVERYTHING] = levels[_EVERYTHING]._replace(level=UNKNOWN)
+        return levels
+
+    def _swept_levels(self) -> dict[str, Redundancy]:
+        """As `_levels`, from the reports of the devices alone."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()
         facts, healed = self._device_facts(placement, health), self.is_healed()
         down, found = {device.number for device in facts.down}, {}
@@ -232,9 +251,13 @@ class ClusterStatus:
         level = UNKNOWN if level == FULL and not healed else level
         return {**found, _EVERYTHING: Redundancy(level, 0 if level == LOST else waiting, margin)}
 
+    def _silent_hosts(self, health: Mapping[str, NodeHealth]) -> set[str]:
+        """The file hosts that were already down when the current leader was elected."""
+        now_ms = self._now_ms()
+        return {one for one, since_ms in self._unheard.items() if now_ms - since_ms > _UNHEARD_MS_MAX} - health.keys()
+
     def _device_facts(self, placement: Placement, health: Mapping[str, NodeHealth]) -> DeviceFacts:
-        silent = {one for one, since_ms in self._unheard.items() if self._now_ms() - since_ms > _UNHEARD_MS_MAX}
-        down = _down_devices(placement, health, silent - health.keys())
+        down = _down_devices(placement, health, self._silent_hosts(health))
         inside = [device for device in placement.devices.values() if device.state == IN]
         current = [one for one in _up_reports(placement, health) if one.epoch == placement.current.epoch]
         heard = {device.number for device in down} | {each.number for one in current for each in one.devices}
@@ -260,14 +283,15 @@ class ClusterStatus:
     def conditions(self) -> Iterator[Condition]:
         """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()
-        level, _, margin = self._levels()[_EVERYTHING]
+        level, _, margin = self._swept_levels()[_EVERYTHING]
         disks_may_fail = margin.disks if margin else 0
         if not placement.current.epoch:
             yield codes.NO_DEVICES()
         yield from redundancy_conditions(level, disks_may_fail)
         yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
         yield from self.layout_conditions()
-        yield from self._stranded_conditions(placement)
+        if result_of(self._cluster.state(), health) is None:
+            yield from self._stranded_conditions(placement)
         yield from repair_conditions(placement)
         yield from self._blocked_moves(placement)
         yield from conversion_conditions(placement)
@@ -281,7 +305,10 @@ class ClusterStatus:
     def _cluster_conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[Condition]:
         now_ms, managers = self._now_ms(), self._managers()
         yield from cluster_metadata_conditions(self.metadata(), now_ms)
-        yield from node_conditions(placement, health, managers, now_ms)
+        silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
+        yield from node_conditions(placement, {**silent, **health}, managers, now_ms)
+        if found := result_of(self._cluster.state(), health):
+            yield from found[0].conditions(endpoint=found[1])
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])
         yield from node_tls_conditions(node_tls_status(placement, health))
         yield from key_deletion_conditions(self._cluster.state(), now_ms)
@@ -294,7 +321,8 @@ class ClusterStatus:
             yield from space_conditions(drive.name, drive.bytes_total, drive.bytes_free)
 
     def _stranded_conditions(self, placement: Placement) -> Iterator[Condition]:
-        """Sweeps do not see chunks that exist only on devices that are out. Cheap within one epoch."""
+        """Sweeps do not see chunks that exist only on devices that are out, and gateways before 0.4.0 have no
+        census. Cheap within one epoch."""
         inputs = placement.current.epoch, placement.devices, placement.profiles_in_use()
         if self._stranded[0] != inputs:
             self._stranded = inputs, classes_on_silent_devices(placement)

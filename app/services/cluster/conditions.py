@@ -20,6 +20,7 @@ _BY_LEVEL: Final = {
     UNKNOWN: codes.REDUNDANCY_UNKNOWN,
 }
 _KNOWN_TO_MANAGERS: Final = (codes.LAYOUT_DEGRADED, codes.MANAGERS_UNREACHABLE)
+_OF_CENSUS: Final = (codes.OBJECTS_UNREADABLE, codes.CENSUS_INCOMPLETE, codes.CENSUS_RUNNING, codes.LOSS_ACKNOWLEDGED)
 
 
 def redundancy_conditions(level: str, disks_may_fail: int) -> list[Condition]:
@@ -47,9 +48,13 @@ def disk_down(name: str, status: str, reason: str = "") -> Condition:
 
 
 def space_conditions(name: str, bytes_total: int | None, bytes_free: int | None) -> Iterator[Condition]:
-    """Report a working disk that cannot store another chunk. Its size is 0 or None while it is not measured."""
+    """Report a working disk that is full or nearly full. Its size is 0 or None while it is not measured."""
     if bytes_total and bytes_free is not None and bytes_free < limits.CHUNK_BYTES_MAX:
         yield codes.DISK_FULL(f"disk {name} is full", subject=name)
+    elif bytes_total and bytes_free is not None:
+        percent = (bytes_total - bytes_free) * 100 // bytes_total
+        if percent >= limits.DISK_NEARLY_FULL_PERCENT:
+            yield codes.DISK_NEARLY_FULL(f"disk {name} is {percent} % full", subject=name)
 
 
 def node_conditions(
@@ -81,7 +86,7 @@ def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
     found = []
     for condition in verdict.conditions:
         kind = kind_of(condition)
-        if not kind.blocks and kind not in _KNOWN_TO_MANAGERS:
+        if not kind.blocks and kind not in _KNOWN_TO_MANAGERS and (condition.subject or kind not in _OF_CENSUS):
             is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED, codes.DATABASE_DISK_FULL)
             named = replace(condition, subject=node_id, message=f"on {node_id}, {condition.message}")
             found.append(

@@ -20,6 +20,7 @@ from app.core.limits import (
     CONTROL_NODES_MAX,
     CONTROL_TRY_SECONDS_MAX,
     CONTROL_WORKS_MAX,
+    DAMAGED_REPORTED_MAX,
     DATABASE_MEMBERS_MAX,
     DEVICES_OF_NODE_MAX,
     HEARTBEAT_SECONDS_MAX,
@@ -157,6 +158,10 @@ class ManagerMembership:
     def status(self) -> QuorumStatus:
         """See ports.cluster.ManagerRegistry.managers."""
         return self._registry.managers()
+
+    def reachable(self) -> set[str]:
+        """The managers that respond now."""
+        return {name for name, release in self._registry.manager_releases().items() if release is not None}
 
     def add(self, node: ManagerNode) -> QuorumStatus:
         """Add a manager. Raises Conflict when one with another name uses one of its addresses, and Unavailable."""
@@ -303,6 +308,7 @@ def _check_report_size(report: NodeReport) -> None:
     names += [report.unready, report.database, report.node_tls, report.snapshot_warning]
     names += [one.status for one in report.devices] + [one.kind for one in report.work]
     names += [one.recovery for one in report.devices]
+    names += [*report.damaged, *map(str, astuple(report.census) if report.census else ())]
     database = report.database_report or DatabaseReport()
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
     names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail)]
@@ -312,6 +318,7 @@ def _check_report_size(report: NodeReport) -> None:
         or len(report.ledger) > PROFILES_MAX
         or len(report.conditions) > NODE_CONDITIONS_MAX
         or any(len(text) > CONDITION_CHARS_MAX for one in report.conditions for text in astuple(one))
+        or len(report.damaged) > DAMAGED_REPORTED_MAX
         or len(report.work) > CONTROL_WORKS_MAX
         or max(map(len, names)) > NODE_NAME_CHARS_MAX
         or len(report.certificate) > NODE_CERTIFICATE_CHARS_MAX

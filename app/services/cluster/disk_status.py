@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.health.verdict import Verdict
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD
@@ -93,13 +94,13 @@ class DiskStatus:
         return sorted(rows, key=lambda row: str(row["path"]))
 
 
-def single_disk_summary(row: JsonObject, metadata: MetadataStatus, lost_chunks: int) -> dict[str, Any]:
+def single_disk_summary(row: JsonObject, metadata: MetadataStatus, census: CensusReport) -> dict[str, Any]:
     """The summary of a server whose objects are stored in its data directory, on one disk. `row`: its `path`,
     `bytes_total`, `bytes_free`, and `why` its chunks cannot be used now."""
     filled = (row["bytes_total"] - row["bytes_free"]) * 100 // max(1, row["bytes_total"])
     status = DEVICE_DOWN if row["why"] else DEVICE_UP
     return {
-        "redundancy": LOST if lost_chunks else UNKNOWN if row["why"] else FULL,
+        "redundancy": LOST if census.loss else UNKNOWN if row["why"] or census.unconfirmed else FULL,
         "since_ms": 0,
         "restored_percent": None,
         "done_ms": None,
@@ -124,8 +125,8 @@ def single_disk_conditions(
     summary: Mapping[str, Any], metadata: MetadataStatus, reserve_bytes: int
 ) -> Iterator[Condition]:
     """The conditions of a server without devices, from its `single_disk_summary`."""
-    yield from _disk_conditions(summary["disks"])
-    yield from redundancy_conditions(summary["redundancy"], 0)
+    yield from _disk_conditions(row for row in summary["disks"] if row["why"])
+    yield from redundancy_conditions(UNKNOWN if summary["disks"][0]["why"] else FULL, 0)
     yield from only_disk_conditions(single_drive(summary, reserve_bytes))
     yield from server_metadata_conditions(metadata, needs_standby=False)
 

@@ -17,7 +17,7 @@ from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing.incomplete import IncompleteBlobs
 from app.services.healing.rebalance import Rebalancer
 from app.services.healing.rebuild import BulkRebuild
-from app.services.healing.redundancy import ClusterDeps, DataDeps, DeviceErrors, HealingCounters, TimeDeps
+from app.services.healing.redundancy import LOST, ClusterDeps, DataDeps, DeviceErrors, HealingCounters, TimeDeps
 from app.services.healing.repair import FragmentRepairer
 from app.services.healing.scrub import Scrubber, ScrubSettings
 from app.services.healing.scrub_targets import RedundantDevice
@@ -147,6 +147,13 @@ class HealingScheduler:
         self._sweeps.update_led_groups(view, self._clocks.monotonic_ms())
         known = {**self._incomplete.levels(self._clocks.sources.now_ms()), **self._repairer.damaged}
         return self._sweeps.ledger.reports(view, known, self._scrubber.verified_ms())
+
+    def irreparable(self) -> tuple[str, ...]:
+        """For heartbeats: blobs that are lost to damage. Many take turns, each for several heartbeats."""
+        lost = sorted(blob_id for blob_id, level in self._repairer.damaged.items() if level == LOST)
+        turns = max(1, -(-len(lost) // limits.DAMAGED_REPORTED_MAX))
+        turn = int(self._clocks.monotonic() // limits.CENSUS_SECONDS) % turns
+        return tuple(blob_id.hex() for blob_id in lost[turn::turns])
 
     def work(self) -> tuple[HealingProgress, ...]:
         """For heartbeats: the progress of each kind of healing. `waiting`: for repair the blobs that are not full, for

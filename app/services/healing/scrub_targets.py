@@ -1,6 +1,6 @@
 """The devices that are scrubbed, and how each kind handles a damaged fragment. Both implement scrub.ScrubTarget."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import dropwhile
 from typing import cast
@@ -83,17 +83,14 @@ class RedundantDevice:
 
 
 class SingleDevice:
-    """The device of a server without `devices`. A damaged chunk cannot be repaired, so it is remembered until it is
-    unused or read intact. `live_blobs`: see MetadataStore.chunks_live."""
+    """The device of a server without `devices`. A damaged chunk cannot be repaired, so `report` hands it to the census;
+    that raises StoreError."""
 
     damaged_max: int = limits.HEAL_DAMAGED_KEPT_MAX
 
-    def __init__(
-        self, device: ScrubbedDevice, live_blobs: Callable[[Sequence[ChunkId]], Mapping[ChunkId, BlobId]]
-    ) -> None:
+    def __init__(self, device: ScrubbedDevice, report: Callable[[ChunkId], None]) -> None:
         self._device = device
-        self._live_blobs = live_blobs
-        self._confirmed: set[BlobId] = set()
+        self._report = report
 
     def stats(self) -> ChunkStoreStats:
         """See ScrubTarget."""
@@ -104,25 +101,25 @@ class SingleDevice:
         return self._device.scrub(start, bytes_max)
 
     def resolve(self, name: BlobName) -> bool:
-        """See ScrubTarget. Damage to a blob that no object uses is harmless."""
+        """See ScrubTarget."""
         try:
-            if self._live_blobs([name.chunk_id]).get(name.chunk_id) == name.blob_id:
-                if name.blob_id in self._confirmed:
-                    return False
-                self._device.verify(name.blob_id)
-        except Missing:
-            pass  # deleted meanwhile
-        except StoreError as error:
-            if isinstance(error, Corrupt | DiskError) and len(self._confirmed) < self.damaged_max:
-                self._confirmed.add(name.blob_id)
+            if not self._is_intact(name.blob_id):
+                self._report(name.chunk_id)
+        except StoreError:
             return False
-        self._confirmed.discard(name.blob_id)
         return True
 
     def still_damaged(self, fragment_ids: Sequence[BlobId]) -> list[BlobId]:
-        """See ScrubTarget. Each is read only once after a start, in case its file was restored. The others matter only
-        when the first ones are resolved."""
+        """See ScrubTarget. These could not be reported yet."""
         return list(dropwhile(partial(_resolve_id, lambda: self._device, self.resolve), fragment_ids))
+
+    def _is_intact(self, blob_id: BlobId) -> bool:
+        """Verification also evicts the blob from the page cache, which could hide the damage from the census."""
+        try:
+            self._device.verify(blob_id)
+        except (Missing, Corrupt, DiskError):
+            return False
+        return True
 
 
 def _resolve_id(device: Callable[[], ScrubbedDevice], resolve: Callable[[BlobName], bool], fragment: BlobId) -> bool:

@@ -152,6 +152,14 @@ class ObjectEncryption:
         data_key = self._data_key(encryption, version.bucket_id, version.key, customer)
         return DataKey(data_key, version.bucket_id, encryption.origin)
 
+    def stored_data_key(self, version: Version) -> DataKey:
+        """The data key of a version under SSE-S3 or SSE-KMS, for checks. Raises KMS.*, Corrupt."""
+        encryption = version.attributes.encryption
+        assert encryption is not None
+        return DataKey(
+            self._data_key(encryption, version.bucket_id, version.key, None), version.bucket_id, encryption.origin
+        )
+
     def check_customer_key(self, call: RequestContext, version: Version, copy_source: bool = False) -> None:
         """Check the SSE-C headers of a request for metadata only. Raises as `open_data_key`, but needs no KMS key."""
         encryption = version.attributes.encryption

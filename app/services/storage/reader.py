@@ -26,6 +26,7 @@ from app.core.model import (
     Bucket,
     Checksum,
     ChunkEntry,
+    ChunkId,
     ContentPage,
     FileSpan,
     Part,
@@ -179,6 +180,7 @@ class HeldStream(ByteStream):
 
 class ObjectReader:
     """Reads ranges of versions. One per worker process. `remotes`: where the bytes of tiers are stored.
+    `failed` receives each version that could not be read, and the chunk if one was the cause.
 
     Reading a version of an archive tier raises InvalidObjectState until it has been restored.
 
@@ -194,7 +196,9 @@ class ObjectReader:
         chunks: ChunkStore,
         sources: ClockAndIds,
         remotes: Callable[[], Remotes] | None = None,
+        failed: Callable[[Version | None, ChunkId], object] = do_nothing,
     ) -> None:
+        self._failed = failed
         self._store = store
         self._chunks = ChunkOpener(store, chunks)
         self._sources = sources
@@ -226,9 +230,13 @@ class ObjectReader:
         if version.attributes.tier is not None:
             _require_readable(version.attributes)
         if page is not None and page.inline is not None:
-            verify_inline(page.inline, version.size, version.checksum, version.etag)
+            try:
+                verify_inline(page.inline, version.size, version.checksum, version.etag)
+            except Corrupt:
+                self._failed(version, b"")
+                raise
             return HeldStream(page.inline[start : start + length])
-        return self._pieces(self._ranges(version, page, start, start + length), spans)
+        return self._pieces(version, self._ranges(version, page, start, start + length), spans)
 
     def read_encrypted(
         self, version: Version, page: ContentPage | None, start: int, length: int, data_key: DataKey
@@ -238,18 +246,20 @@ class ObjectReader:
         Raises Corrupt, also while iterating, for a frame that cannot be decrypted.
         """
         _require_readable(version.attributes)
-        return self._pieces(self._ranges(version, page, start, start + length, data_key), spans=False)
+        return self._pieces(version, self._ranges(version, page, start, start + length, data_key), spans=False)
 
-    def _pieces(self, ranges: Iterator[StoredRange], spans: bool) -> ByteStream:
+    def _pieces(self, version: Version | None, ranges: Iterator[StoredRange], spans: bool) -> ByteStream:
         read = self._begin()
         try:
             ahead = list(islice(ranges, limits.MANIFEST_PAGE_ENTRIES))
             chunks = sum(type(stored) is ChunkRange for stored in ahead)
             return ByteStream(
-                self._read_ahead(chain(ahead, ranges), spans), lambda: self._active.pop(read, None), chunks
+                self._read_ahead(version, chain(ahead, ranges), spans), lambda: self._active.pop(read, None), chunks
             )
-        except BaseException:
+        except BaseException as error:
             del self._active[read]
+            if isinstance(error, Corrupt):
+                self._failed(version, b"")
             raise
 
     def contents(self, version: Version) -> Iterator[ChunkEntry | bytes]:
@@ -266,7 +276,7 @@ class ObjectReader:
     def verify(self, contents: Iterable[ChunkEntry | bytes]) -> None:
         """Read every chunk and check it against its checksums. Raises as `read`."""
         ranges = (ChunkRange(each, 0, each.length) for each in contents if isinstance(each, ChunkEntry))
-        with closing(self._pieces(ranges, spans=True)) as pieces:
+        with closing(self._pieces(None, ranges, spans=True)) as pieces:
             deque(pieces, 0)
 
     def verify_replacement(
@@ -296,7 +306,7 @@ class ObjectReader:
     def read_stored(self, version: Version, start: int, length: int) -> ByteStream:
         """Bytes [start, start + length) of a version as they are stored, encrypted or not, and wherever they are
         stored."""
-        return self._pieces(self._stored_ranges(version, start, start + length), spans=False)
+        return self._pieces(version, self._stored_ranges(version, start, start + length), spans=False)
 
     def stored_contents(self, version: Version) -> Iterator[StoredContent]:
         """The contents of a version, in order."""
@@ -453,7 +463,7 @@ class ObjectReader:
                 offset += entry.length
             page = following if offset < end else None
 
-    def _read_ahead(self, ranges: Iterator[StoredRange], spans: bool) -> Iterator[BodyPiece]:
+    def _read_ahead(self, version: Version | None, ranges: Iterator[StoredRange], spans: bool) -> Iterator[BodyPiece]:
         """Open and verify the next chunk while the last pieces of the present one are being sent."""
         upcoming = next(ranges, None)
         next_opened: AsyncResult[_OpenedRange] | None = None
@@ -477,6 +487,12 @@ class ObjectReader:
                         if next_opened is None and is_ending and isinstance(upcoming, ChunkRange):
                             next_opened = run_beside(self._open, upcoming, spans)
                         yield piece
+        except (Missing, Corrupt, DataUnavailable) as error:
+            if isinstance(current, ChunkRange):
+                self._failed(version, current.entry.chunk_id)
+            elif isinstance(error, Corrupt):
+                self._failed(version, b"")
+            raise
         finally:
             if next_opened is not None:
                 _release(next_opened)

@@ -24,7 +24,7 @@ _SERVER = {
 _DATA_DIRECTORY = {
     "raft journal": r"raft/(journal|snapshot)",
     "raft vote": r"raft/(vote|incarnation)",
-    "progress": r"scrub|census|moved|suspects(/.+)?|redundancy\.json",
+    "progress": r"scrub|moved|suspects(/.+)?|redundancy\.json",
     "statistics": r"crashes\.log|key-use\.json|traces/\d+|history/(activity-\d+|buckets/[\w-]+|changes\.log)",
     "runtime file": r"(run|backup-cache)/.+",
 }

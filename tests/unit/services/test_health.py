@@ -7,15 +7,23 @@ from unittest.mock import Mock
 import pytest
 from gevent.event import Event
 
+from app.adapters.cluster.local import StateFileWriter
+from app.adapters.cluster.state_file import StateCodec
 from app.core import limits
 from app.core.cluster.commands import PutHealSettings, SetDeviceState
-from app.core.errors import Unavailable
+from app.core.errors import CommandRefused, Unavailable
 from app.core.health import codes
+from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, judge
-from app.core.placement.cluster_map import OUT, HealSettings
+from app.core.placement.cluster_map import OUT, HealSettings, RedundancyCounts
+from app.operations.clock import CLOCK_AND_IDS
+from app.operations.node.credentials import command_submitter
+from app.services.cluster.admin import ClusterStatus
+from app.services.cluster.census_exchange import basis_of, without_settled_losses
 from app.services.cluster.conditions import for_heartbeat
 from app.services.cluster.metadata_status import MetadataStatus, server_metadata_conditions
+from app.services.cluster.silences import Silences
 from app.services.health import HealthRegistry
 from tests.support.console_cluster import ConsoleCluster
 
@@ -113,3 +121,71 @@ def test_objects_stay_unconfirmed_after_their_only_host_is_marked_out(cluster, c
 def test_server_warns_while_a_replaced_database_is_set_aside():
     status = MetadataStatus("/data", 1, set_aside=("/data/set-aside/1",))
     assert judge(server_metadata_conditions(status, needs_standby=True)).problems == [codes.FILES_SET_ASIDE()]
+
+
+def report_census(cluster, **fields):
+    census = CensusReport(**{"basis": basis_of(cluster.writer.state()), **fields})
+    cluster.send_heartbeat(replace(cluster.nodes["gateway-1"].report, census=census, admin_url="http://gateway:8085"))
+
+
+def claims(cluster):
+    summary = cluster.status.summary()
+    return summary["health"]["state"], summary["healed"], summary["redundancy"]["level"]
+
+
+def test_loss_that_no_device_lists_outlasts_the_gateway_that_reported_it(cluster):
+    report_census(cluster, unreadable=3)
+    assert "`zapfs admin loss list --endpoint http://gateway:8085`" in cluster.status.verdict().problems[0].remedy
+    cluster.silence("gateway-1")
+    assert claims(cluster) == ("critical", False, "lost")
+
+
+def test_census_from_before_a_removal_confirms_nothing(cluster):
+    report_census(cluster)
+    assert claims(cluster) == ("healthy", True, "full")
+    cluster.writer.submit(SetDeviceState("out", (1,), OUT))
+    cluster.settle()
+    assert claims(cluster) == ("unknown", False, "unknown")
+
+
+@pytest.mark.parametrize(("lost", "expected"), [(2, ("healthy", True, "full")), (3, ("critical", False, "lost"))])
+def test_acknowledgement_settles_only_the_lost_blobs_that_the_census_has_seen(cluster, lost, expected):
+    report_census(cluster, acknowledged=2, swept_lost=2)
+    cluster.beat("file-1", RedundancyCounts(full=9, lost=lost, hosts_survived=0, disks_survived=0))
+    cluster.nodes = without_settled_losses(cluster.writer.state(), cluster.nodes)
+    assert claims(cluster) == expected
+
+
+@pytest.mark.parametrize("is_current", [True, False])
+def test_host_that_a_new_leader_never_hears_is_down_unless_the_heartbeats_are_old(cluster, is_current):
+    now_ms = Mock(return_value=0)
+    status = ClusterStatus(cluster.writer, cluster, now_ms)
+    del cluster.nodes["file-2"]
+    status.observe(is_current=is_current)
+    now_ms.return_value = 11_000
+    assert ("host_down" in status.verdict().codes) == is_current
+
+
+def test_fullest_device_is_reported_although_the_cluster_has_space(cluster):
+    report = cluster.nodes["file-1"].report
+    cluster.send_heartbeat(replace(report, devices=(replace(report.devices[0], bytes_free=1 << 40),)))
+    assert [each.message for each in cluster.status.verdict().problems] == ["disk file-1/device-1 is 93 % full"]
+
+
+def test_silence_covers_its_subject_until_it_expires(tmp_path):
+    now_ms, writer = Mock(return_value=1_000), StateFileWriter(tmp_path, create=True)
+    silences = Silences(command_submitter(writer, CLOCK_AND_IDS), now_ms)
+    found = [codes.DISK_FULL(subject="a"), codes.DISK_FULL(subject="b"), codes.GC_PAUSED()]
+    health = HealthRegistry(lambda: found, monotonic, pytest.fail, silences.active)
+    silences.add("disk_full", "a", "a disk is on order", 500)
+    silences.add("gc_paused", "", "audit", 0)
+    assert health.verdict().problems == [found[1]]
+    assert StateCodec().decode(StateCodec().encode(writer.state())).silences == tuple(silences.active())
+    now_ms.return_value = 1_500
+    assert health.verdict().problems == found[:2]
+    silences.remove("gc_paused", "")
+    assert health.verdict().problems == found
+    for code in "objects_unreadable", "check_failed", "no_such_code":
+        with pytest.raises(CommandRefused):
+            silences.add(code, "", "noise", 0)
+    writer.close()

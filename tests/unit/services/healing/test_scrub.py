@@ -2,12 +2,14 @@
 
 import json
 from dataclasses import replace
+from unittest.mock import Mock
 
 import gevent
 import pytest
 
 from app.core import limits
 from app.core.daily_window import parse_window
+from app.core.errors import Unavailable
 from app.services.context import ClockAndIds
 from app.services.healing.redundancy import TimeDeps
 from app.services.healing.scrub import DAY_MS, Scrubber, ScrubSettings
@@ -25,12 +27,12 @@ class Node:
         self.devices = [FaultyDevice(number) for number in range(disks)]
         for device in self.devices:
             device.put_many([(name, memoryview(bytes(10))) for name in NAMES])
-        self.live = {name.chunk_id: name.blob_id for name in NAMES}
+        self.report = Mock()
         self.settings, self.cursor, self.now_s = ScrubSettings(30, bytes_per_s=10), Memo(), 1_800_000_000.0
         self.start()
 
     def start(self):
-        targets = {each.device_id: SingleDevice(each, lambda _: self.live) for each in self.devices}
+        targets = {each.device_id: SingleDevice(each, self.report) for each in self.devices}
         clocks = TimeDeps(ClockAndIds(self.now_ms, bytes), lambda: self.now_s, self.pause)
         self.scrubber = Scrubber(lambda: targets, self.cursor, clocks, lambda: self.settings)
 
@@ -103,20 +105,17 @@ def test_progress_of_release_0_3_keeps_its_results_and_starts_a_new_pass():
     assert node.run() == 100
 
 
-def test_damage_on_a_single_disk_is_remembered_while_an_object_uses_the_chunk():
+def test_damage_on_a_single_disk_is_remembered_until_it_is_reported():
     node = Node()
-    node.devices[0].rotten |= {NAMES[3].blob_id, NAMES[4].blob_id}
-    del node.live[NAMES[4].chunk_id]
+    node.devices[0].rotten.add(NAMES[3].blob_id)
+    node.report.side_effect = Unavailable("the database is unreachable")
     node.run()
+    node.report = Mock()
     node.start()
-    node.devices[0].calls.clear()
-    for _ in range(3):
-        node.run(after_days=1)
     assert node.scrubber.damaged() == 1
-    assert [what for what, _, _ in node.devices[0].calls].count("read") == 1
-    del node.live[NAMES[3].chunk_id]
     node.run(after_days=1)
     assert node.scrubber.damaged() == 0
+    node.report.assert_called_once_with(NAMES[3].chunk_id)
 
 
 @pytest.mark.parametrize(

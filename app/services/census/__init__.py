@@ -1,0 +1,1 @@
+"""Compares what the database expects with what can be read, and records the losses. Manual: docs/health.md."""

@@ -1,0 +1,86 @@
+"""Reports of data that could not be read. The census verifies each before it counts as a loss."""
+
+import json
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from app.core import limits
+from app.core.errors import Missing
+from app.core.model import BucketId, ChunkId, RefId, Task, Version, VersionRef
+from app.core.s3.versions import version_ref_of
+from app.core.snapshot_model import DataHolder
+from app.ports.metadata import MetadataStore
+
+SUSPECTS: Final = "census/suspects"
+
+
+class VersionAddress(NamedTuple):
+    """Identifies a version, also after it was removed and only snapshots hold it."""
+
+    bucket_id: BucketId
+    key: bytes
+    place: VersionRef
+    ref_id: RefId
+
+    @classmethod
+    def of(cls, version: Version) -> "VersionAddress":
+        return cls(version.bucket_id, version.key, version_ref_of(version), version.ref_id)
+
+    @classmethod
+    def from_json(cls, value: Any) -> "VersionAddress":
+        bucket_id, key, version_id, ref_id = map(bytes.fromhex, value[1:])
+        return cls(bucket_id, key, VersionRef(int(value[0]), version_id), ref_id)
+
+    def as_json(self) -> list[object]:
+        return [self.place.seq, *(one.hex() for one in (self.bucket_id, self.key, self.place.version_id, self.ref_id))]
+
+    def find(self, store: MetadataStore) -> DataHolder | None:
+        """The version as it is now; None if its data was released."""
+        try:
+            return store.holder(*self)
+        except Missing:
+            return None
+
+
+class Suspect(NamedTuple):
+    """A chunk, a version, or a chunk of a version."""
+
+    chunk_id: ChunkId = b""
+    version: VersionAddress | None = None
+
+    @classmethod
+    def from_json(cls, value: Any) -> "Suspect":
+        return cls(bytes.fromhex(value[0]), value[1] and VersionAddress.from_json(value[1]))
+
+    def as_json(self) -> list[object]:
+        return [self.chunk_id.hex(), self.version and self.version.as_json()]
+
+
+def queue_suspects(store: MetadataStore, suspects: Iterable[Suspect]) -> None:
+    """Hand suspects to the census, durably. Raises StoreError."""
+    tasks = [
+        Task(one.chunk_id + (one.version.ref_id if one.version else b""), 0, json.dumps(one.as_json()).encode())
+        for one in suspects
+    ]
+    for start in range(0, len(tasks), limits.SWEEP_ROWS):
+        store.tasks_add(SUSPECTS, tasks[start : start + limits.SWEEP_ROWS])
+
+
+class FailedReads:
+    """Collects the failed reads of one process, so that an outage costs few commits and delays no response."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+        self._waiting: set[Suspect] = set()
+
+    def note(self, version: Version | None, chunk_id: ChunkId) -> None:
+        """Remember a failure; `chunk_id` is b"" if it concerns no chunk."""
+        if len(self._waiting) < limits.SWEEP_ROWS and (version or chunk_id):
+            self._waiting.add(Suspect(chunk_id, version and VersionAddress.of(version)))
+
+    def flush(self) -> None:
+        """Queue the failures. They are kept if this raises StoreError."""
+        if waiting := set(self._waiting):
+            if self._store.tasks_count(SUSPECTS, limits.FINDINGS_MAX) < limits.FINDINGS_MAX:
+                queue_suspects(self._store, waiting)
+            self._waiting -= waiting

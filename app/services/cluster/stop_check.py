@@ -1,0 +1,159 @@
+"""Decides whether hosts can be stopped while the cluster continues to serve. Manual: docs/health.md."""
+
+from collections.abc import Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from app.core.cluster import ClusterState
+from app.core.errors import CommandRefused
+from app.core.placement.cluster_map import IN, NodeHealth, NodeReport, Profile
+from app.core.placement.database_report import SYNCED, UNKNOWN, UNREACHABLE, DatabaseMember
+from app.services.cluster.availability import drives_of
+from app.services.cluster.redundancy_levels import has_unreachable_group, sum_ledgers
+from app.services.cluster.rollout import Releases
+from app.services.placement.fragments import member_devices
+
+
+class StopObstacle(NamedTuple):
+    """A reason not to stop. `is_inherent`: it would remain if every node were healthy, so waiting does not help."""
+
+    component: str
+    message: str
+    is_inherent: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class StopCheck:
+    """One decision. `confirmed`: the nodes that have sent a heartbeat since the question was asked. Only those count as
+    remaining, whereas any node that is up counts as being stopped."""
+
+    state: ClusterState
+    health: Mapping[str, NodeHealth]
+    managers: Releases
+    confirmed: Set[str]
+
+    def resolve(self, names: Sequence[str]) -> set[str]:
+        """The node ids and database addresses that node ids, addresses or host names stand for. Raises
+        CommandRefused."""
+        addresses = {name: [one.address] for name, one in self.state.placement.nodes.items()}
+        addresses |= {one.node_id: [one.address, one.admin_url, one.s3_url] for one in self._gateways()}
+        addresses |= {
+            one.address: [one.address, one.host]
+            for members in self._databases()
+            for one in members
+            if one.host or one.address not in addresses
+        }
+        addresses |= {name: [*addresses.get(name, ()), address] for name, address in self.state.managers.items()}
+        hosts = {name: {_host(one) for one in each} - {"", "0.0.0.0", "::"} for name, each in addresses.items()}  # noqa: S104 -- no bind
+        found = set()
+        for name in (one.strip().lower() for one in names):
+            aliases = {name.strip("[]")}
+            for node, each in hosts.items():  # Ansible names a node after its role and host
+                if name in each or (node.partition("-")[1:] == ("-", name) and not name.isdigit()):
+                    aliases |= each
+            matches = {node for node, each in hosts.items() if node.lower() == name or each & aliases}
+            if not matches:
+                raise CommandRefused(
+                    "NoSuchEntity", f"No node or host is named {name!r}. The nodes are: {', '.join(sorted(hosts))}."
+                )
+            found |= matches
+        return found
+
+    def obstacles(self, names: Sequence[str]) -> list[StopObstacle]:
+        """All reasons not to stop these together. A node that is already down has none. Raises as `resolve`."""
+        stopping = self.resolve(names)
+        database = self._database(stopping, is_host=stopping != set(names))
+        return list(
+            dict.fromkeys([*self._data(stopping), *self._managers(stopping), *database, *self._gateway(stopping)])
+        )
+
+    def _managers(self, stopping: Set[str]) -> Iterator[StopObstacle]:
+        known, up = self.state.managers.keys(), {name for name, release in self.managers.items() if release is not None}
+        if up & stopping and 2 * len(up - stopping) <= len(known):
+            text = f"{len(up - stopping)} of {len(known)} managers would remain, which is not a majority"
+            yield StopObstacle("managers", text, 2 * len(known - stopping) <= len(known))
+
+    def _gateway(self, stopping: Set[str]) -> Iterator[StopObstacle]:
+        known = {one.node_id for one in self._gateways()}
+        ready = {one.node_id for one in self._gateways() if self.health[one.node_id].up and not one.unready}
+        if ready & stopping and not (ready - stopping) & self.confirmed:
+            yield StopObstacle("gateways", "no other gateway is ready", known <= stopping)
+
+    def _database(self, stopping: Set[str], *, is_host: bool) -> Iterator[StopObstacle]:
+        views = self._databases(only_confirmed=True)
+        is_member = any(one.address in stopping for each in self._databases() for one in each)
+        if not views and (is_member or (is_host and not self._databases())):
+            yield StopObstacle("database", "no gateway has a current observation of the database's members")
+        for members in views:
+            others = [one for one in members if one.address not in stopping]
+            synced = sum(one.state == SYNCED or (one.state == UNKNOWN and one.is_writer) for one in others)
+            is_affected = any(one.address in stopping and (one.votes or one.state != UNREACHABLE) for one in members)
+            if is_affected and 2 * synced <= len(members):
+                text = f"{synced} of {len(members)} database members would remain synced, which is not a majority"
+                yield StopObstacle("database", text, 2 * len(others) <= len(members))
+
+    def _data(self, stopping: Set[str]) -> Iterator[StopObstacle]:
+        placement, drives = self.state.placement, drives_of(self.state.placement, self.health)
+        hosts = {number: placement.devices[number].node_id for number in member_devices(placement)}
+        leaving = {number for number, host in hosts.items() if host in stopping}
+        running = {
+            hosts[number] for number in leaving if hosts[number] not in self.health or self.health[hosts[number]].up
+        }
+        if not running:
+            return
+        remaining = {
+            number for number in hosts.keys() - leaving if drives[number].up and hosts[number] in self.confirmed
+        }
+        inside = {number for number in hosts if placement.devices[number].state == IN}
+        writable = {number for number in inside if drives[number].takes_data}
+        reports = [one.report for name, one in self.health.items() if one.up and one.report and name in hosts.values()]
+        if placement.previous is not None:
+            yield StopObstacle("data", "data is being moved; `zapfs admin cluster status` shows the progress")
+        for profile in placement.profiles_in_use():
+            name, ledgers = profile.storage_class, [one.ledger.get(str(profile.number)) for one in reports]
+            counts = sum_ledgers(placement, profile, [one for one in ledgers if one])
+            is_in_force = profile.number in placement.classes.values()
+            if None in ledgers or counts.unswept or any(one.epoch != placement.current.epoch for one in reports):
+                yield StopObstacle("data", "the fragments are still being compared")
+            elif not (is_in_force or counts.full or counts.reduced or counts.critical):
+                continue
+            if has_unreachable_group(placement, profile, placement.devices.keys() - remaining):
+                is_inherent = has_unreachable_group(placement, profile, leaving)
+                yield StopObstacle("data", f"objects of {name} would be unreadable", is_inherent)
+            elif (counts.reduced or counts.critical) and (counts.hosts_survived or 0) < len(running):
+                yield StopObstacle("data", f"objects of {name} are still being repaired, and could become unreadable")
+            if (
+                is_in_force
+                and not self._can_store(profile, writable & remaining)
+                and self._can_store(profile, writable)
+            ):
+                is_inherent = not self._can_store(profile, inside - leaving)
+                yield StopObstacle(
+                    "data", f"too few hosts or devices would remain to store objects of {name}", is_inherent
+                )
+
+    def _can_store(self, profile: Profile, numbers: Set[int]) -> bool:
+        """Whether these devices have the write quorum, without all copies of a new object being on one host."""
+        hosts = {self.state.placement.devices[number].node_id for number in numbers}
+        return len(numbers) >= profile.quorum and len(hosts) >= min(2, profile.quorum)
+
+    def _gateways(self) -> list[NodeReport]:
+        return [one.report for one in self.health.values() if one.report and one.report.role == "metadata"]
+
+    def _databases(self, *, only_confirmed: bool = False) -> list[Sequence[DatabaseMember]]:
+        """The members, as each gateway last saw them."""
+        return [
+            one.database_report.members
+            for one in self._gateways()
+            if one.database_report
+            and one.database_report.members
+            and (one.node_id in self.confirmed or not only_confirmed)
+        ]
+
+
+def _host(address: str) -> str:
+    try:
+        return urlsplit(address if "//" in address else f"//{address}").hostname or ""
+    except ValueError:
+        return ""
