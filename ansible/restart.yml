@@ -26,6 +26,12 @@
   become: true
   gather_facts: false
   tasks:
+    - name: Wait until the cluster can do without the service
+      ansible.builtin.include_role:
+        name: manager
+        tasks_from: wait_until_stoppable
+      vars:
+        manager_stopping: manager
     - name: Restart the manager
       ansible.builtin.include_role:
         name: service
@@ -39,6 +45,12 @@
   become: true
   gather_facts: false
   tasks:
+    - name: Wait until the cluster can do without the service
+      ansible.builtin.include_role:
+        name: manager
+        tasks_from: wait_until_stoppable
+      vars:
+        manager_stopping: file
     - name: Restart the file host
       ansible.builtin.include_role:
         name: service
@@ -52,6 +64,12 @@
   become: true
   gather_facts: false
   tasks:
+    - name: Wait until the cluster can do without the service
+      ansible.builtin.include_role:
+        name: manager
+        tasks_from: wait_until_stoppable
+      vars:
+        manager_stopping: metadata
     - name: Restart the gateway
       ansible.builtin.include_role:
         name: service
@@ -70,6 +88,12 @@
       ansible.builtin.include_role:
         name: database
         tasks_from: wait_for_others
+    - name: Wait until the cluster can do without the service
+      ansible.builtin.include_role:
+        name: manager
+        tasks_from: wait_until_stoppable
+      vars:
+        manager_stopping: database
     - name: Restart the member
       ansible.builtin.include_role:
         name: service

@@ -95,12 +95,6 @@
   become: true
   gather_facts: false
   tasks:
-    - name: Wait until every object is available from other hosts
-      ansible.builtin.include_role:
-        name: manager
-        tasks_from: wait_until_healed
-        apply:
-          delegate_to: "{{ groups.managers[0] }}"
     - name: Upgrade the file host
       ansible.builtin.include_role:
         name: upgrade

@@ -24,3 +24,10 @@ manager_lost_own: "{{ manager_devices_all | selectattr('node_id', 'eq', 'file-' 
 manager_lost_numbers: "{{ manager_devices_all | map(attribute='number') | map('string') }}"
 manager_devices_all: "{{ (manager_devices.stdout | from_json).devices }}"
 manager_redundancy: "{{ (zapfs_redundancy or '') | string | replace(' ', '') }}"
+# The services of this host, as `zapfs admin cluster ok-to-stop` names them.
+manager_node_names:
+  manager: manager-{{ zapfs_cluster.name }}
+  file: file-{{ zapfs_cluster.name }}
+  metadata: gateway-{{ zapfs_cluster.name }}
+  database: "{{ zapfs_cluster.address }}:3306"
+manager_stop_unchecked: NoSuchPath|NoSuchEntity|invalid choice

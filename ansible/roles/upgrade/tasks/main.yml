@@ -11,6 +11,14 @@
   changed_when: false
   check_mode: false
 
+- name: Wait until the cluster can do without the service
+  ansible.builtin.include_role:
+    name: manager
+    tasks_from: wait_until_stoppable
+  vars:
+    manager_stopping: "{{ upgrade_service }}"
+  when: upgrade_before.stdout != upgrade_release and upgrade_service != 'server'
+
 - name: Start the new release
   ansible.builtin.include_tasks: start.yml
   vars:
