@@ -12,7 +12,7 @@ from app.core.placement.cluster_map import DRAINING, IN, STANDARD, DeviceReport,
 from app.core.placement.group_assignment import maps_of_data
 
 FILL_MAX: Final = 0.97  # of a device after a change; the rest absorbs the error of the estimate
-_ROUNDING: Final = 1.02  # shares are whole groups, so they vary slightly between equivalent layouts
+_ROUNDING: Final = 1.03  # shares are whole groups, so they vary slightly between equivalent layouts
 
 
 class Fill(NamedTuple):

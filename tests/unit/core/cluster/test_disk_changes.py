@@ -305,3 +305,11 @@ def test_disks_are_identified_by_id_and_none_is_forgotten(found, expected):
     known = {"a": "1", "b": "2", "c": "3", "d": REMOVED}
     markers = {path: device_id.strip("-") for path, device_id in zip("abc", found, strict=True)}
     assert relocated(known, markers) == dict(zip("abc", expected, strict=True)) | {"d": REMOVED}
+
+
+@pytest.mark.parametrize("lost", [True, False])
+def test_disk_that_is_being_removed_can_be_added_again(tmp_path, lost):
+    machine = Machine(tmp_path, 4)
+    machine.changes.remove("/disks/a", lost)
+    machine.changes.add(["/disks/a"])
+    assert (set(machine.states().values()), machine.redundancy()) == ({"in"}, "2+2")

@@ -1,5 +1,6 @@
 """The leader's memory of heartbeats, and what becomes of the devices of a node that is silent."""
 
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -215,3 +216,36 @@ def test_a_report_no_node_could_make_is_not_handed_to_the_others(env, absurd):
     with pytest.raises(Corrupt, match="the report of file-1 exceeds the limits for one node"):
         env.heartbeats.record(NodeReport("file-1", "file", 0, **absurd))
     assert env.heartbeats.health() == []
+
+
+ORIGINAL, COPY = "127.0.0.1:1", "127.0.0.1:9"
+
+
+def contend(env: Leader, registry: HeartbeatRegistry, seconds: int, *addresses: str) -> set[str]:
+    """Hosts named file-1 send heartbeats, and register when they are accepted. Returns the accepted addresses."""
+    accepted = set()
+    for address in addresses * seconds:
+        env.now += 1 / len(addresses)
+        with suppress(Conflict):
+            registry.record(NodeReport("file-1", "file", 0, address=address))
+            env.submit(RegisterNode(str(env.now), "file-1", address, "default", {}, 1))
+            accepted.add(address)
+    return accepted
+
+
+def test_copy_of_a_host_takes_over_neither_after_an_election_nor_while_its_original_is_down(env):
+    registry = HeartbeatRegistry(int, lambda: env.now, lambda: env.state.placement)
+    assert contend(env, registry, 3, COPY, ORIGINAL) == {ORIGINAL}
+    assert [one.code for one in registry.health()[0].report.conditions] == ["duplicate_host"]
+    assert contend(env, registry, 100, COPY) == set()
+    assert contend(env, registry, 15, ORIGINAL) == {ORIGINAL}
+    assert registry.health()[0].report.conditions == ()
+
+
+def test_host_may_change_its_address_and_a_displaced_one_is_reported_and_may_return(env):
+    registry = HeartbeatRegistry(int, lambda: env.now, lambda: env.state.placement)
+    contend(env, registry, 3, ORIGINAL)
+    assert contend(env, registry, 12, COPY) == {COPY}
+    assert contend(env, registry, 3, ORIGINAL, COPY) == {COPY}
+    assert ORIGINAL in registry.health()[0].report.conditions[0].message
+    assert contend(env, registry, 12, ORIGINAL) == {ORIGINAL}
