@@ -16,7 +16,8 @@ UNRESTRICTED: Final = "unrestricted"
 UNLOCKED: Final = "unlocked"
 UNENCRYPTED: Final = "unencrypted"
 EXPIRED: Final = "expired"
-KINDS: Final = (UNREADABLE, DELETED, PUBLIC, UNRESTRICTED, UNLOCKED, UNENCRYPTED, EXPIRED)
+OUTDATED: Final = "outdated"
+KINDS: Final = (UNREADABLE, DELETED, PUBLIC, UNRESTRICTED, UNLOCKED, UNENCRYPTED, EXPIRED, OUTDATED)
 EXAMPLES_MAX: Final = 10  # of one harm
 NOT_ALLOWED: Final = "HarmNotAllowed"
 """The error code of a refusal."""

@@ -25,6 +25,15 @@ class SnapshotStore(Protocol):
         """
         ...
 
+    def epoch_begin(self, bucket_id: BucketId) -> int:
+        """Separate the bucket's earlier commits from later ones, as a snapshot does, but without holding any data.
+        Returns a number for `current_before`. Raises Missing."""
+        ...
+
+    def current_before(self, bucket_id: BucketId, key: bytes, epoch: int) -> Version | None:
+        """The current object of a key, if it has been current with the same data since before the epoch began."""
+        ...
+
     def snapshots_list(self, bucket_id: BucketId) -> list[Snapshot]:
         """All snapshots of a bucket, oldest first; at most SNAPSHOTS_MAX."""
         ...

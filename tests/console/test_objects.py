@@ -14,6 +14,7 @@ import requests
 
 from tests.support.console_user import Person
 from tests.support.server import Server
+from tests.support.waiting import wait_until
 
 AWKWARD = [
     "a b+c&d=é.txt",
@@ -176,6 +177,14 @@ def test_folder_deletion_states_whether_objects_are_restorable(person: Person, s
     assert keys_in(s3, bucket) == ["dirt"]
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     assert "deleted objects can be restored" in person.fill(f"{bucket}/delete", prefix="", key="dirt").text
+
+
+def test_a_dry_run_of_a_deletion_shows_permanent_losses_and_deletes_nothing(person: Person, s3, bucket: str):
+    put(s3, bucket, "dir/a", "dir/b")
+    page = person.fill(f"{bucket}/delete/start", prefix="", folder="dir/", dry_run="on").text
+    report = page.partition('id="live-source" href="/console/')[2].partition('"')[0]
+    wait_until(lambda: "deleted permanently: 2" in person.get(report).text)
+    assert keys_in(s3, bucket) == ["dir/a", "dir/b"]
 
 
 def test_a_deletion_that_is_no_longer_restorable_is_confirmed_again(person: Person, s3, bucket: str):

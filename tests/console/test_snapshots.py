@@ -193,6 +193,21 @@ def test_a_versioned_bucket_is_restored_to_a_time_in_the_browsers_zone(server, s
     assert contents(s3, "timed") == {"a": b"old"}
 
 
+def test_the_review_of_a_restore_shows_harm_and_asks_for_consent(s3, admin, root: Page, accessible):
+    fill(s3, "harmed", "a")
+    before = contents(s3, "harmed")
+    admin.request("POST", "/v1/buckets/harmed/snapshots", {"name": "one"})
+    s3.put_object(Bucket="harmed", Key="a", Body=b"secret", ServerSideEncryption="AES256")
+    root.goto("/console/buckets/harmed/snapshots/one")
+    press(root, "Restore everything…")
+    expect(root.locator(".harm")).to_contain_text("Plaintext objects in place of encrypted ones: 1")
+    accessible(root)
+    root.get_by_label("Accept this harm: unencrypted").check()
+    press(root, "Review again")
+    finish(root, "Restore")
+    assert contents(s3, "harmed") == before
+
+
 def test_a_user_limited_to_a_prefix_restores_within_it(server, s3, admin, page: Page, accessible):
     fill(s3, "shared", "ann/docs/a", "ann/b", "bob/secret")
     admin.request("POST", "/v1/buckets/shared/snapshots", {"name": "one"})

@@ -264,3 +264,16 @@ class TestScans:
         tag(store, b"undone")
         changes = {each.key.decode(): each.change for each in store.snapshot_diff(taken, None, b"", None, 9).entries}
         assert changes == {name: name for name in ("added", "attributes", "deleted", "modified", "rewritten")}
+
+
+def test_an_epoch_separates_later_writes_and_holds_no_data(store):
+    for key in (b"tagged", b"overwritten", b"appended"):
+        put(store, key)
+    epoch = store.epoch_begin(BUCKET)
+    tag(store, b"tagged", a="b")
+    put(store, b"overwritten")
+    append(store, b"appended", b"more")
+    put(store, b"new")
+    assert store.current_before(BUCKET, b"tagged", epoch) == store.current(BUCKET, b"tagged")
+    assert not any(store.current_before(BUCKET, key, epoch) for key in (b"overwritten", b"appended", b"new", b"absent"))
+    assert store.bucket_usage(BUCKET).snapshot_bytes == 0

@@ -110,6 +110,10 @@ class JobServer:
         except Missing:
             return self.zapfs.buckets.create(self.call(), name, NewBucket())
 
+    def configure(self, **configs: bytes) -> None:
+        """Replace all configurations of the bucket."""
+        self.store.bucket_amend(self.bucket().bucket_id, lambda old: replace(old, configs=configs))
+
     def enable_versioning(self) -> None:
         self.store.bucket_amend(self.bucket().bucket_id, lambda bucket: replace(bucket, versioning=Versioning.ENABLED))
 
@@ -144,6 +148,9 @@ class JobServer:
 
     def version(self, key: str, bucket: str = "bucket") -> Version:
         return self.store.current(self.bucket(bucket).bucket_id, key.encode())
+
+    def versions(self) -> list[Version]:
+        return self.store.versions_scan(self.bucket().bucket_id, b"", None, None, 10_000)
 
     def get(self, key: str, bucket: str = "bucket", headers: Mapping[str, str] | None = None) -> bytes:
         pieces = self.zapfs.objects.get(self.call(headers), ObjectRef(bucket, key.encode()), WHOLE_OBJECT).pieces

@@ -126,6 +126,12 @@ def current(db: SqlSession, bucket_id: BucketId, key: bytes) -> Version:
     return version_of(bucket_id, key, row[0], row[1:])
 
 
+def current_before(db: SqlSession, bucket_id: BucketId, key: bytes, epoch: int) -> Version | None:
+    """See SnapshotStore.current_before."""
+    row = db.execute(_CURRENT + " AND born < ?", (bucket_id, key, epoch)).fetchone()
+    return None if row is None else version_of(bucket_id, key, row[0], row[1:])
+
+
 def current_with_content(db: SqlSession, bucket_id: BucketId, key: bytes) -> tuple[Version, ContentPage | None]:
     """The current version of a key and page 0 of its content, in one query. Raises Missing."""
     row = db.execute(_CURRENT_WITH_CONTENT, (bucket_id, key)).fetchone()
@@ -285,8 +291,7 @@ _NEWEST_SEQ = "SELECT seq_down FROM obj_version WHERE bucket_id = ? AND key = ? 
 class VersionStack(NamedTuple):
     """A key at the start of a change. `head`: its current version, None when there is none or a delete marker.
 
-    `epoch`: the number of snapshots ever taken of the bucket. `born`: the epoch of the head, None unless a snapshot has
-    it.
+    `epoch`: the bucket's present one. `born`: the epoch of the head, None unless a snapshot has it.
     """
 
     bucket_id: BucketId
@@ -448,7 +453,8 @@ def update_version(db: SqlSession, stack: VersionStack, old: Version, version: V
     """Write the columns of the existing version `old`, also in `obj_head` when it is current."""
     buckets.add_usage(db, version.bucket_id, 0, version.size - old.size)
     where = (version.bucket_id, version.key)
-    if stack.born is not None and _is_head(stack, old) and not is_same_in_snapshots(old, version):
+    is_tracked = stack.born is not None or (stack.epoch and version.size != old.size)  # see `current_before`
+    if is_tracked and _is_head(stack, old) and not is_same_in_snapshots(old, version):
         _keep_head(db, stack)
         db.execute("UPDATE obj_head SET born = ? WHERE bucket_id = ? AND key = ?", (stack.epoch, *where))
     if stack.epoch:

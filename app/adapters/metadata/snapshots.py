@@ -59,6 +59,14 @@ def take(db: SqlSession, snapshot: Snapshot) -> Snapshot:
     return taken
 
 
+def begin_epoch(db: SqlSession, bucket_id: BucketId) -> int:
+    """See SnapshotStore.epoch_begin."""
+    buckets.require(db, bucket_id)
+    ((epoch,),) = db.execute("SELECT epoch FROM bucket WHERE bucket_id = ?", (bucket_id,)).fetchall()
+    db.execute("UPDATE bucket SET epoch = ? WHERE bucket_id = ?", (epoch + 1, bucket_id))
+    return int(epoch) + 1
+
+
 def of_bucket(db: SqlSession, bucket_id: BucketId) -> list[Snapshot]:
     """The snapshots of a bucket, oldest first."""
     return _read(db, "s.bucket_id = ? ORDER BY s.number", bucket_id)

@@ -246,6 +246,12 @@ class SqlStore:
     def snapshot_take(self, snapshot: Snapshot) -> Snapshot:
         return self._database.change(snapshots.take, snapshot)
 
+    def epoch_begin(self, bucket_id: BucketId) -> int:
+        return self._database.change(snapshots.begin_epoch, bucket_id)
+
+    def current_before(self, bucket_id: BucketId, key: bytes, epoch: int) -> Version | None:
+        return self._database.read(objects.current_before, bucket_id, key, epoch)
+
     def snapshots_list(self, bucket_id: BucketId) -> list[Snapshot]:
         return self._database.read(snapshots.of_bucket, bucket_id)
 

@@ -8,8 +8,8 @@ from app.core.harm import Harm, parse_kinds
 
 
 class HarmShape(Shape):
-    """A harmful consequence of a request. `kind`: unreadable, deleted, public, unrestricted, unlocked, unencrypted or
-    expired. `explanation`: describes the things that `total` counts. `examples`: at most 10 of them. `complete`:
+    """A harmful consequence of a request. `kind`: unreadable, deleted, public, unrestricted, unlocked, unencrypted,
+    expired or outdated. `explanation`: the things that `total` counts. `examples`: at most 10 of them. `complete`:
     otherwise `total` is a lower bound, and 0 means unknown. `allowed`: the request asks for this harm or allows it."""
 
     kind: str

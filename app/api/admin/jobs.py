@@ -9,16 +9,20 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from pydantic import Field
 
 from app.api.admin.endpoints import AdminRequest, Endpoint, Shape
+from app.api.admin.harm import HarmShape, allowed_kinds, harm_shapes
 from app.api.admin.search import FilterShape, search_filter
+from app.api.admin.snapshots import duration_ms
 from app.core.errors import CommandRefused
 from app.core.model import iso_time_or_empty
 from app.services.jobs.records import (
     CLONE,
     COPY,
     DELETE,
+    DELETE_VERSIONS,
     MOVE,
     RESTORE,
     TAG,
+    UNDELETE,
     JobRequest,
     JobStatus,
     KeyReport,
@@ -34,7 +38,9 @@ _WAIT_SECONDS_MAX: Final = 30
 _OPTIONS: Final = {
     **dict.fromkeys(("target_bucket", "base", "to", "overwrite", "defaults"), (COPY, MOVE)),
     **dict.fromkeys(("tags", "remove_tags"), (TAG,)),
-    "restorable": (DELETE,),
+    **dict.fromkeys(("restorable", "keep_undo"), (DELETE,)),
+    "dry_run": (DELETE, DELETE_VERSIONS, UNDELETE),
+    "allow": (UNDELETE, MOVE),
     "filter": (DELETE, COPY, MOVE, TAG),
 }
 """The operations that have each option."""
@@ -49,6 +55,8 @@ class NewJobShape(Shape):
     `overwrite`: replace existing objects. `defaults`: use the encryption, storage class, ACL and lock of the target
     bucket instead of the source's. For tag: `tags` are set, `remove_tags` are removed, and other tags remain.
     For delete: `restorable` skips each key whose deletion would be permanent, because versioning is not enabled.
+    `keep_undo`: first take a snapshot that expires after this time, such as "1d". `dry_run`, for deletions and
+    undelete: only report the changes. `allow`, for undelete and move: the accepted kinds of harm.
     """
 
     operation: Literal["delete", "delete-versions", "undelete", "copy", "move", "tag"]
@@ -65,18 +73,22 @@ class NewJobShape(Shape):
     remove_tags: list[str] = Field([], max_length=50)
     filter: FilterShape | None = None
     restorable: bool = False
+    keep_undo: str | None = None
+    dry_run: bool = False
+    allow: list[str] = Field([])
 
 
 class BucketRestoreShape(Shape):
     """A restore from `snapshot`, or to `time` (RFC 3339) in a versioned bucket. Without `keys` and `prefixes`, it
     covers the whole bucket. `delete_newer`: delete the keys that did not exist then. `dry_run`: only count and report
-    the changes. `rate`: keys per second, 0 for no limit."""
+    the changes. `rate`: keys per second, 0 for no limit. `allow`: the accepted kinds of harm."""
 
     snapshot: str = Field("", max_length=255)
     time: str = Field("", max_length=64)
     keys: list[str] = Field([], max_length=_NAMES_MAX)
     prefixes: list[str] = Field([], max_length=_NAMES_MAX)
     delete_newer: bool = False
+    allow: list[str] = Field([])
     dry_run: bool = False
     rate: int = Field(0, ge=0, le=_RATE_MAX)
 
@@ -122,10 +134,13 @@ class JobSummaryShape(Shape):
 
 class JobReportShape(JobSummaryShape):
     """A job with its report. `problems`: the first 100 keys that were skipped or failed. `changes`: the first 100
-    changes of a dry run."""
+    changes of a dry run. `harm`: a key fails if its harm is not allowed. `verifying`: a restore has made its changes,
+    and reads the objects that needed none."""
 
     problems: list[KeyOutcomeShape]
     changes: list[KeyOutcomeShape]
+    harm: list[HarmShape]
+    verifying: bool
 
 
 class JobsShape(Shape):
@@ -221,6 +236,8 @@ def _job_request(body: NewJobShape) -> JobRequest:
     if body.filter is not None and body.keys:
         raise CommandRefused("InvalidInput", "filter applies only to prefixes, not to single keys")
     fields["filter"] = {} if body.filter is None else asdict(search_filter(body.filter))
+    fields["allow"] = allowed_kinds(body.allow)
+    fields["keep_undo_ms"] = duration_ms("keep_undo", fields.pop("keep_undo"))
     return JobRequest(**fields)
 
 
@@ -237,6 +254,7 @@ def _restore_request(bucket: str, body: BucketRestoreShape) -> JobRequest:
         at_ms=_time_ms(body.time) if body.time else 0,
         delete_newer=body.delete_newer,
         dry_run=body.dry_run,
+        allow=allowed_kinds(body.allow),
     )
 
 
@@ -286,7 +304,13 @@ def _summary(job: JobStatus) -> dict[str, Any]:
 
 
 def _shape(job: JobStatus) -> JobReportShape:
-    return JobReportShape(**_summary(job), problems=_outcomes(job.problems), changes=_outcomes(job.changes))
+    return JobReportShape(
+        **_summary(job),
+        problems=_outcomes(job.problems),
+        changes=_outcomes(job.changes),
+        harm=harm_shapes(job.harm),
+        verifying=job.is_verifying,
+    )
 
 
 def _outcomes(reports: tuple[KeyReport, ...]) -> list[KeyOutcomeShape]:

@@ -149,7 +149,8 @@ def _bucket(buckets: BucketSummaries, request: AdminRequest) -> Bucket:
     return buckets.bucket(account_filter(request), request.path_parameters["bucket"]).bucket
 
 
-def _duration_ms(field: str, text: str | None) -> int:
+def duration_ms(field: str, text: str | None) -> int:
+    """A duration in a request, 0 for None. Raises InvalidInput."""
     try:
         return 0 if text is None else parse_duration(text)
     except ValueError as error:
@@ -174,7 +175,7 @@ def snapshot_endpoints(snapshots: Snapshots, buckets: BucketSummaries) -> list[E
     """Create, list, lock and delete."""
 
     def create(request: AdminRequest) -> SnapshotShape:
-        keep_ms, lock_ms = _duration_ms("keep", request.body.keep), _duration_ms("lock", request.body.lock)
+        keep_ms, lock_ms = duration_ms("keep", request.body.keep), duration_ms("lock", request.body.lock)
         return _snapshot_shape(snapshots.create(_bucket(buckets, request), request.body.name, keep_ms, lock_ms))
 
     def list_all(request: AdminRequest) -> SnapshotsShape:
@@ -183,7 +184,7 @@ def snapshot_endpoints(snapshots: Snapshots, buckets: BucketSummaries) -> list[E
         return SnapshotsShape(snapshots=found, held_bytes=summary.usage.snapshot_bytes)
 
     def lock(request: AdminRequest) -> SnapshotShape:
-        lock_ms = _duration_ms("duration", request.body.duration)
+        lock_ms = duration_ms("duration", request.body.duration)
         return _snapshot_shape(snapshots.lock(_bucket(buckets, request), request.path_parameters["snapshot"], lock_ms))
 
     def delete(request: AdminRequest) -> None:
@@ -266,14 +267,14 @@ def schedule_endpoints(schedules: Schedules, buckets: BucketSummaries, changed: 
         return SnapshotSchedulesShape(schedules=[*map(_schedule_shape, schedules_of(_bucket(buckets, request)))])
 
     def put(request: AdminRequest) -> SnapshotScheduleShape:
-        every_ms = _duration_ms("every", request.path_parameters["every"])
-        schedule = Schedule(every_ms, _duration_ms("keep", request.body.keep), request.body.locked, request.call.now_ms)
+        every_ms = duration_ms("every", request.path_parameters["every"])
+        schedule = Schedule(every_ms, duration_ms("keep", request.body.keep), request.body.locked, request.call.now_ms)
         schedules.put(_bucket(buckets, request), schedule)
         changed()
         return _schedule_shape(schedule)
 
     def delete(request: AdminRequest) -> None:
-        schedules.delete(_bucket(buckets, request), _duration_ms("every", request.path_parameters["every"]))
+        schedules.delete(_bucket(buckets, request), duration_ms("every", request.path_parameters["every"]))
 
     put_summary = 'Create or replace the schedule with the interval `every`, such as "1h".'
     return build_endpoints(

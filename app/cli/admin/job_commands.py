@@ -5,8 +5,16 @@ from os.path import commonprefix
 from typing import Any, Final
 
 from app.cli.admin.search_commands import FILTER_HELPS, FILTER_OPTIONS, filter_fields
-from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, given_fields, key_value_options, number_field
-from app.cli.output import format_table, printable
+from app.cli.admin.spec import (
+    AdminCommand,
+    Arguments,
+    RequestBody,
+    given_fields,
+    key_value_options,
+    number_field,
+    preview_fields,
+)
+from app.cli.output import format_harm, format_table, printable
 
 Job = Mapping[str, Any]
 
@@ -16,6 +24,7 @@ JOB_ARGUMENTS: Final[Mapping[str, str]] = {
     "all": "every object of the bucket",
     "all_versions": "permanently delete all versions and delete markers, instead of only the current objects",
     "restorable": "skip each key whose deletion would be permanent, because versioning is not enabled",
+    "keep_undo": "first take a snapshot that expires after this time, such as 1d; it holds the space until then",
     "keys_per_s": "maximum keys per second (default: no limit)",
     "detach": "print the job's ID and return, instead of waiting for the job",
     "to_bucket": "bucket of the new objects (default: the same bucket)",
@@ -62,7 +71,13 @@ def _new_job(operation: str, options: Callable[[Arguments], RequestBody]) -> Cal
     def content(given: Arguments) -> RequestBody:
         wanted = _filter(given)
         selected = _selection(given) | ({"filter": wanted} if wanted else {})
-        return {"operation": operation, "bucket": given["bucket"], **selected, **options(given)}
+        return {
+            "operation": operation,
+            "bucket": given["bucket"],
+            **selected,
+            **options(given),
+            **preview_fields(given),
+        }
 
     return content
 
@@ -84,7 +99,7 @@ def _tags(given: Arguments) -> RequestBody:
 
 
 def _restore(given: Arguments) -> RequestBody:
-    return {**_selection(given), **given_fields("snapshot", "time", "delete_newer", "dry_run")(given)}
+    return {**_selection(given), **given_fields("snapshot", "time", "delete_newer")(given), **preview_fields(given)}
 
 
 def _clone(given: Arguments) -> RequestBody:
@@ -94,6 +109,7 @@ def _clone(given: Arguments) -> RequestBody:
 
 def _progress(job: Job) -> str:
     done = "counting keys" if job["total"] is None else f"{job['processed']} of {job['total']} keys"
+    done += "; verifying the objects that already match" if job.get("verifying") else ""
     waiting = "" if job["finished"] or not job["error"] else f"; {job['error']}"
     return f"job {job['id']}: {'cancelling' if job['cancelling'] else job['state']}, {done}{waiting}"
 
@@ -103,10 +119,13 @@ def _format_job(job: Job) -> list[str]:
     counts = ", ".join(f"{count} {outcome}" for outcome, count in sorted(job["counts"].items()))
     lines += [f"{'dry run, nothing was changed: ' if job['dry_run'] else ''}{counts}"] if counts else []
     lines += [f"would be {each['outcome']}: {printable(each['key'])}" for each in job["changes"]]
-    changes = sum(job["counts"].get(outcome, 0) for outcome in ("restored", "deleted")) if job["dry_run"] else 0
+    changes = (
+        sum(job["counts"].get(outcome, 0) for outcome in ("restored", "deleted", "undeleted")) if job["dry_run"] else 0
+    )
     lines += [f"and {more} more changes"] if (more := changes - len(job["changes"])) > 0 else []
     lines += [f"{each['outcome']}: {printable(each['key'])}: {printable(each['reason'])}" for each in job["problems"]]
     lines += [f"and {more} more skipped or failed"] if (more := _problem_count(job) - len(job["problems"])) > 0 else []
+    lines += format_harm(job.get("harm", ()))  # absent up to 0.3.0
     if job["counts"].get("kept"):
         lines.append("newer keys are kept; --delete-newer deletes them")
     if job["undo_snapshot"]:
@@ -164,21 +183,30 @@ def _starting(text: str, content: Callable[[Arguments], RequestBody], *options: 
 
 def _deletion(given: Arguments) -> RequestBody:
     operation = {"operation": "delete-versions"} if given.get("all_versions") else {}
-    return {**operation, **given_fields("restorable")(given)}
+    undo = {} if given.get("keep_undo") is None else {"keep_undo": given["keep_undo"]}
+    return {**operation, **undo, **given_fields("restorable")(given)}
 
 
 _TRANSFERRING: Final = ("to_bucket", "to_prefix", "overwrite!", "defaults!", *_FILTERING)
-_RESTORING: Final = (*_SELECTING, "delete_newer!", "dry_run!", *_PACING)
+_RESTORING: Final = (*_SELECTING, "delete_newer!", "dry_run!", "allow*", *_PACING)
 _RESTORE: Final = "/v1/buckets/{bucket}/restore"
 _ONE: Final[Mapping[str, Any]] = {"names": ("job",), "check": _require_job}
 
 JOB_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "delete": _starting(
-        "delete many objects", _new_job("delete", _deletion), "all_versions!", "restorable!", *_FILTERING
+        "delete many objects",
+        _new_job("delete", _deletion),
+        "all_versions!",
+        "restorable!",
+        "keep_undo",
+        "dry_run!",
+        *_FILTERING,
     ),
-    "undelete": _starting("remove the delete markers that hide objects", _new_job("undelete", given_fields())),
+    "undelete": _starting(
+        "remove the delete markers that hide objects", _new_job("undelete", given_fields()), "dry_run!", "allow*"
+    ),
     "copy": _starting("copy many objects", _new_job("copy", _destination), *_TRANSFERRING),
-    "move": _starting("move many objects", _new_job("move", _destination), *_TRANSFERRING),
+    "move": _starting("move many objects", _new_job("move", _destination), *_TRANSFERRING, "allow*"),
     "tag": _starting("set or remove tags of many objects", _new_job("tag", _tags), "tag*", "untag*", *_FILTERING),
     "list": AdminCommand(
         "list your jobs, or all jobs that you may administer",

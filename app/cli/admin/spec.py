@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from app.cli.output import ProgressOf, ProgressReport
+from app.core.harm import parse_kinds
 from app.core.typed_text import parse_json
 
 RequestBody = Mapping[str, Any]
@@ -87,6 +88,12 @@ class AdminCommand:
 def given_fields(*names: str) -> Callable[[Arguments], RequestBody]:
     """Makes a body of those of the named arguments that were given."""
     return lambda given: {name: given[name] for name in names if given.get(name)}
+
+
+def preview_fields(given: Arguments) -> RequestBody:
+    """The fields of --dry-run and --allow, if they were given. Raises ValueError."""
+    kinds = parse_kinds(given.get("allow") or ())
+    return {**given_fields("dry_run")(given), **({"allow": list(kinds)} if kinds else {})}
 
 
 def fixed_body(**content: Any) -> Callable[[Arguments], RequestBody]:

@@ -13,7 +13,7 @@ from xml.etree.ElementTree import Element
 
 from app.core import limits
 from app.core.errors import S3Error
-from app.core.model import Bucket
+from app.core.model import Bucket, Version
 from app.core.s3 import xml
 from app.core.s3.xml import Writer
 
@@ -406,3 +406,12 @@ def public_access_block_of(bucket: Bucket) -> PublicAccessBlock:
 def acl_text_of(bucket: Bucket) -> str:
     """The bucket's own ACL in the stored text form."""
     return bucket.configs.get(ACL_CONFIG, b"").decode("ascii", "replace")
+
+
+def effective_grants(bucket: Bucket, version: Version | None = None) -> frozenset[Grant]:
+    """The grants of a version, or of the bucket itself, that give access to anyone but the owners."""
+    text, owner = (acl_text_of(bucket), bucket.owner) if version is None else (version.attributes.acl, version.owner)
+    if not text or ownership_of(bucket) == BUCKET_OWNER_ENFORCED:
+        return frozenset()
+    ignored = {owner, bucket.owner, *(PUBLIC if public_access_block_of(bucket).ignore_acls else ())}
+    return frozenset(grant for grant in decode(text, owner) if grant.grantee not in ignored)

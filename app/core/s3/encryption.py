@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import S3Error
-from app.core.model import Encryption
+from app.core.model import Bucket, Encryption
 from app.core.s3.xml import Field, Grammar, Record, XmlNode, flag_leaf, text_leaf, word_leaf
 
 SSE_S3: Final = "AES256"
@@ -248,3 +248,9 @@ def default_encryption(document: bytes) -> DefaultEncryption:
         rule.flag("BucketKeyEnabled"),
         blocked is not None and SSE_C in blocked.texts("EncryptionType"),
     )
+
+
+def default_encryption_of(bucket: Bucket) -> DefaultEncryption:
+    """As `default_encryption`, also for a bucket without that configuration."""
+    document = bucket.configs.get(ENCRYPTION_CONFIG)
+    return DefaultEncryption() if document is None else default_encryption(document)

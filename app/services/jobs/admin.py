@@ -14,14 +14,15 @@ from app.core.s3.buckets import check_bucket_name
 from app.core.s3.headers import check_tags
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.core.snapshot_model import ORIGIN_RESTORE, Snapshot
-from app.core.snapshot_rules import ALIAS_SUFFIX
-from app.services.auth.authorization import AuthorizationRequest, evaluate
+from app.core.snapshot_rules import ALIAS_SUFFIX, snapshot_arn
+from app.services.auth.authorization import AuthorizationRequest, evaluate, require_allowed, require_snapshot_read
 from app.services.context import RequestContext
-from app.services.jobs.queue import UNFINISHED_MAX, JobQueue, QueuedJob
+from app.services.jobs.queue import KEPT_MS, UNFINISHED_MAX, JobQueue, QueuedJob
 from app.services.jobs.records import (
     CANCELLED,
     CLONE,
     COPY,
+    DELETE,
     DELETE_VERSIONS,
     MOVE,
     RESTORE,
@@ -78,9 +79,13 @@ class Jobs:
         self._require_room(job)
         self._authorize(call, request, bucket)
         if request.operation in (RESTORE, CLONE):
-            job = self._prepare_restore(call, job_id, job, bucket)
+            job = self._prepare_restore(call, job, bucket)
         if request.operation in (COPY, MOVE):
             job = replace(job, target_bucket_id=self._guard.bucket_get(request.target_bucket).bucket_id.hex())
+        if request.overwrite or (request.operation in (DELETE, DELETE_VERSIONS) and not request.dry_run):
+            job = self._with_epoch(job)
+        if request.operation == RESTORE or request.keep_undo_ms:
+            job = self._with_undo(call, job_id, job, bucket)
         status = JobStatus(
             job_id,
             request.operation,
@@ -105,7 +110,7 @@ class Jobs:
             authorize_restore(call, bucket, request)
         lists_versions = request.operation in (DELETE_VERSIONS, UNDELETE) or (is_restore and not request.snapshot)
         for keys in KeySelection(request.keys, request.prefixes).ranges:
-            if keys.prefix is not None or is_restore or lists_versions:
+            if keys.prefix is not None or is_restore or lists_versions or request.dry_run:
                 action = "s3:ListBucketVersions" if lists_versions else "s3:ListBucket"
                 authorize_listing(call, self._guard, bucket.name, action, keys)
 
@@ -122,7 +127,7 @@ class Jobs:
                 text = f"{scope} {most} unfinished jobs, which is the limit. Wait for one to finish, or cancel one."
                 raise CommandRefused("LimitExceeded", text)
 
-    def _prepare_restore(self, call: RequestContext, job_id: str, job: JobDefinition, bucket: Bucket) -> JobDefinition:
+    def _prepare_restore(self, call: RequestContext, job: JobDefinition, bucket: Bucket) -> JobDefinition:
         request, snapshots = job.request, self._deps.snapshots
         source = snapshots.find(bucket, request.snapshot) if request.snapshot else None
         if source is None:
@@ -133,10 +138,29 @@ class Jobs:
             check_bucket_name(request.target_bucket)
             clone = self._deps.buckets.create(call, request.target_bucket, NewBucket(bucket.region))
             return replace(job, target_bucket_id=clone.bucket_id.hex())
-        if request.dry_run:
+        return job
+
+    def _with_epoch(self, job: JobDefinition) -> JobDefinition:
+        """A migration commits old objects at any time, so during one only modification times are compared."""
+        bucket = self._guard.bucket_get(job.request.target_bucket or job.request.bucket)
+        if MIGRATION_CONFIG in bucket.configs:
             return job
+        try:
+            return replace(job, epoch=self._store.epoch_begin(bucket.bucket_id))
+        except Missing:
+            raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
+
+    def _with_undo(self, call: RequestContext, job_id: str, job: JobDefinition, bucket: Bucket) -> JobDefinition:
+        """The snapshot holds the data of the whole bucket, so it expires unless the caller may take snapshots."""
         name = f"undo-{iso_basic(job.created_ms / 1000)[:-1].replace('T', '-')}-{job_id[-6:]}"
-        undo = snapshots.create(bucket, name, origin=ORIGIN_RESTORE)
+        creation = AuthorizationRequest("admin:CreateSnapshot", snapshot_arn(bucket.name, name), call.caller.account_id)
+        if job.request.keep_undo_ms:
+            require_snapshot_read(call, bucket, name)
+            require_allowed(call, creation)
+        if job.request.dry_run:
+            return job
+        keep_ms = job.request.keep_undo_ms or (0 if evaluate(call, creation).allowed else KEPT_MS)
+        undo = self._deps.snapshots.create(bucket, name, keep_ms, origin=ORIGIN_RESTORE)
         return replace(job, undo_snapshot=name, undo_snapshot_id=undo.snapshot_id.hex())
 
     def _require_matches(self, request: JobRequest, bucket: Bucket, source: Snapshot | None) -> None:

@@ -35,7 +35,8 @@ _INITIATOR: Final = "arn:aws:zapfs:::jobs/"
 
 class Duplicate(NamedTuple):
     """The version to write. `attributes`: complete except for the encryption, which follows from the source's.
-    `check`: the precondition on the key. `ignores_quota`: the write is allowed above a quota."""
+    `check`: the precondition on the key. `ignores_quota`: the write is allowed above a quota. `is_verified`: the
+    caller has read the source's local data."""
 
     bucket: Bucket
     key: bytes
@@ -44,6 +45,7 @@ class Duplicate(NamedTuple):
     write: Write
     check: VersionCheck
     ignores_quota: bool = False
+    is_verified: bool = False
 
 
 class Duplicator:
@@ -115,7 +117,8 @@ class Duplicator:
     ) -> Iterator[PendingContent]:
         if source.attributes.is_here:
             entries = self._reader.stored_entries(source, content)
-            self._reader.verify_replacement(source, entries, wanted.bucket, wanted.key, wanted.check)
+            if not wanted.is_verified:
+                self._reader.verify_replacement(source, entries, wanted.bucket, wanted.key, wanted.check)
             with self._writer.reuse_chunks(call, content.stored_size, entries) as pending:
                 yield pending
             return

@@ -3,12 +3,14 @@
 from functools import partial
 
 from app.core.errors import LaterRelease, Missing
+from app.core.harm import UNREADABLE
 from app.core.search import SearchFilter
 from app.core.snapshot_model import Snapshot, SnapshotDeleted
-from app.services.jobs.operations import DeleteOperation, Plan, Tagging, Undeletion
+from app.services.jobs.deletions import ObjectDeletion, Undeletion, VersionDeletion
+from app.services.jobs.operations import Plan, Tagging
 from app.services.jobs.records import CLONE, COPY, DELETE, DELETE_VERSIONS, MOVE, RESTORE, TAG, UNDELETE, JobDefinition
 from app.services.jobs.restores import Restoration, RestoreScans, RestoreSnapshots
-from app.services.jobs.sources import BucketScans, KeySelection, SelectedKeys
+from app.services.jobs.sources import BucketScans, KeySelection, SelectedKeys, ThenVerified
 from app.services.jobs.transfers import ObjectServices, Transfer, transfer_selection
 
 
@@ -18,11 +20,13 @@ def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
     selection = KeySelection(request.keys, request.prefixes)
     scans = BucketScans(store, services.guard, request.bucket, job.bucket_id)
     objects = partial(scans.matches, SearchFilter(**request.filter)) if request.filter else scans.objects
-    if request.operation in (DELETE, DELETE_VERSIONS):
-        scan = objects if request.operation == DELETE else scans.versions
-        return Plan(SelectedKeys(selection, scan), DeleteOperation(job, services.deleter))
+    if request.operation == DELETE:
+        return Plan(SelectedKeys(selection, objects), ObjectDeletion(job, services))
+    if request.operation == DELETE_VERSIONS:
+        counted = SelectedKeys(selection, scans.versions)
+        return Plan(SelectedKeys(selection, scans.oldest_first), VersionDeletion(job, services), counted=counted)
     if request.operation == UNDELETE:
-        undeletion = Undeletion(job, store, services.deleter)
+        undeletion = Undeletion(job, services)
         return Plan(SelectedKeys(selection, scans.deleted), undeletion, nothing="None of the selected keys is deleted.")
     if request.operation == TAG:
         return Plan(SelectedKeys(selection, objects), Tagging(job, store, services.guard))
@@ -35,7 +39,10 @@ def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
     snapshots = RestoreSnapshots(_snapshot(services, job.snapshot_id), _snapshot(services, job.undo_snapshot_id))
     past = RestoreScans(job, services, snapshots)
     scan = past.contents if request.operation == CLONE else past.differences if job.snapshot_id else past.history
-    return Plan(SelectedKeys(selection, scan), Restoration(job, services, snapshots), nothing="")
+    changed, restoration = SelectedKeys(selection, scan), Restoration(job, services, snapshots)
+    if request.operation == CLONE or UNREADABLE in request.allow:
+        return Plan(changed, restoration, nothing="")
+    return Plan(ThenVerified(changed, SelectedKeys(selection, past.matching)), restoration, nothing="", counted=changed)
 
 
 def clean_up(services: ObjectServices, job_id: str, job: JobDefinition) -> None:

@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
 
 from app.core.errors import Corrupt, LaterRelease, S3Error
+from app.core.harm import Harm
 from app.core.snapshot_rules import snapshot_arn
 
 QUEUE: Final = "jobs"
@@ -30,8 +31,11 @@ CANCELLED: Final = "cancelled"
 SKIPPED: Final = "skipped"
 """With FAILED, the outcomes of a key that make a job incomplete."""
 UNCHANGED: Final = "unchanged"
+ABSENT: Final = "absent"
 KEPT: Final = "kept"
-NO_CHANGE: Final = frozenset({SKIPPED, FAILED, UNCHANGED, KEPT})
+VERIFIED: Final = "verified"
+"""The outcome of a readable key that needs no restore. It is not counted."""
+NO_CHANGE: Final = frozenset({ABSENT, SKIPPED, FAILED, UNCHANGED, KEPT})
 """The outcomes of a key that are no change."""
 
 _FORMAT: Final = 1
@@ -82,11 +86,13 @@ class Submitter:
 class JobRequest:
     """What a job does. It acts on `keys` and on every key that begins with one of `prefixes`.
 
-    Deletions: `restorable` skips each key whose deletion would remove a version permanently.
+    Deletions: `restorable` skips each key whose deletion would remove a version permanently. `keep_undo_ms`: take an
+    undo snapshot that expires after this time.
     Copies: `to` replaces `base` at the start of each key. `overwrite`: existing objects are replaced. `defaults`:
     encryption, storage class, ACL and lock are those of `target_bucket` instead of the source's.
     Restores: from `snapshot`, or else to the time `at_ms`. `delete_newer`: keys that did not exist then are deleted.
     `rate`: keys per second, 0 for no limit. `filter`: the fields of a SearchFilter, which narrows the prefixes.
+    `allow`: the accepted kinds of harm. It is always stored, so that releases without guards leave the job to others.
     """
 
     operation: str
@@ -107,12 +113,15 @@ class JobRequest:
     dry_run: bool = False
     filter: Mapping[str, Any] = field(default_factory=dict)
     restorable: bool = False
+    allow: tuple[str, ...] = ()
+    keep_undo_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class JobDefinition:
     """A request, with the ids (hex) of what its names meant when it was submitted.
-    `undo_snapshot`: taken before a restore."""
+    `undo_snapshot`: taken before the first change. `epoch`: began at the submission in the bucket whose objects the
+    job deletes or replaces, 0 for none."""
 
     request: JobRequest
     submitter: Submitter
@@ -122,10 +131,12 @@ class JobDefinition:
     snapshot_id: str = ""
     undo_snapshot: str = ""
     undo_snapshot_id: str = ""
+    epoch: int = 0
 
 
 class Position(NamedTuple):
-    """Where a source of keys continues: at `key`, with its versions below `seq`, or all of them for 0."""
+    """Where a source of keys continues: at `key`, with its versions below `seq`, or all of them for 0.
+    `BucketScans.oldest_first` and `ThenVerified` define negative numbers."""
 
     key: bytes = b""
     seq: int = 0
@@ -146,7 +157,7 @@ class JobStatus:
     `counted`: `total` is complete, and `position` belongs to the pass that changes objects. `counts`: keys by outcome.
     `problems`: the first keys that were skipped or failed. `changes`: the first changes of a dry run. `error`: why the
     job failed, or why it is waiting. `holder`, `claim`: the node that has the lease, and the number of that lease.
-    `interrupted`: an attempt may have left unfinished uploads.
+    `interrupted`: an attempt may have left unfinished uploads. `harm`: done or refused so far.
     """
 
     job_id: str
@@ -173,6 +184,12 @@ class JobStatus:
     holder: str = ""
     claim: int = 0
     interrupted: bool = False
+    harm: tuple[Harm, ...] = ()
+
+    @property
+    def is_verifying(self) -> bool:
+        """Whether a restore has made its changes, and reads the objects that needed none."""
+        return self.operation == RESTORE and self.position.seq < 0 and not self.is_finished
 
     @property
     def is_finished(self) -> bool:
@@ -217,6 +234,8 @@ def encode_status(status: JobStatus) -> bytes:
     """The stored document."""
     values = {name: getattr(status, name) for name in JobStatus.__slots__}
     values["position"] = [status.position.key.hex(), status.position.seq]
+    if harms := values.pop("harm"):  # release 0.3.0 can read a status without it
+        values["harm"] = [each.to_json() for each in harms]
     return json.dumps([_FORMAT, values], separators=(",", ":")).encode()
 
 
@@ -226,6 +245,7 @@ def decode_status(document: bytes) -> JobStatus:
     try:
         key, seq = values["position"]
         reports = {name: tuple(KeyReport(*each) for each in values[name]) for name in ("problems", "changes")}
+        values["harm"] = tuple(map(Harm.from_json, values.get("harm", ())))
         return _build(JobStatus, values | reports | {"position": Position(bytes.fromhex(key), seq)})
     except (KeyError, TypeError, ValueError):
         raise Corrupt("the status of a job cannot be parsed") from None

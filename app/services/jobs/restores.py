@@ -8,27 +8,31 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from itertools import groupby
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-import gevent
-
-from app.core.errors import Conflict, Corrupt, DataUnavailable, Missing, S3Error
-from app.core.model import NO_LOCK, Attributes, Bucket, ChunkEntry, Version
+from app.core import harm
+from app.core.errors import Conflict, Corrupt, Missing, S3Error
+from app.core.harm import Harm
+from app.core.model import NO_LOCK, Attributes, Bucket, Version, Versioning
 from app.core.s3 import acl
 from app.core.s3.headers import STANDARD
 from app.core.s3.inheritance import SNAPSHOT_RESTORE, inherit
 from app.core.s3.object_lock import lock_of_new_version
 from app.core.s3.versions import version_ref_of
-from app.core.snapshot_model import Snapshot
+from app.core.snapshot_model import Snapshot, is_same_in_snapshots
 from app.core.snapshot_rules import without_grants
 from app.services.auth.authorization import AuthorizationRequest, require_allowed, require_snapshot_read
 from app.services.context import ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate
-from app.services.jobs.operations import DELETED, delete_if_present, is_same_object, with_headers
+from app.services.jobs.guards import HarmRefused, access_harm, encryption_harm, expiry_harm, require_allowed_harm
+from app.services.jobs.history import History, history_at
+from app.services.jobs.operations import DELETED, Outcome, delete_if_present, is_same_object, with_headers
+from app.services.jobs.readability import require_readable, unreadable_reason
 from app.services.jobs.records import (
     CLONE,
     KEPT,
     UNCHANGED,
+    VERIFIED,
     AlreadyDone,
     JobDefinition,
     JobRequest,
@@ -46,6 +50,9 @@ from app.services.jobs.sources import (
     require_same_bucket,
 )
 from app.services.jobs.transfers import ObjectServices, grants_of, write_headers
+
+_OUTDATED: Final = Harm(harm.OUTDATED, "keys whose version of that time may no longer exist")
+_MAY_HAVE_EXISTED: Final = Harm(harm.DELETED, "keys to delete that may have existed at that time")
 
 
 class RestoreSnapshots(NamedTuple):
@@ -104,23 +111,44 @@ class RestoreScans:
         )
 
     def history(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
-        """The keys whose current object is not the one that they had at the job's time."""
+        """The keys whose current object is not known to be the one that they had at the job's time."""
+        items, following = self._at_time(call, keys, seq, limit)
+        return ItemPage([item for item in items if not item.matches], following)
+
+    def matching(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
+        """The objects that `differences` or `history` omits."""
+        if self._snapshots.source is None:
+            items, following = self._at_time(call, keys, seq, limit)
+            return ItemPage([item for item in items if item.matches and item.version], following)
+        items, following = self.contents(call, keys, seq, limit)
+        pairs = ((item.version, self._expected(item.key)) for item in items)
+        same = [
+            Item(old.key, old, new, matches=True)
+            for old, new in pairs
+            if old and new and is_same_in_snapshots(old, new)
+        ]
+        return ItemPage(same, following)
+
+    def _at_time(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
         request = self._job.request
-        authorize_restore(call, self._guard.bucket_get(request.bucket), request)
-        versions, following = self._live.versions(call, keys, seq, limit)
-        wanted: dict[bytes, Version | None] = {keys.start: None} if seq else {}  # its older versions may be gone
-        for key, items in groupby(versions, lambda item: item.key):
-            older = (each.version for each in items if each.version and each.version.modified_ms <= request.at_ms)
-            wanted[key] = next(older, None)
-        if following is not None and wanted[following.key] is not None:
-            following = after_key(following.key)
-        elif following is not None:
-            del wanted[following.key]  # its version may be on the next page
-        found = (
-            Item(key, None if each is None or each.delete_marker else each, self._expected(key))
-            for key, each in wanted.items()
-        )
-        return ItemPage([item for item in found if not is_same_object(item.version, item.expected)], following)
+        bucket = self._guard.bucket_get(request.bucket)
+        authorize_restore(call, bucket, request)
+        # A key that continues repeats one version, which may be the first one after the time.
+        versions, following = self._live.versions(call, keys, seq and seq + 1, limit + bool(seq))
+        items = []
+        if seq and not (versions and versions[0].key == keys.start):  # its remaining versions were removed
+            items.append(Item(keys.start, None, self._expected(keys.start), History.INCOMPLETE))
+        for key, of_key in groupby(versions, lambda item: item.key):
+            before, after = _adjacent((each.version for each in of_key if each.version), request.at_ms)
+            if following is not None and key == following.key:
+                if before is None:
+                    break  # its version may be on the next page
+                following = after_key(key)
+            wanted, expected = None if before is None or before.delete_marker else before, self._expected(key)
+            history = history_at(bucket, request.at_ms, before, after)
+            matches = is_same_object(wanted, expected) and (wanted is not None or history is not History.INCOMPLETE)
+            items.append(Item(key, wanted, expected, history, matches))
+        return ItemPage(items, following)
 
     def _expected(self, key: bytes) -> Version | None:
         undo = self._snapshots.undo
@@ -141,45 +169,49 @@ class Restoration:
         self._snapshots = snapshots
         self._is_clone = job.request.operation == CLONE
 
-    def apply(self, call: RequestContext, item: Item) -> str:
-        if self._request.dry_run:
-            gevent.sleep(0)  # nothing else yields to other requests
+    def apply(self, call: RequestContext, item: Item) -> Outcome:
         if item.version is None:
             return self._delete(call, item)
-        self._authorize_source(call, item.version)
-        wanted = self._authorize_write(call, item, item.version)
-        found, source = item.expected, item.version
-        if found is not None and _is_restored(found, source, wanted.attributes) and self._is_as_intact(found, source):
-            return UNCHANGED
+        step = self._verify if item.matches else self._restore
+        try:
+            return step(call, item, item.version)
+        except (Missing, Conflict, Corrupt):  # its data was moved to a tier, or released
+            return step(call, item, self._read_again(item.version))
+        except HarmRefused:  # parts that were released meanwhile look like damage
+            if (source := self._read_again(item.version)) == item.version:
+                raise
+            return step(call, item, source)
+
+    def _verify(self, call: RequestContext, item: Item, source: Version) -> Outcome:
+        """An object that the submitter may not read is not part of its restore."""
+        guard = self._services.guard
+        bucket = guard.bucket_get(self._request.bucket)
+        if not guard.is_allowed(call, bucket, "s3:GetObject", item.key, source):
+            return Outcome(VERIFIED)
+        return Outcome(VERIFIED, require_readable(self._services, self._job, source))
+
+    def _restore(self, call: RequestContext, item: Item, source: Version) -> Outcome:
+        self._authorize_source(call, source)
+        wanted, found = self._authorize_write(call, item, source), item.expected
+        doubts = [_OUTDATED] if item.history is History.INCOMPLETE else []
+        if found is not None and _is_restored(found, source, wanted.attributes) and self._is_readable(found):
+            return Outcome(UNCHANGED, require_allowed_harm(self._job, doubts))
+        harms: tuple[Harm, ...] = ()
+        if not self._is_clone:  # a clone is private, has no rules and replaces nothing
+            harms = require_allowed_harm(self._job, [*doubts, *_harm_of_write(call, source, wanted, found)])
+            replaces = found is not None or wanted.bucket.versioning is Versioning.SUSPENDED
+            harms += require_readable(self._services, self._job, source, replaces=replaces)
+            wanted = wanted._replace(is_verified=replaces)
         if not self._request.dry_run:
             with suppress(AlreadyDone):
-                try:
-                    self._services.duplicator.duplicate(call, item.version, wanted)
-                except (Missing, Conflict, Corrupt):  # its data was moved to a tier, or released
-                    self._services.duplicator.duplicate(call, self._read_again(item.version), wanted)
-        return "cloned" if self._is_clone else "restored"
+                self._services.duplicator.duplicate(call, source, wanted)
+        return Outcome("cloned" if self._is_clone else "restored", harms)
 
-    def _is_as_intact(self, found: Version, source: Version) -> bool:
-        """Whether the data that an equal object does not share with the source can be read. Equal objects have
-        different chunks if they are encrypted, for example."""
-        if found.ref_id == source.ref_id or not found.attributes.is_here:
-            return True
-        reader = self._services.reader
-
-        def stored(version: Version) -> Iterator[ChunkEntry | bytes]:
-            for content in reader.stored_contents(version) if version.attributes.is_here else ():
-                yield from reader.stored_entries(version, content)
-
-        shared: set[ChunkEntry | bytes] = set()
-        with suppress(Corrupt, Missing):
-            shared.update(stored(source))
+    def _is_readable(self, found: Version) -> bool:
         try:
-            reader.verify(each for each in stored(found) if each not in shared)
+            return not unreadable_reason(self._services, found)
         except Missing:  # its data was moved to a tier meanwhile, or a dry run's key was replaced
             return True
-        except (Corrupt, DataUnavailable):
-            return False
-        return True
 
     def _read_again(self, version: Version) -> Version:
         """Raises SnapshotDeleted, KeySkipped."""
@@ -192,15 +224,17 @@ class Restoration:
                 return found
         raise KeySkipped("The version was deleted during the restore.")
 
-    def _delete(self, call: RequestContext, item: Item) -> str:
-        if not self._request.delete_newer:
-            return KEPT
+    def _delete(self, call: RequestContext, item: Item) -> Outcome:
+        if not self._request.delete_newer or item.expected is None:
+            harms = require_allowed_harm(self._job, [_OUTDATED] if item.history is History.INCOMPLETE else [])
+            return Outcome(UNCHANGED if item.expected is None else KEPT, harms)
+        harms = require_allowed_harm(self._job, [] if item.history is History.COMPLETE else [_MAY_HAVE_EXISTED])
         if self._request.dry_run:
             self._services.guard.authorize(call, self._request.bucket, "s3:DeleteObject", item.key)
         else:
             target = ObjectRef(self._request.bucket, item.key)
             delete_if_present(call, self._services.deleter, target, lambda found: _require_expected(found, item))
-        return DELETED
+        return Outcome(DELETED, harms)
 
     def _authorize_source(self, call: RequestContext, source: Version) -> None:
         guard, kind = self._services.guard, "" if self._request.snapshot else "Version"
@@ -251,6 +285,25 @@ class Restoration:
             tier=tier,
         )
         return bucket.owner if is_private else source.owner, inherit(SNAPSHOT_RESTORE, old, new)
+
+
+def _adjacent(newest_first: Iterator[Version], at_ms: int) -> tuple[Version | None, Version | None]:
+    """The newest version that is not later than the time, and its successor."""
+    after = None
+    for each in newest_first:
+        if each.modified_ms <= at_ms:
+            return each, after
+        after = each
+    return None, after
+
+
+def _harm_of_write(
+    call: RequestContext, source: Version, wanted: Duplicate, replaced: Version | None
+) -> Iterator[Harm]:
+    written = source._replace(owner=wanted.owner, attributes=wanted.attributes, modified_ms=call.now_ms)
+    yield from access_harm(wanted.bucket, written, replaced)
+    yield from encryption_harm(wanted.bucket, source, replaced)
+    yield from expiry_harm(wanted.bucket, written, call.now_ms)
 
 
 def _require_expected(found: Version | None, item: Item) -> None:

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain, groupby
 from typing import Final, NamedTuple
 
 import gevent
@@ -28,10 +29,12 @@ from app.core.errors import (
     StoreError,
     Unavailable,
 )
-from app.core.snapshot_model import SnapshotDeleted
+from app.core.harm import summarize
+from app.core.snapshot_model import Snapshot, SnapshotDeleted, SnapshotLocked
 from app.services.background.pauses import were_deletions_paused
 from app.services.context import Caller, RequestContext, RequestTrace
-from app.services.jobs.operations import Plan
+from app.services.jobs.guards import HarmRefused
+from app.services.jobs.operations import Outcome, Plan
 from app.services.jobs.plans import clean_up, plan_job
 from app.services.jobs.queue import JobQueue, QueuedJob
 from app.services.jobs.records import (
@@ -44,6 +47,7 @@ from app.services.jobs.records import (
     RUNNING,
     SKIPPED,
     SUCCEEDED,
+    VERIFIED,
     JobCounts,
     JobFailed,
     JobStatus,
@@ -80,6 +84,9 @@ class RunnerSettings(NamedTuple):
     failed: Callable[[BaseException], object]
     counts: JobCounts
     minio: bool = False
+
+
+_Results = list[tuple[str, Outcome]]  # by key
 
 
 class _LeaseLost(Exception):
@@ -204,7 +211,7 @@ class _Attempt:
             if not self._status.counted:
                 self._count_page(plan)
             elif not self._change_page(plan):
-                self._finish(INCOMPLETE if self._status.problem_count else SUCCEEDED)
+                self._complete()
                 return
             if abs(self._now_ms() - self._begun_ms) >= _TURN_MS:
                 self._save(replace(self._status, holder=""), 0)
@@ -227,6 +234,23 @@ class _Attempt:
                 "again if it is still needed."
             )
 
+    def _complete(self) -> None:
+        unused = self._unused_undo()
+        if unused is not None:
+            self._status = replace(self._status, undo_snapshot="")
+        self._finish(INCOMPLETE if self._status.problem_count else SUCCEEDED)
+        if unused is not None:
+            with suppress(Missing, SnapshotLocked):
+                self._runner.services.store.snapshot_delete(unused, self._now_ms())
+
+    def _unused_undo(self) -> Snapshot | None:
+        """The temporary undo snapshot of a job that changed nothing. Earlier attempts may have uncounted changes."""
+        if self._job.undo_snapshot_id and self._status.claim == 1 and NO_CHANGE.issuperset(self._status.counts):
+            with suppress(Missing):
+                undo = self._runner.services.store.snapshot_by_id(bytes.fromhex(self._job.undo_snapshot_id))
+                return undo if undo.expires_ms else None
+        return None
+
     def _finish(self, state: str, error: str = "") -> None:
         self._save(replace(self._status, state=state, error=error, holder="", finished_ms=self._now_ms()))
         self._runner.counts.finished += 1
@@ -243,7 +267,7 @@ class _Attempt:
 
     def _count_page(self, plan: Plan) -> None:
         status = self._status
-        page = plan.source.page(self._call(), status.position, 2 * PAGE_KEYS)
+        page = (plan.counted or plan.source).page(self._call(), status.position, 2 * PAGE_KEYS)
         for item in page.items:
             plan.inspect(item)
         total, counted = status.total + len(page.items), page.following is None
@@ -280,13 +304,14 @@ class _Attempt:
             filter(None, (request.rate, *(state.limits_of(scope).requests_per_s for scope in scopes))), default=0
         )
 
-    def _apply_all(self, plan: Plan, items: list[Item]) -> list[KeyReport]:
-        """Fewer reports than items after a cancellation or an error, or once the lease has ended."""
-        reports: list[KeyReport] = []
-        pending, workers = iter(items), Group()
+    def _apply_all(self, plan: Plan, items: list[Item]) -> _Results:
+        """Fewer reports than items after a cancellation or an error, or once the lease has ended. One worker
+        processes all items of a key, in order."""
+        reports: _Results = []
+        pending, workers = iter([list(of_key) for _, of_key in groupby(items, lambda item: item.key)]), Group()
         try:
             for _ in items[:_KEYS_AT_ONCE]:
-                workers.spawn(self._apply_pending, plan, pending, reports)
+                workers.spawn(self._apply_pending, plan, chain.from_iterable(pending), reports)
             while not workers.join(_RENEW_SECONDS):
                 with suppress(Unavailable, Full):
                     self._save(self._status)
@@ -294,25 +319,29 @@ class _Attempt:
             workers.kill()
         return reports
 
-    def _apply_pending(self, plan: Plan, pending: Iterator[Item], reports: list[KeyReport]) -> None:
+    def _apply_pending(self, plan: Plan, pending: Iterator[Item], reports: _Results) -> None:
         for item in pending:
+            if self._status.dry_run or item.matches:
+                gevent.sleep(0)  # without a write, nothing else yields to other requests
             if self._error or self._status.cancelling or self._now_ms() >= self._renewed_ms + LEASE_MS:
                 return
             try:
-                reports.append(KeyReport(item.key.decode(errors="replace"), *self._apply(plan, item)))
+                reports.append((item.key.decode(errors="replace"), self._apply(plan, item)))
             except Exception as error:  # noqa: BLE001 -- raised again when the other keys have ended
                 self._error = self._error or error
 
-    def _apply(self, plan: Plan, item: Item) -> tuple[str, str]:
-        """The outcome and its reason. Raises what concerns the whole job."""
+    def _apply(self, plan: Plan, item: Item) -> Outcome:
+        """Raises what concerns the whole job."""
         reason = ""
         for attempt in range(_ATTEMPTS_MAX):
             if attempt:
                 self._runner.settings.pause(0.1 * attempt)
             try:
-                return plan.operation.apply(self._call(), item), ""
+                return plan.operation.apply(self._call(), item)
             except KeySkipped as skipped:
-                return SKIPPED, skipped.message[:_REASON_CHARS_MAX]
+                return Outcome(SKIPPED, (), skipped.message[:_REASON_CHARS_MAX])
+            except HarmRefused as refused:
+                return Outcome(FAILED, refused.harms, refused.message[:_REASON_CHARS_MAX])
             except SnapshotDeleted:
                 raise
             except S3Error as error:
@@ -323,10 +352,12 @@ class _Attempt:
                     break
             except (Conflict, Missing, Corrupt, DataUnavailable, RemoteUnavailable) as error:
                 reason = _reason(error)
-        return FAILED, reason
+        return Outcome(FAILED, (), reason)
 
-    def _record(self, reports: list[KeyReport]) -> None:
+    def _record(self, results: _Results) -> None:
         status, counts = self._status, self._runner.counts
+        reports = [KeyReport(key, each.name, each.reason) for key, each in results if each.name != VERIFIED]
+        harms = sorted(harm._replace(examples=(key,)) for key, each in results for harm in each.harms)
         problems = sorted(each for each in reports if each.outcome in (SKIPPED, FAILED))
         changes = sorted(each for each in reports if each.outcome not in NO_CHANGE) if status.dry_run else []
         counts.keys += len(reports)
@@ -336,6 +367,7 @@ class _Attempt:
             counts=dict(Counter(status.counts) + Counter(each.outcome for each in reports)),
             problems=(*status.problems, *problems)[:REPORTED_KEYS_MAX],
             changes=(*status.changes, *changes)[:REPORTED_KEYS_MAX],
+            harm=summarize((*status.harm, *harms)),
         )
 
 

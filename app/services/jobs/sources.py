@@ -12,17 +12,20 @@ from app.core.search import SearchFilter
 from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import Authorizer
 from app.services.context import RequestContext
+from app.services.jobs.history import History
 from app.services.jobs.records import JobFailed, Position
 from app.services.search import ScanLimits, Search, SearchQuery
 
 
 class Item(NamedTuple):
     """A key, and the version of it that the source means, if any. `expected`: the current object that a restore may
-    replace."""
+    replace. `history`: whether `version` is certainly the wanted one. `matches`: the key needs no restore."""
 
     key: bytes
     version: Version | None = None
     expected: Version | None = None
+    history: History = History.COMPLETE
+    matches: bool = False
 
 
 class ItemPage(NamedTuple):
@@ -111,6 +114,22 @@ class SelectedKeys:
         return ItemPage(items, None)
 
 
+class ThenVerified:
+    """A KeySource of the keys to change and then of those to verify, so that verification delays no change. Positions
+    of the second source have the complement of their `seq`."""
+
+    def __init__(self, changed: KeySource, verified: KeySource) -> None:
+        self._changed = changed
+        self._verified = verified
+
+    def page(self, call: RequestContext, position: Position, limit: int) -> ItemPage:
+        if position.seq >= 0:
+            items, following = self._changed.page(call, position, limit)
+            return ItemPage(items, following or Position(b"", ~0))
+        items, following = self._verified.page(call, Position(position.key, ~position.seq), limit)
+        return ItemPage(items, following and Position(following.key, ~following.seq))
+
+
 def after_key(key: bytes) -> Position:
     """The position behind all versions of a key."""
     return Position(key + b"\0")
@@ -163,6 +182,30 @@ class BucketScans:
         found = self._store.versions_scan(bucket.bucket_id, keys.start, seq or None, keys.stop, limit)
         following = Position(found[-1].key, found[-1].seq) if len(found) == limit else None
         return ItemPage([Item(each.key, each) for each in found], following)
+
+    def oldest_first(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
+        """As `versions`, but those of each key from the oldest on. A key continues with the versions above -`seq`."""
+        items, following = self.versions(call, keys, 0, limit + 1)
+        first = items[0].version if items else None
+        above = -seq if seq < 0 and first is not None and first.key == keys.start else 0
+        if first is not None and (above or (following is not None and following.key == first.key)):
+            return self._oldest_of_key(first, above, limit)
+        whole = [item for item in reversed(items) if following is None or item.key != following.key]
+        return ItemPage(sorted(whole, key=lambda item: item.key), following and Position(following.key))
+
+    def _oldest_of_key(self, newest: Version, above: int, limit: int) -> ItemPage:
+        """Stores scan only downwards, so the upper end of the page is found by bisection."""
+        key, items = newest.key, list[Item]()
+        low, high, end = above, newest.seq + 1, newest.seq
+        while low < end and 2 * len(items) < limit:
+            found = self._store.versions_scan(newest.bucket_id, key, end + 1, key + b"\0", limit + 1)
+            window = [Item(key, each) for each in reversed(found) if each.seq > above]
+            if len(window) > limit:
+                high = end
+            else:
+                low, items = end, window
+            end = (low + high) // 2
+        return ItemPage(items, after_key(key) if low >= newest.seq else Position(key, -low))
 
     def deleted(self, call: RequestContext, keys: SelectedRange, _: int, limit: int) -> ItemPage:
         """The keys whose newest version is a delete marker."""

@@ -7,13 +7,13 @@ recognizes its own copy, and a move deletes its source only if that is still the
 import json
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from functools import partial
 from hashlib import blake2b
 from typing import NamedTuple
 
 from app.core import limits
 from app.core.checksums import DEFAULT_ALGORITHM
 from app.core.errors import Missing, S3Error
+from app.core.harm import Harm
 from app.core.model import NO_LOCK, Attributes, Bucket, ObjectLock, Version, iso_time
 from app.core.s3 import acl, object_lock
 from app.core.s3.encryption import BUCKET_KEY_HEADER, KMS_SCHEMES, SSE_C, encryption_headers, parse_encryption_headers
@@ -24,7 +24,8 @@ from app.ports.metadata import MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate, Duplicator
-from app.services.jobs.operations import delete_if_present, is_same_object, require_older, with_headers
+from app.services.jobs.guards import expiry_harm, lifecycle_rules, older_check, require_allowed_harm, require_older
+from app.services.jobs.operations import Outcome, delete_if_present, is_same_object, with_headers
 from app.services.jobs.records import MOVE, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
 from app.services.jobs.sources import Item, KeySelection, require_same_bucket
 from app.services.s3.copy import CopyPlan, ObjectCopier, ObjectRenamer, RenameRequest
@@ -108,7 +109,7 @@ class Transfer:
             raise KeySkipped(f"The destination of {names[0]} is {names[1]}, which is also selected.")
         return destination
 
-    def apply(self, call: RequestContext, item: Item) -> str:
+    def apply(self, call: RequestContext, item: Item) -> Outcome:
         key, request = self._destination(item.key), self._request
         if not 0 < len(key) <= limits.KEY_BYTES_MAX:
             raise S3Error("InvalidRequest", f"The new key must have 1 to {limits.KEY_BYTES_MAX} bytes.")
@@ -116,12 +117,25 @@ class Transfer:
             raise S3Error("InvalidArgument", "With minio_compatibility, a new key cannot begin with a slash.")
         if request.operation != MOVE:
             self._copy(call, *self._source(call, item.key), key)
-            return "copied"
+            return Outcome("copied")
+        harms = self._require_lasting(call, item.key, key)
         if request.target_bucket == request.bucket:
             self._rename(call, item.key, key)
         else:
             self._move(call, item.key, key)
-        return "moved"
+        return Outcome("moved", harms)
+
+    def _require_lasting(self, call: RequestContext, source_key: bytes, key: bytes) -> tuple[Harm, ...]:
+        """A move to a key that is about to expire is a deletion. Raises HarmRefused."""
+        guard = self._services.guard
+        target = guard.bucket_get(self._request.target_bucket)
+        source = self._fetch(guard.bucket_get(self._request.bucket), source_key) if lifecycle_rules(target) else None
+        if source is None:
+            return ()
+        harms = list(expiry_harm(target, source._replace(key=key, modified_ms=call.now_ms), call.now_ms))
+        if harms:  # a refusal shows that the object exists
+            guard.authorize(call, self._request.bucket, "s3:GetObject", source_key).check_object(source)
+        return require_allowed_harm(self._job, harms)
 
     def _rename(self, call: RequestContext, source_key: bytes, key: bytes) -> None:
         def check_source(source: Version | None) -> None:
@@ -134,7 +148,7 @@ class Transfer:
         is_rewritten = source is not None and (
             source.attributes.encryption is not None or not source.attributes.is_here
         )
-        check = partial(self._check_destination, call, None)
+        check = self._destination_check(call, key, None)
         request = RenameRequest(ObjectRef(bucket.name, key), source_key, check, check_source, call.request_id)
         with self._services.duplicator.transfers if is_rewritten else nullcontext():
             self._services.renamer.rename(call, request)
@@ -176,14 +190,19 @@ class Transfer:
             raise S3Error("InvalidObjectState", "The object is archived. Restore it (RestoreObject) first.")
         return authorization.bucket, source
 
-    def _check_destination(self, call: RequestContext, stamp: str | None, found: Version | None) -> None:
-        if found is None:
-            return
-        if _stamp_of(found) == stamp:
-            raise AlreadyDone
-        if not self._request.overwrite:
-            raise KeySkipped("The destination already exists.")
-        require_older(found, self._job, call.now_ms, "The destination")
+    def _destination_check(self, call: RequestContext, key: bytes, stamp: str | None) -> VersionCheck:
+        check_older = older_check(self._services.store, self._job, key, call.now_ms, "The destination")
+
+        def check(found: Version | None) -> None:
+            if found is None:
+                return
+            if _stamp_of(found) == stamp:
+                raise AlreadyDone
+            if not self._request.overwrite:
+                raise KeySkipped("The destination already exists.")
+            check_older(found)
+
+        return check
 
     def _copy(self, call: RequestContext, source_bucket: Bucket, source: Version, key: bytes) -> None:
         services, stamp = self._services, _stamp(call.request_id, source)
@@ -206,7 +225,7 @@ class Transfer:
                 error.code, f"{error.message.rstrip('.')}. {_describe_kept(attributes, grants)}".strip()
             ) from None
         with suppress(AlreadyDone):
-            self._write(call, source, bucket, key, new_object, partial(self._check_destination, call, stamp))
+            self._write(call, source, bucket, key, new_object, self._destination_check(call, key, stamp))
 
     def _kept(self, call: RequestContext, bucket: Bucket, source: Version) -> tuple[Attributes, tuple[acl.Grant, ...]]:
         """The attributes and grants that the copy requests. Each needs the permission to read it."""

@@ -7,6 +7,7 @@ from app.core.errors import CommandRefused, Missing, S3Error
 from app.core.model import Bucket, iso_time
 from app.core.snapshot_model import (
     ORIGIN_MANUAL,
+    ORIGIN_RESTORE,
     ORIGIN_SCHEDULE,
     SNAPSHOTS_MAX,
     BucketMigrating,
@@ -50,7 +51,8 @@ class Snapshots:
             check_name(name)
             self._leave_room_for_schedules(bucket)
         require_upgraded(self._store, self._state())
-        now_ms = self._trusted_now_ms() if keep_ms or lock_ms else self._sources.now_ms()
+        needs_clock = lock_ms or (keep_ms and origin != ORIGIN_RESTORE)  # a late expiry is better than no restore
+        now_ms = self._trusted_now_ms() if needs_clock else self._sources.now_ms()
         until_ms, expires_ms = lock_ms and now_ms + lock_ms, keep_ms and now_ms + keep_ms
         new = Snapshot(
             bucket.bucket_id, bucket.name, self._sources.new_id(), name, now_ms, until_ms, expires_ms, origin

@@ -171,6 +171,12 @@ class ObjectEncryption:
         ):
             raise S3Error("InvalidRequest", "The encryption parameters are not applicable to this object.")
 
+    def require_key(self, version: Version) -> None:
+        """Check that the data key can be unwrapped, except with SSE-C. Raises KMS.*, Corrupt."""
+        encryption = version.attributes.encryption
+        if encryption is not None and encryption.scheme != SSE_C:
+            self._data_key(encryption, version.bucket_id, version.key, None)
+
     def for_renamed_object(self, version: Version, key: bytes) -> OpenedEncryption | None:
         """The same encryption for another key of the bucket, with a new data key; None for plaintext. Raises
         InvalidRequest for SSE-C, because a rename carries no customer key; KMS.*."""

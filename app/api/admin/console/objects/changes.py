@@ -17,13 +17,13 @@ _BUCKETS_OFFERED: Final = 200
 _SCATTERED_KEYS_MAX: Final = 50  # the size of each costs a request
 
 
-def ask_before_deleting(console: ConsoleContext, bucket: str, error: str = "") -> Any:
-    """The page that says what will be deleted. Its script counts what is in folders."""
+def ask_before_deleting(console: ConsoleContext, bucket: str, error: str = "", job: Any = None) -> Any:
+    """The page that says what will be deleted. Its script counts what is in folders. `job`: a dry run."""
     selection = _chosen(bucket)
     too_many = selection.nested and len(selection.keys) > _SCATTERED_KEYS_MAX
     found = None if too_many else _sum(selection._replace(folders=()).pages(console))
     state = versioning(console, bucket, denied="Unknown")
-    return _confirmation(console, "objects/delete.html", selection, found=found, versioning=state, error=error)
+    return _confirmation(console, "objects/delete.html", selection, found=found, versioning=state, error=error, job=job)
 
 
 def count_folder(console: ConsoleContext, bucket: str) -> Any:
@@ -81,7 +81,11 @@ def tag(console: ConsoleContext, bucket: str) -> Any:
 
 def delete(console: ConsoleContext, bucket: str) -> Any:
     """Delete the selection; with `erase` in the form, all versions of it. `restorable`: the page promised that
-    versioning keeps the objects."""
+    versioning keeps the objects. `dry_run`: show the page again, with the report of a dry run."""
+    if "dry_run" in request.form:
+        operation = "delete-versions" if "erase" in request.form else "delete"
+        job = jobs.submit(console, "/v1/jobs", {"operation": operation, "dry_run": True, **_selected(_chosen(bucket))})
+        return ask_before_deleting(console, bucket, job=job)
     if "erase" in request.form:
         return _run(console, _chosen(bucket), "erase")
     if "restorable" in request.form and versioning(console, bucket) != "Enabled":
@@ -179,12 +183,16 @@ def _origin(selection: Selection) -> str:
     return f"/console/buckets/{selection.bucket}/search?{query}"
 
 
-def _run(console: ConsoleContext, selection: Selection, action: str, **options: object) -> Any:
+def _selected(selection: Selection) -> dict[str, Any]:
     chosen: dict[str, Any] = {"bucket": selection.bucket, "keys": [*selection.keys], "prefixes": [*selection.folders]}
     if selection.matching:
         wanted = searches.filter_of(searches.conditions_in(selection.search))
         chosen |= {"prefixes": [selection.prefix], "filter": wanted}
-    job = jobs.start(console, action, chosen | options)
+    return chosen
+
+
+def _run(console: ConsoleContext, selection: Selection, action: str, **options: object) -> Any:
+    job = jobs.start(console, action, _selected(selection) | options)
     if job.ended and not job.failed and not job.error:
         return console.go(_origin(selection), f"objects_{action}")
     return console.go(_job_address(job, selection.prefix))

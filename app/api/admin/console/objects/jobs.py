@@ -82,4 +82,6 @@ def running(console: ConsoleContext, bucket: str) -> list[JobView]:
 
 def _is_shown(console: ConsoleContext, bucket: str, job: Mapping[str, Any]) -> bool:
     """Administrators also get the jobs of other users, and there are operations without a page."""
+    if job["dry_run"]:
+        return False
     return (job["submitter"], job["bucket"]) == (console.caller.identity.arn, bucket) and job["operation"] in _ACTIONS

@@ -71,4 +71,6 @@ def _submit(console: ConsoleContext, selection: Selection, *, delete_newer: bool
         "delete_newer": delete_newer,
         "dry_run": dry_run,
     }
+    if allowed := request.form.getlist("allow"):  # gateways of 0.3.0 reject the field
+        wanted["allow"] = allowed
     return submit(console, f"/v1/buckets/{selection.bucket}/restore", wanted)
