@@ -53,15 +53,18 @@ class Harm(NamedTuple):
         return f"{self.kind}: {self.explanation}: {amount}"
 
 
-def summarize(harms: Iterable[Harm], allow: Collection[str] = ()) -> tuple[Harm, ...]:
+def summarize(harms: Iterable[Harm], allow: Collection[str] = (), examples_max: int = EXAMPLES_MAX) -> tuple[Harm, ...]:
     """Add up equal harms in bounded memory, omit those that certainly affect nothing, and mark the kinds in `allow`."""
     sums: dict[tuple[str, str, bool], Harm] = {}
     for each in harms:
         key = each.kind, each.explanation, each.allowed or each.kind in allow
         before = sums.get(key) or Harm(each.kind, each.explanation, 0, allowed=key[2])
+        examples = before.examples
+        if len(examples) < examples_max:
+            examples = tuple(dict.fromkeys((*examples, *each.examples)))[:examples_max]
         sums[key] = before._replace(
             total=before.total + each.total,
-            examples=tuple(dict.fromkeys((*before.examples, *each.examples)))[:EXAMPLES_MAX],
+            examples=examples,
             complete=before.complete and each.complete,
         )
     return tuple(each for _, each in sorted(sums.items()) if each.total or not each.complete)

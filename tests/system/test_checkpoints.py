@@ -79,6 +79,39 @@ def test_restore_recovers_deleted_objects_and_lists_losses(tmp_path):
         assert "ann" in server.admin("user", "list")
 
 
+def test_a_restore_that_undoes_protection_needs_consent(tmp_path):
+    server = server_at(tmp_path, "server")
+    public = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{BUCKET}/*"}
+    with server:
+        client = server.client()
+        client.create_bucket(Bucket=BUCKET, ObjectLockEnabledForBucket=True)
+        client.delete_public_access_block(Bucket=BUCKET)
+        client.put_bucket_policy(Bucket=BUCKET, Policy=json.dumps({"Statement": [public]}))
+        client.put_object(Bucket=BUCKET, Key="k", Body=b"text")
+        zapfs(server, "checkpoint", "create")
+        client.delete_bucket_policy(Bucket=BUCKET)
+        client.put_object_retention(
+            Bucket=BUCKET, Key="k", Retention={"Mode": "COMPLIANCE", "RetainUntilDate": "2099-01-01T00:00:00Z"}
+        )
+        server.admin("snapshot", "create", BUCKET, "audit", "--lock", "1d")
+        server.admin("kms", "create", "--key-id", "newer")
+    report = zapfs(server, "checkpoint", "restore", "--dry-run", code=1).stdout
+    for text in ("become public: 1\n  photos\n", "  photos/k\n", "  audit of photos\n", "public,unlocked,unrestricted"):
+        assert text in report
+    assert (
+        "add --allow unlocked."
+        in zapfs(server, "checkpoint", "restore", "--allow", "public,unrestricted", code=1).stderr
+    )
+    assert (
+        "  newer\n" in zapfs(server, "checkpoint", "restore", "--keep-database", "--with-control-state", code=1).stdout
+    )
+    assert not list(server.data_dir.glob("set-aside/*"))
+    assert (
+        "restored checkpoint"
+        in zapfs(server, "checkpoint", "restore", "--allow", "public,unlocked,unrestricted").stdout
+    )
+
+
 def test_damaged_database_is_reported_pauses_collection_and_displaces_no_checkpoint(tmp_path):
     server, objects = server_at(tmp_path, "server", 0, "--checkpoint-interval-s", "1"), Objects()
 

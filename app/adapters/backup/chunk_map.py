@@ -126,6 +126,10 @@ class ChunkMap:
             )
             yield from (NamedObject(bucket, key, "upload", 0) for bucket, key in uploads)
 
+    def is_lost(self, ref_id: bytes) -> bool:
+        """Whether `lost_objects` has found that this content needs a lost chunk."""
+        return self._db.execute("SELECT 1 FROM lost WHERE ref_id = ?", (ref_id,)).fetchone() is not None
+
     def rewrite(self, database: Path) -> None:
         """Make chunk rows, references and chunk lists name the new chunks. An interruption ruins `database`."""
         if self._db.execute("SELECT 1 FROM moved LIMIT 1").fetchone() is None:

@@ -85,6 +85,9 @@ def _add_checkpoint(verbs: Any, connection: argparse.ArgumentParser, add_setting
         action="store_true",
         help=("also restore accounts, keys and policies from the checkpoint"),
     )
+    restore.add_argument(
+        "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
+    )
     restore.add_argument("--keep-database", action="store_true", help="restore only a lost master key or control state")
     _add_key_file(restore, "the master key file, if neither the settings nor the disks have the key")
     for parser in (listing, verify, restore):

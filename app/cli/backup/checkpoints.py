@@ -8,9 +8,10 @@ from contextlib import closing
 
 from app.adapters.backup.checkpoints import MASTER_KEY, Checkpoint
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
-from app.cli.output import format_size, format_table, format_time, print_error, print_line, print_lines
+from app.cli.output import format_harm, format_size, format_table, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.errors import Missing
+from app.core.harm import UNREADABLE, Harm, consent_flag, parse_kinds
 from app.operations.backup import master_keys, stored_checkpoints
 from app.operations.backup.checkpoint_restore import (
     CheckpointRestoreReport,
@@ -27,7 +28,7 @@ _COLUMNS = ("name", "created_ms", "objects", "bytes", "copies", "master_keys", "
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
-    """Returns the exit code. Raises CannotStart, StoreError, OSError, sqlite3.Error."""
+    """Returns the exit code. Raises CannotStart, CommandRefused, StoreError, OSError, sqlite3.Error."""
     found, problems = stored_checkpoints.find_checkpoints(settings)
     for line in problems:
         print_error(line)
@@ -80,6 +81,12 @@ def _verify(chosen: Sequence[Checkpoint]) -> int:
 def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Checkpoint]) -> int:
     if len({each.manifest.database.database_id for each in chosen}) > 1:
         raise CannotStart("the checkpoints belong to different databases; specify one from `zapfs checkpoint list`")
+    allow, harms = parse_kinds(given.allow or ()), list[Harm]()
+
+    def show_harm(found: Sequence[Harm]) -> None:
+        harms.extend(found)
+        print_lines(format_harm(each.to_json() for each in found))
+
     keys = master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
     settings = master_keys.with_keys_loaded(settings)
     owner = chosen[0].copies[0].stat()
@@ -89,17 +96,20 @@ def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Che
         os.chown(settings.data_dir, owner.st_uid, owner.st_gid)  # a new directory, or a new disk with lost+found
     act_as_owner(settings.data_dir)
     with closing(ThreadPool(_THREADS)) as offload, shown_progress("restore") as progress:
-        request = CheckpointRestoreRequest(chosen, keys, given.with_control_state, given.dry_run, progress, print_line)
+        request = CheckpointRestoreRequest(
+            chosen, keys, given.with_control_state, given.dry_run, progress, print_line, allow, show_harm
+        )
         if given.keep_database:
             print_line(_kept_database_line(restore_control_state(settings, request), dry_run=given.dry_run))
-            return 0
+            return int(bool(consent_flag(harms)))
         report = restore_checkpoint(settings, request, offload)
     print_lines(_report_lines(report))
-    if report.has_losses:
+    has_losses = report.has_losses or any(each.kind == UNREADABLE for each in harms)
+    if has_losses:
         print_error(
             "not everything can be recovered" if given.dry_run else "restored, but not everything was recovered"
         )
-    return int(report.has_losses)
+    return int(has_losses or bool(consent_flag(harms)))
 
 
 def _kept_database_line(has_new_state: bool, *, dry_run: bool) -> str:

@@ -8,10 +8,10 @@ import fcntl
 import os
 import shutil
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -30,9 +30,11 @@ from app.core.backup.progress import Progress
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.core.harm import Harm, require_consent, summarize
 from app.core.model import ChunkEntry
 from app.operations.backup import master_keys, offline, stored_checkpoints
 from app.operations.backup.offline import ObjectList
+from app.operations.backup.rollback_harm import Rollback, control_state_harm, database_harm
 from app.operations.clock import new_id, now_ms
 from app.operations.database.database_recovery import accept_database
 from app.operations.node import credentials, data_dir, server_places
@@ -51,6 +53,7 @@ from app.services.backup.chunks import is_readable
 _STAGE: Final = "recovering"
 _LOST: Final = "lost-objects.jsonl"
 _NEWER: Final = "newer-objects.jsonl"
+_EXAMPLES_MAX: Final = 1_000  # of each harm; the operator needs the names to apply the protection again
 _KEY: Final = f"secrets/{credentials.MASTER_KEY_FILE}"
 
 
@@ -58,7 +61,8 @@ class CheckpointRestoreRequest(NamedTuple):
     """The parameters of a checkpoint restore.
 
     `candidates`: the first one with an intact copy is used. `keys`: master keys that the operator gave.
-    `with_control_state`: use the checkpoint's even if a newer one exists.
+    `with_control_state`: use the checkpoint's even if a newer one exists. `allow`: the accepted kinds of harm.
+    `show_harm`: called before anything is changed or refused.
     """
 
     candidates: Sequence[Checkpoint]
@@ -67,6 +71,8 @@ class CheckpointRestoreRequest(NamedTuple):
     dry_run: bool
     progress: Progress
     say: Callable[[str], object]
+    allow: Sequence[str]
+    show_harm: Callable[[Sequence[Harm]], object]
 
 
 @dataclass(slots=True)
@@ -94,11 +100,11 @@ class CheckpointRestoreReport:
 def restore_checkpoint(
     settings: NodeOptions, request: CheckpointRestoreRequest, offload: ThreadPool
 ) -> CheckpointRestoreReport:
-    """Raises CannotStart, StoreError, OSError, sqlite3.Error."""
+    """Raises CannotStart, CommandRefused, StoreError, OSError, sqlite3.Error."""
     current = stored_checkpoints.database_directory(settings)
     with _stopped(settings, current) as stage:
         checkpoint, source = _unpack(request, stage)
-        state = _stage_control_state(settings, current, (checkpoint, source), request)
+        state, lost_keys = _stage_control_state(settings, current, (checkpoint, source), request)
         staged = _stage_devices(settings, checkpoint, state, request.say)
         report = CheckpointRestoreReport(checkpoint, has_tiers=bool(state.tiers))
         with closing(ChunkMap(stage.root / "chunks.db")) as moved:
@@ -111,6 +117,8 @@ def restore_checkpoint(
             with suppress(sqlite3.Error):  # the usual reason for a recovery
                 replaced = newer_objects(DataDir(current).database, stage.database)
                 report.newer = offline.write_object_list(replaced, stage.root / _NEWER)
+            rollback = Rollback(DataDir(current).database, stage.database, state, moved.is_lost, now_ms())
+            _review(chain(lost_keys, database_harm(rollback)), request)
             if request.dry_run:
                 return report
             moved.rewrite(stage.database)
@@ -130,7 +138,7 @@ def restore_control_state(settings: NodeOptions, request: CheckpointRestoreReque
         if not DataDir(root).database.exists():
             raise CannotStart(f"{root} has no database to keep: repeat the command without --keep-database")
         checkpoint, source = _unpack(request, stage)
-        state = _stage_control_state(settings, root, (checkpoint, source), request)
+        state, lost_keys = _stage_control_state(settings, root, (checkpoint, source), request)
         surviving = _surviving_states([root], checkpoint.manifest.root_id, request)
         is_replaced = not surviving or surviving[0][0].version != state.version
         in_layout = {device.device_id for device in state.placement.devices.values()}
@@ -138,6 +146,7 @@ def restore_control_state(settings: NodeOptions, request: CheckpointRestoreReque
             raise CannotStart(
                 "disks were added after this checkpoint, so its control state does not match the database"
             )
+        _review(lost_keys, request)
         if not request.dry_run:
             kept = new_folder(root, now_ms())
             for name in (_KEY, "cluster") if is_replaced else (_KEY,):
@@ -150,6 +159,13 @@ def restore_control_state(settings: NodeOptions, request: CheckpointRestoreReque
             else:
                 kept.rmdir()
     return is_replaced
+
+
+def _review(found: Iterable[Harm], request: CheckpointRestoreRequest) -> None:
+    harms = summarize(found, request.allow, _EXAMPLES_MAX)
+    request.show_harm(harms)
+    if not request.dry_run:
+        require_consent(harms)
 
 
 @contextmanager
@@ -205,9 +221,10 @@ def _unpack(request: CheckpointRestoreRequest, stage: DataDir) -> tuple[Checkpoi
 
 def _stage_control_state(
     settings: NodeOptions, current: Path, chosen: tuple[Checkpoint, Path], request: CheckpointRestoreRequest
-) -> ClusterState:
+) -> tuple[ClusterState, list[Harm]]:
     """Stage the newest usable control state, and a master key file that decrypts it. A newer state than the
-    checkpoint's has the present layout of the disks, and does not revive deleted access keys."""
+    checkpoint's has the present layout of the disks, and does not revive deleted access keys. Also returns the harm
+    of replacing the newest surviving state."""
     manifest, source = chosen[0].manifest, chosen[1]
     stage = DataDir(settings.data_dir / _STAGE)
     disks = *settings.devices, *settings.standby_dirs
@@ -238,7 +255,7 @@ def _stage_control_state(
     offline.write_control_state(stage.cluster, state)
     if not master_keys.is_key_configured(settings):
         write_durably(stage.root / _KEY, master_keys.key_file_content(keys))
-    return state
+    return state, list(control_state_harm(surviving[0][0], state)) if surviving else []
 
 
 def _key_sets(settings: NodeOptions, given: Sequence[bytes], files: Sequence[Path]) -> list[list[bytes]]:
