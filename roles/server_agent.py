@@ -29,6 +29,7 @@ from app.services.cluster.database_binding import DatabaseBinding
 from app.services.cluster.silences import Silences
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
+from app.services.key_harm import scan_key_harm
 from app.services.kms import KmsKeys
 from app.services.storage.storage_classes import ProfileSelector
 from roles.admin import admin_api, console, live, node_health
@@ -125,7 +126,7 @@ def _identity_endpoints(
         *account_endpoints(accounts, iam),
         *identity_endpoints(iam, accounts),
         *permissions.permission_endpoints(iam),
-        *system.kms_endpoints(kms_keys),
+        *system.kms_endpoints(kms_keys, partial(scan_key_harm, store, CLOCK_AND_IDS.now_ms)),
     ]
 
 

@@ -150,14 +150,18 @@ class KmsKeys:
 
         While a node of an older release is in the cluster, the deletion stays unconfirmed and must be repeated.
         """
-        if not KMS_DELETION_DAYS_MIN <= days <= KMS_DELETION_DAYS_MAX:
-            raise CommandRefused("InvalidInput", f"days must be {KMS_DELETION_DAYS_MIN}..{KMS_DELETION_DAYS_MAX}")
-        key = self._removable(name)
+        key = self.check_deletion(name, days)
         due_ms = self._commands.now_ms() + days * _DAY_MS
         if self._commands.cluster.state().written_formats >= KEY_DESTRUCTION:
             self._commands.submit(lambda command_id: ScheduleKmsKeyDestruction(command_id, key.key_id, due_ms))
         else:
             self._commands.submit(lambda command_id: SetKmsKeyState(command_id, key.key_id, PENDING_DELETION, due_ms))
+
+    def check_deletion(self, name: str, days: int) -> KmsKey:
+        """Validate the arguments of `schedule_deletion`, and return the key."""
+        if not KMS_DELETION_DAYS_MIN <= days <= KMS_DELETION_DAYS_MAX:
+            raise CommandRefused("InvalidInput", f"days must be {KMS_DELETION_DAYS_MIN}..{KMS_DELETION_DAYS_MAX}")
+        return self._removable(name)
 
     def find(self, name: str) -> KmsKey:
         """A key by id, alias or the ARN of either. Raises NotFoundException."""

@@ -64,6 +64,23 @@ def test_a_due_key_is_destroyed_on_every_disk_and_an_old_deletion_is_reported(ow
     assert (scheduled["state"], scheduled["awaits_confirmation"]) == ("PendingDeletion", False)
 
 
+def test_a_key_in_use_is_deleted_only_with_consent(own_server):
+    server = own_server(workers=1)
+    s3 = server.client()
+    s3.create_bucket(Bucket="bucket")
+    server.admin("kms", "create", "--key-id", "used")
+    s3.put_object(Bucket="bucket", Key="k", Body=b"text", ServerSideEncryption="aws:kms", SSEKMSKeyId="used")
+    words = ["admin", "kms", "delete", "used", "--endpoint", f"http://127.0.0.1:{server.admin_port}", "--dev"]
+    dry, real = server.launch_raw([*words, "--dry-run"]), server.launch_raw(words)
+    assert (dry.returncode, "with the key: 1\n  bucket/k\n" in dry.stdout) == (1, True)
+    assert (real.returncode, "add --allow unreadable" in real.stderr) == (1, True)
+    assert "Enabled" in server.admin("kms", "show", "used")
+    assert "would be deleted: k" in server.admin("job", "delete", "bucket", "--all", "--dry-run")
+    assert "in the snapshot undo-" in server.admin("job", "delete", "bucket", "--all", "--keep-undo", "1h")
+    report = server.admin("kms", "delete", "used", "--allow", "unreadable")
+    assert ("PendingDeletion" in report, "\n  undo-" in report) == (True, True)
+
+
 def test_server_without_devices_explains_compression_requirements(server):
     words = ["admin", "cluster", "profile", "STANDARD", "1", "--compression", "zstd"]
     done = server.launch_raw([*words, "--endpoint", f"http://127.0.0.1:{server.admin_port}", "--dev"])

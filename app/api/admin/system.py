@@ -5,6 +5,7 @@ No response contains key material or secrets. Manual: docs/internals/encryption.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, Any
 
 from pydantic import Field
@@ -19,14 +20,17 @@ from app.api.admin.endpoints import (
     Shape,
     build_endpoints,
 )
+from app.api.admin.harm import HarmShape, allowed_kinds, harm_shapes
 from app.api.admin.iam import Document, document_text
 from app.core.cluster import KmsKey
 from app.core.cluster.state import PENDING_DELETION, PENDING_DESTRUCTION
 from app.core.errors import CommandRefused
+from app.core.harm import require_consent, summarize
 from app.core.limits import BACKUP_BYTES_MAX, KMS_DELETION_DAYS_MAX, SIMULATED_CONTEXT_MAX, SIMULATED_POLICIES_MAX
 from app.core.model import iso_time, iso_time_or_empty
 from app.services.auth.simulator import PolicySimulator, RequestTraces, SimulationRequest, SimulationResult
 from app.services.cluster.backups import Backups, TargetStatus
+from app.services.key_harm import KeyHarm, unknown_key_harm
 from app.services.kms import KmsKeys, MasterKeyRotation, MaterialHolder, holder_of
 
 # KMS keys.
@@ -82,16 +86,26 @@ class KmsKeyChangeShape(Shape):
 
 
 class DeletionShape(Shape):
-    """A request to schedule the deletion of a KMS key. `days`: the key's material is destroyed after this many days."""
+    """A request to schedule the deletion of a KMS key. `days`: the key's material is destroyed after this many days.
+    `dry_run`: only report the harm. `allow`: must contain "unreadable" unless the key is known to be unused."""
 
     days: int = KMS_DELETION_DAYS_MAX
+    dry_run: bool = False
+    allow: list[str] = Field([])
+
+
+class KmsKeyDeletionShape(KmsKeyShape):
+    """A KMS key, and the harm of deleting it. Only the operator's root user gets examples."""
+
+    dry_run: bool
+    harm: list[HarmShape]
 
 
 _KMS_KEYS = "/kms/keys"
 _KMS_KEY = _KMS_KEYS + "/{key_id*}"
 
 
-def kms_endpoints(keys: KmsKeys) -> list[Endpoint]:
+def kms_endpoints(keys: KmsKeys, harm_of: KeyHarm = unknown_key_harm) -> list[Endpoint]:
     """Paths name a key by its id, an alias or the ARN of either. Policies name it by its id only."""
 
     def resource_of(path: str) -> ResourceOf:
@@ -123,10 +137,7 @@ def kms_endpoints(keys: KmsKeys) -> list[Endpoint]:
         keys.set_enabled(request.path_parameters["key_id"], request.body.enabled)
         return get(request)
 
-    def delete(request: AdminRequest) -> KmsKeyShape:
-        keys.schedule_deletion(request.path_parameters["key_id"], request.body.days)
-        return get(request)
-
+    delete = partial(_delete_key, keys, harm_of)
     deletion = "Disable a key and schedule its deletion."
     rotation = "Rotate a key. New data is encrypted with the new material; older material is kept for decryption."
     moving = "Rotate a key, and protect its new material with a key service or the master key."
@@ -138,9 +149,20 @@ def kms_endpoints(keys: KmsKeys) -> list[Endpoint]:
         ("POST", _KMS_KEY + "/rotate", "RotateKmsKey", rotation, rotate, None, KmsKeyShape),
         ("PUT", _KMS_KEY + "/holder", "MoveKmsKey", moving, rotate, KmsKeyHolderShape, KmsKeyShape),
         ("PATCH", _KMS_KEY, "UpdateKmsKey", "Enable or disable a KMS key.", change, KmsKeyChangeShape, KmsKeyShape),
-        ("DELETE", _KMS_KEY, "ScheduleKmsKeyDeletion", deletion, delete, DeletionShape, KmsKeyShape),
+        ("DELETE", _KMS_KEY, "ScheduleKmsKeyDeletion", deletion, delete, DeletionShape, KmsKeyDeletionShape),
     )
     return [replace(one, resource=resource_of(one.path)) if "{key_id*}" in one.path else one for one in endpoints]
+
+
+def _delete_key(keys: KmsKeys, harm_of: KeyHarm, request: AdminRequest) -> KmsKeyDeletionShape:
+    body, allow = request.body, allowed_kinds(request.body.allow)
+    key = keys.check_deletion(request.path_parameters["key_id"], body.days)
+    harms = summarize(harm_of(key), allow)
+    if not body.dry_run:
+        require_consent(harms)
+        keys.schedule_deletion(key.key_id, body.days)
+    shown = harm_shapes(each if request.call.caller.root else each._replace(examples=()) for each in harms)
+    return KmsKeyDeletionShape(**dict(_kms_key_shape(keys.find(key.key_id))), dry_run=body.dry_run, harm=shown)
 
 
 def _kms_key_shape(key: KmsKey) -> KmsKeyShape:

@@ -14,7 +14,7 @@ from app.cli.admin.health_commands import CHECK, LOSS_COMMANDS, OK_TO_STOP
 from app.cli.admin.job_commands import JOB_ARGUMENTS, JOB_COMMANDS, RESTORE_TO_TIME, SNAPSHOT_JOB_COMMANDS
 from app.cli.admin.live_commands import AUDIT_COMMANDS, BUCKET_USAGE, HISTORY, REQUESTS_COMMANDS, USAGE, WORK
 from app.cli.admin.migration_commands import MIGRATION_COMMANDS
-from app.cli.admin.previews import format_access, format_effects, lifecycle_rules
+from app.cli.admin.previews import format_access, format_effects, format_key_deletion, lifecycle_rules, refused_harm
 from app.cli.admin.remote_commands import REMOTE_COMMANDS
 from app.cli.admin.replication_commands import REPLICATION_COMMANDS
 from app.cli.admin.search_commands import DU, FIND
@@ -28,6 +28,7 @@ from app.cli.admin.spec import (
     key_value_options,
     number_field,
     policy_document,
+    preview_fields,
     read_file,
     read_json_file,
     tags_field,
@@ -159,7 +160,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "by": "number of a replacement device; can be repeated",
     "root_user": "name of MinIO's root user, whose service accounts become administrators",
     "dry_run": "show what would happen without changing anything",
-    "allow": "accept these kinds of harm, which --dry-run shows: KIND[,KIND]",
+    "allow": "accept these kinds of harm, separated by commas; a refusal or a dry run names them",
     "compression": "zstd or none",
     "inline": "store objects up to this size in the database, such as 4KiB",
     "after": "continue from this marker, which the previous response returned",
@@ -688,8 +689,10 @@ KMS_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "DELETE",
         _KMS_KEY,
         ("key",),
-        ("days",),
-        lambda given: number_field(given, "days", "days"),
+        ("days", "dry_run!", "allow*"),
+        lambda given: {**number_field(given, "days", "days"), **preview_fields(given)},
+        format_key_deletion,
+        failure=refused_harm,
     ),
 }
 LIMIT_COMMANDS: Final[Mapping[str, AdminCommand]] = {

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import read_file
-from app.cli.output import format_size, format_table
+from app.cli.output import format_fields, format_harm, format_size, format_table
 from app.core.typed_text import decode_text, parse_json
 
 _EFFECTS: Final = {
@@ -81,3 +81,16 @@ def _change(now: Mapping[str, Any], after: Mapping[str, Any]) -> str:
 
 def _extent(extent: Mapping[str, Any]) -> str:
     return " ".join((extent["kind"], ", ".join(extent["patterns"]))).strip()
+
+
+def format_key_deletion(response: Mapping[str, Any]) -> list[str]:
+    """The response to the deletion of a KMS key. Releases up to 0.3.0 send only the key."""
+    harm = format_harm(response.get("harm", ()))
+    if response.get("dry_run"):
+        return ["dry run, nothing was changed", *(harm or ["no object is encrypted with the key"])]
+    return [*format_fields({name: value for name, value in response.items() if name not in ("dry_run", "harm")}), *harm]
+
+
+def refused_harm(response: Mapping[str, Any]) -> str:
+    """The failure of a dry run whose command would be refused; otherwise ""."""
+    return "" if all(each["allowed"] for each in response.get("harm", ())) else "the command would be refused"

@@ -2,8 +2,11 @@
 
 from typing import Any
 
-from app.api.admin.console.context import ConsoleContext
+from flask import request
+
+from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.operations.forms import chosen_action, refusals_shown_on, step, text, texts_of
+from app.core.harm import NOT_ALLOWED
 from app.core.limits import KMS_DELETION_DAYS_MAX
 
 
@@ -23,7 +26,20 @@ def change_keys(console: ConsoleContext) -> Any:
     elif action == "rotate":
         console.admin("POST", f"/v1/kms/keys{step(text('which'))}/rotate")
     elif action == "delete":
-        console.admin("DELETE", f"/v1/kms/keys{step(text('which'))}", {"days": KMS_DELETION_DAYS_MAX})
+        return _delete(console)
     else:
         console.admin("PATCH", f"/v1/kms/keys{step(text('which'))}", {"enabled": action == "enable"})
     return console.go("/console/keys", f"key_{action}")
+
+
+def _delete(console: ConsoleContext) -> Any:
+    """A deletion that would do harm leads to a page that shows it and asks for consent."""
+    path, allowed = f"/v1/kms/keys{step(text('which'))}", request.form.getlist("allow")
+    try:
+        console.admin("DELETE", path, {"days": KMS_DELETION_DAYS_MAX, **({"allow": allowed} if allowed else {})})
+    except ApiError as error:
+        if error.code != NOT_ALLOWED:
+            raise
+        key = console.admin("DELETE", path, {"dry_run": True})
+        return console.page("operations/key_deletion.html", key=key, days=KMS_DELETION_DAYS_MAX)
+    return console.go("/console/keys", "key_delete")
