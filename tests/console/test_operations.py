@@ -112,13 +112,14 @@ def test_a_tier_is_added_and_its_remote_cannot_be_removed(server, minio, remote,
     accessible(root)
 
 
-def test_a_kms_key_is_created_rotated_and_scheduled_for_deletion(root: Page, s3, accessible):
+def test_a_kms_key_is_created_rotated_and_scheduled_for_deletion(root: Page, server, accessible):
     root.goto("/console/keys")
     root.get_by_label("Alias").fill("photos")
     press(root, "Create key")
     row = root.get_by_role("row", name="alias/photos")
     row.get_by_role("button", name="Rotate").click()
     expect(row.get_by_role("cell", name="2", exact=True)).to_be_visible()
+    s3 = server.client()
     s3.create_bucket(Bucket="sealed")
     s3.put_object(Bucket="sealed", Key="k", ServerSideEncryption="aws:kms", SSEKMSKeyId="alias/photos")
     for name in ("Disable", "Schedule deletion"):

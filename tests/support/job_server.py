@@ -13,7 +13,7 @@ from app.core.checksums import NOTHING_DECLARED
 from app.core.cluster import AccessKey, Account, ClusterState, User, build_state
 from app.core.errors import Missing
 from app.core.model import Bucket, Version, Versioning
-from app.core.s3.headers import parse_write_options
+from app.core.s3.headers import NO_WRITE_OPTIONS, parse_write_options
 from app.core.s3.multipart import RequestedPart
 from app.services.auth.authentication import caller_of
 from app.services.context import Caller, ObjectRef, RequestContext, RequestFacts, UploadBody
@@ -136,6 +136,19 @@ class JobServer:
             number: zapfs.multipart.upload_part(call, upload, number, body).part.etag for number, body in bodies.items()
         }
         zapfs.multipart.complete(call, upload, [RequestedPart(*each) for each in etags.items()])
+
+    def append(self, key: str, data: bytes) -> None:
+        body, size = UploadBody(BytesBody(data), NOTHING_DECLARED), self.version(key).size
+        self.zapfs.appends.append(self.call(), ObjectRef("bucket", key.encode()), NO_WRITE_OPTIONS, body, size)
+
+    def lose_last_chunk(self, version: Version) -> None:
+        reader = self.zapfs.reading
+        *_, content = reader.stored_contents(version)
+        assert self.zapfs.chunks.delete(reader.stored_entries(version, content)[-1].blob_id)
+
+    def put_damaged(self, key: str, data: bytes | list[bytes]) -> None:
+        self.put(key, data)
+        self.lose_last_chunk(self.version(key))
 
     def fill(self, *keys: str) -> dict[str, bytes]:
         for key in keys:

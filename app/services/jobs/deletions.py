@@ -20,7 +20,7 @@ from app.services.jobs.guards import (
     require_older,
     require_same_data,
 )
-from app.services.jobs.operations import DELETED, Outcome, delete_if_present, refuse_removal
+from app.services.jobs.operations import DELETED, KeyOutcome, delete_if_present, refuse_removal
 from app.services.jobs.readability import require_readable
 from app.services.jobs.records import ABSENT, JobDefinition, KeySkipped
 from app.services.jobs.sources import Item
@@ -39,7 +39,7 @@ class _Deleting:
     def _versions(self, key: bytes, limit: int, below_seq: int | None = None) -> list[Version]:
         return self._store.versions_scan(bytes.fromhex(self._job.bucket_id), key, below_seq, key + b"\0", limit)
 
-    def _delete(self, call: RequestContext, item: Item, check: VersionCheck) -> Outcome:
+    def _delete(self, call: RequestContext, item: Item, check: VersionCheck) -> KeyOutcome:
         """Delete the item's version permanently, or the current object if the item names none."""
 
         def check_in_bucket(found: Version | None) -> None:
@@ -53,27 +53,27 @@ class _Deleting:
             self._request.bucket, item.key, None if item.version is None else version_ref_of(item.version)
         )
         deleter, restorable = self._services.deleter, self._request.restorable
-        return Outcome(
+        return KeyOutcome(
             DELETED if delete_if_present(call, deleter, target, check_in_bucket, restorable=restorable) else ABSENT
         )
 
-    def _rehearse(self, call: RequestContext, item: Item, check: VersionCheck) -> Outcome:
+    def _rehearse(self, call: RequestContext, item: Item, check: VersionCheck) -> KeyOutcome:
         action = "s3:DeleteObject" if item.version is None else "s3:DeleteObjectVersion"
         authorization = self._services.guard.authorize(call, self._request.bucket, action, item.key)
         found = item.version or next((each for each in self._versions(item.key, 1) if not each.delete_marker), None)
         authorization.check_object(found)
         if found is None:
-            return Outcome(ABSENT)
+            return KeyOutcome(ABSENT)
         check(found)
         removed = item.version or self._removed_by_key(authorization.bucket, found)
         if removed is None:
-            return Outcome(DELETED)
+            return KeyOutcome(DELETED)
         if self._request.restorable:
             refuse_removal(removed)
         check_removal(removed, call.now_ms, bypass=False)
         if removed.delete_marker or (self._request.keep_undo_ms and removed is found):
-            return Outcome(DELETED)
-        return Outcome(
+            return KeyOutcome(DELETED)
+        return KeyOutcome(
             DELETED, (Harm(harm.DELETED, "objects and versions that are deleted permanently", allowed=True),)
         )
 
@@ -90,7 +90,7 @@ class _Deleting:
 class ObjectDeletion(_Deleting):
     """Deletes the current object of a key."""
 
-    def apply(self, call: RequestContext, item: Item) -> Outcome:
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         return self._delete(call, item, older_check(self._store, self._job, item.key, call.now_ms))
 
 
@@ -101,7 +101,7 @@ class VersionDeletion(_Deleting):
         super().__init__(job, services)
         self._stopped: set[bytes] = set()  # keys with a failure in one turn of a dry run
 
-    def apply(self, call: RequestContext, item: Item) -> Outcome:
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         assert item.version is not None
         # Only the current version records when it was committed, so a later write protects the whole key.
         check_newest = older_check(self._store, self._job, item.key, call.now_ms, "The key")
@@ -126,7 +126,7 @@ class VersionDeletion(_Deleting):
 class Undeletion(_Deleting):
     """Removes the delete markers above the newest version of a key."""
 
-    def apply(self, call: RequestContext, item: Item) -> Outcome:
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         versions = self._versions(item.key, limits.LIST_KEYS_MAX)
         markers = next((versions[:index] for index, each in enumerate(versions) if not each.delete_marker), None)
         if markers is None:
@@ -143,7 +143,7 @@ class Undeletion(_Deleting):
         harms += require_readable(self._services, self._job, hidden)
         for marker in reversed(markers):  # the key stays deleted, and so selected, until the last one is removed
             self._delete(call, Item(item.key, marker), check)
-        return Outcome("undeleted", harms)
+        return KeyOutcome("undeleted", harms)
 
     def _check_marker(self, call: RequestContext, found: Version | None) -> None:
         assert found is not None

@@ -25,7 +25,7 @@ from app.services.s3.objects import DeleteRequest, ObjectDeleter
 DELETED: Final = "deleted"
 
 
-class Outcome(NamedTuple):
+class KeyOutcome(NamedTuple):
     """The result for one key. `name`: a past participle. `reason`: why it was skipped or failed."""
 
     name: str
@@ -36,7 +36,7 @@ class Outcome(NamedTuple):
 class JobOperation(Protocol):
     """Changes one key with the permissions of the call."""
 
-    def apply(self, call: RequestContext, item: Item) -> Outcome:
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         """Raises KeySkipped, S3Error or StoreError for this key, and JobFailed."""
 
 
@@ -89,7 +89,7 @@ class Tagging:
         self._store = store
         self._guard = guard
 
-    def apply(self, call: RequestContext, item: Item) -> Outcome:
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         request = self._job.request
         try:
             version = self._store.current(self._guard.bucket_get(request.bucket).bucket_id, item.key)
@@ -116,7 +116,7 @@ class Tagging:
         if tags != before:
             announce = event_tasks(call, authorization.bucket, "ObjectTagging:Put" if tags else "ObjectTagging:Delete")
             self._store.version_amend(version.bucket_id, item.key, None, amend, announce)
-        return Outcome("tagged")
+        return KeyOutcome("tagged")
 
 
 def is_same_object(first: Version | None, second: Version | None) -> bool:

@@ -25,8 +25,8 @@ from app.services.auth.authorization import AuthorizationRequest, require_allowe
 from app.services.context import ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import HarmRefused, access_harm, encryption_harm, expiry_harm, require_allowed_harm
-from app.services.jobs.history import History, history_at
-from app.services.jobs.operations import DELETED, Outcome, delete_if_present, is_same_object, with_headers
+from app.services.jobs.history import KeyHistory, history_at
+from app.services.jobs.operations import DELETED, KeyOutcome, delete_if_present, is_same_object, with_headers
 from app.services.jobs.readability import require_readable, unreadable_reason
 from app.services.jobs.records import (
     CLONE,
@@ -137,7 +137,7 @@ class RestoreScans:
         versions, following = self._live.versions(call, keys, seq and seq + 1, limit + bool(seq))
         items = []
         if seq and not (versions and versions[0].key == keys.start):  # its remaining versions were removed
-            items.append(Item(keys.start, None, self._expected(keys.start), History.INCOMPLETE))
+            items.append(Item(keys.start, None, self._expected(keys.start), KeyHistory.INCOMPLETE))
         for key, of_key in groupby(versions, lambda item: item.key):
             before, after = _adjacent((each.version for each in of_key if each.version), request.at_ms)
             if following is not None and key == following.key:
@@ -146,7 +146,7 @@ class RestoreScans:
                 following = after_key(key)
             wanted, expected = None if before is None or before.delete_marker else before, self._expected(key)
             history = history_at(bucket, request.at_ms, before, after)
-            matches = is_same_object(wanted, expected) and (wanted is not None or history is not History.INCOMPLETE)
+            matches = is_same_object(wanted, expected) and (wanted is not None or history is not KeyHistory.INCOMPLETE)
             items.append(Item(key, wanted, expected, history, matches))
         return ItemPage(items, following)
 
@@ -169,7 +169,7 @@ class Restoration:
         self._snapshots = snapshots
         self._is_clone = job.request.operation == CLONE
 
-    def apply(self, call: RequestContext, item: Item) -> Outcome:
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         if item.version is None:
             return self._delete(call, item)
         step = self._verify if item.matches else self._restore
@@ -182,20 +182,20 @@ class Restoration:
                 raise
             return step(call, item, source)
 
-    def _verify(self, call: RequestContext, item: Item, source: Version) -> Outcome:
+    def _verify(self, call: RequestContext, item: Item, source: Version) -> KeyOutcome:
         """An object that the submitter may not read is not part of its restore."""
         guard = self._services.guard
         bucket = guard.bucket_get(self._request.bucket)
         if not guard.is_allowed(call, bucket, "s3:GetObject", item.key, source):
-            return Outcome(VERIFIED)
-        return Outcome(VERIFIED, require_readable(self._services, self._job, source))
+            return KeyOutcome(VERIFIED)
+        return KeyOutcome(VERIFIED, require_readable(self._services, self._job, source))
 
-    def _restore(self, call: RequestContext, item: Item, source: Version) -> Outcome:
+    def _restore(self, call: RequestContext, item: Item, source: Version) -> KeyOutcome:
         self._authorize_source(call, source)
         wanted, found = self._authorize_write(call, item, source), item.expected
-        doubts = [_OUTDATED] if item.history is History.INCOMPLETE else []
+        doubts = [_OUTDATED] if item.history is KeyHistory.INCOMPLETE else []
         if found is not None and _is_restored(found, source, wanted.attributes) and self._is_readable(found):
-            return Outcome(UNCHANGED, require_allowed_harm(self._job, doubts))
+            return KeyOutcome(UNCHANGED, require_allowed_harm(self._job, doubts))
         harms: tuple[Harm, ...] = ()
         if not self._is_clone:  # a clone is private, has no rules and replaces nothing
             harms = require_allowed_harm(self._job, [*doubts, *_harm_of_write(call, source, wanted, found)])
@@ -205,7 +205,7 @@ class Restoration:
         if not self._request.dry_run:
             with suppress(AlreadyDone):
                 self._services.duplicator.duplicate(call, source, wanted)
-        return Outcome("cloned" if self._is_clone else "restored", harms)
+        return KeyOutcome("cloned" if self._is_clone else "restored", harms)
 
     def _is_readable(self, found: Version) -> bool:
         try:
@@ -224,17 +224,17 @@ class Restoration:
                 return found
         raise KeySkipped("The version was deleted during the restore.")
 
-    def _delete(self, call: RequestContext, item: Item) -> Outcome:
+    def _delete(self, call: RequestContext, item: Item) -> KeyOutcome:
         if not self._request.delete_newer or item.expected is None:
-            harms = require_allowed_harm(self._job, [_OUTDATED] if item.history is History.INCOMPLETE else [])
-            return Outcome(UNCHANGED if item.expected is None else KEPT, harms)
-        harms = require_allowed_harm(self._job, [] if item.history is History.COMPLETE else [_MAY_HAVE_EXISTED])
+            harms = require_allowed_harm(self._job, [_OUTDATED] if item.history is KeyHistory.INCOMPLETE else [])
+            return KeyOutcome(UNCHANGED if item.expected is None else KEPT, harms)
+        harms = require_allowed_harm(self._job, [] if item.history is KeyHistory.COMPLETE else [_MAY_HAVE_EXISTED])
         if self._request.dry_run:
             self._services.guard.authorize(call, self._request.bucket, "s3:DeleteObject", item.key)
         else:
             target = ObjectRef(self._request.bucket, item.key)
             delete_if_present(call, self._services.deleter, target, lambda found: _require_expected(found, item))
-        return Outcome(DELETED, harms)
+        return KeyOutcome(DELETED, harms)
 
     def _authorize_source(self, call: RequestContext, source: Version) -> None:
         guard, kind = self._services.guard, "" if self._request.snapshot else "Version"

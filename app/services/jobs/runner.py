@@ -34,7 +34,7 @@ from app.core.snapshot_model import Snapshot, SnapshotDeleted, SnapshotLocked
 from app.services.background.pauses import were_deletions_paused
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.jobs.guards import HarmRefused
-from app.services.jobs.operations import Outcome, Plan
+from app.services.jobs.operations import KeyOutcome, Plan
 from app.services.jobs.plans import clean_up, plan_job
 from app.services.jobs.queue import JobQueue, QueuedJob
 from app.services.jobs.records import (
@@ -86,7 +86,7 @@ class RunnerSettings(NamedTuple):
     minio: bool = False
 
 
-_Results = list[tuple[str, Outcome]]  # by key
+_Results = list[tuple[str, KeyOutcome]]  # by key
 
 
 class _LeaseLost(Exception):
@@ -330,7 +330,7 @@ class _Attempt:
             except Exception as error:  # noqa: BLE001 -- raised again when the other keys have ended
                 self._error = self._error or error
 
-    def _apply(self, plan: Plan, item: Item) -> Outcome:
+    def _apply(self, plan: Plan, item: Item) -> KeyOutcome:
         """Raises what concerns the whole job."""
         reason = ""
         for attempt in range(_ATTEMPTS_MAX):
@@ -339,9 +339,9 @@ class _Attempt:
             try:
                 return plan.operation.apply(self._call(), item)
             except KeySkipped as skipped:
-                return Outcome(SKIPPED, (), skipped.message[:_REASON_CHARS_MAX])
+                return KeyOutcome(SKIPPED, (), skipped.message[:_REASON_CHARS_MAX])
             except HarmRefused as refused:
-                return Outcome(FAILED, refused.harms, refused.message[:_REASON_CHARS_MAX])
+                return KeyOutcome(FAILED, refused.harms, refused.message[:_REASON_CHARS_MAX])
             except SnapshotDeleted:
                 raise
             except S3Error as error:
@@ -352,7 +352,7 @@ class _Attempt:
                     break
             except (Conflict, Missing, Corrupt, DataUnavailable, RemoteUnavailable) as error:
                 reason = _reason(error)
-        return Outcome(FAILED, (), reason)
+        return KeyOutcome(FAILED, (), reason)
 
     def _record(self, results: _Results) -> None:
         status, counts = self._status, self._runner.counts

@@ -12,7 +12,7 @@ from app.core.search import SearchFilter
 from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import Authorizer
 from app.services.context import RequestContext
-from app.services.jobs.history import History
+from app.services.jobs.history import KeyHistory
 from app.services.jobs.records import JobFailed, Position
 from app.services.search import ScanLimits, Search, SearchQuery
 
@@ -24,7 +24,7 @@ class Item(NamedTuple):
     key: bytes
     version: Version | None = None
     expected: Version | None = None
-    history: History = History.COMPLETE
+    history: KeyHistory = KeyHistory.COMPLETE
     matches: bool = False
 
 

@@ -25,7 +25,7 @@ from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate, Duplicator
 from app.services.jobs.guards import expiry_harm, lifecycle_rules, older_check, require_allowed_harm, require_older
-from app.services.jobs.operations import Outcome, delete_if_present, is_same_object, with_headers
+from app.services.jobs.operations import KeyOutcome, delete_if_present, is_same_object, with_headers
 from app.services.jobs.records import MOVE, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
 from app.services.jobs.sources import Item, KeySelection, require_same_bucket
 from app.services.s3.copy import CopyPlan, ObjectCopier, ObjectRenamer, RenameRequest
@@ -109,7 +109,7 @@ class Transfer:
             raise KeySkipped(f"The destination of {names[0]} is {names[1]}, which is also selected.")
         return destination
 
-    def apply(self, call: RequestContext, item: Item) -> Outcome:
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         key, request = self._destination(item.key), self._request
         if not 0 < len(key) <= limits.KEY_BYTES_MAX:
             raise S3Error("InvalidRequest", f"The new key must have 1 to {limits.KEY_BYTES_MAX} bytes.")
@@ -117,13 +117,13 @@ class Transfer:
             raise S3Error("InvalidArgument", "With minio_compatibility, a new key cannot begin with a slash.")
         if request.operation != MOVE:
             self._copy(call, *self._source(call, item.key), key)
-            return Outcome("copied")
+            return KeyOutcome("copied")
         harms = self._require_lasting(call, item.key, key)
         if request.target_bucket == request.bucket:
             self._rename(call, item.key, key)
         else:
             self._move(call, item.key, key)
-        return Outcome("moved", harms)
+        return KeyOutcome("moved", harms)
 
     def _require_lasting(self, call: RequestContext, source_key: bytes, key: bytes) -> tuple[Harm, ...]:
         """A move to a key that is about to expire is a deletion. Raises HarmRefused."""

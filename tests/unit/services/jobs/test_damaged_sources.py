@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from app.core.errors import Corrupt, DataUnavailable, S3Error
-from app.core.model import ChunkEntry, Versioning
+from app.core.model import Versioning
 from app.services.context import ObjectRef
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.objects import ReadSelection
@@ -15,18 +15,6 @@ from tests.support.job_server import SSE_S3
 SHAPES = pytest.mark.parametrize(
     "data", [noise(100_000), noise(9 * MIB), [noise(5 * MIB), noise(100_000)]], ids=["chunk", "chunks", "parts"]
 )
-
-
-def lose_last_chunk(zapfs, version):
-    reader = zapfs.zapfs.reading
-    entries = [each for content in reader.stored_contents(version) for each in reader.stored_entries(version, content)]
-    assert isinstance(entries[-1], ChunkEntry)
-    assert zapfs.zapfs.chunks.delete(entries[-1].blob_id)
-
-
-def put_damaged(zapfs, key, data):
-    zapfs.put(key, data)
-    lose_last_chunk(zapfs, zapfs.version(key))
 
 
 def copy(zapfs, source, key, **options):
@@ -41,7 +29,7 @@ def rename(zapfs, source, key):
 @SHAPES
 @pytest.mark.parametrize("operation", [copy, rename])
 def test_a_request_fails_and_keeps_the_destination(zapfs, operation, data):
-    put_damaged(zapfs, "damaged", data)
+    zapfs.put_damaged("damaged", data)
     zapfs.put("good")
     with pytest.raises((Corrupt, DataUnavailable)):
         operation(zapfs, b"damaged", b"good")
@@ -52,7 +40,7 @@ def test_a_request_fails_and_keeps_the_destination(zapfs, operation, data):
 @pytest.mark.parametrize("target", ["bucket", "other"])
 @pytest.mark.parametrize("operation", ["copy", "move"])
 def test_a_job_fails_the_key_and_keeps_the_destination(zapfs, operation, target, data):
-    put_damaged(zapfs, "from/key", data)
+    zapfs.put_damaged("from/key", data)
     zapfs.put("to/key", bucket=target)
     status = zapfs.run(operation, prefixes=("from/",), base="from/", to="to/", target_bucket=target, overwrite=True)
     assert status.counts == {"failed": 1}
@@ -61,7 +49,7 @@ def test_a_job_fails_the_key_and_keeps_the_destination(zapfs, operation, target,
 
 @SHAPES
 def test_a_restore_fails_the_key_and_keeps_its_object(zapfs, data):
-    put_damaged(zapfs, "key", data)
+    zapfs.put_damaged("key", data)
     zapfs.snapshot()
     zapfs.put("key")
     assert zapfs.run("restore", snapshot="before").counts == {"failed": 1}
@@ -69,7 +57,7 @@ def test_a_restore_fails_the_key_and_keeps_its_object(zapfs, data):
 
 
 def test_a_noncurrent_null_version_is_kept_while_versioning_is_suspended(zapfs):
-    put_damaged(zapfs, "damaged", noise(100_000))
+    zapfs.put_damaged("damaged", noise(100_000))
     zapfs.put("good")
     zapfs.enable_versioning()
     zapfs.delete("good")
@@ -98,6 +86,6 @@ def test_a_restore_replaces_an_equal_object_only_if_it_is_damaged(zapfs):
     zapfs.snapshot()
     zapfs.put("key", data, SSE_S3)
     assert zapfs.run("restore", snapshot="before").counts == {"unchanged": 1}
-    lose_last_chunk(zapfs, zapfs.version("key"))
+    zapfs.lose_last_chunk(zapfs.version("key"))
     assert zapfs.run("restore", snapshot="before").counts == {"restored": 1}
     assert zapfs.get("key") == data

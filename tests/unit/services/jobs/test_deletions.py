@@ -5,7 +5,6 @@ import pytest
 from app.core.errors import S3Error
 from app.core.s3.versions import SHARED_CONFIG
 from app.services.s3.buckets import NewBucket
-from tests.unit.services.jobs.test_restores import append
 
 
 def test_a_cancelled_job_has_deleted_only_the_oldest_versions(zapfs):
@@ -51,7 +50,7 @@ def test_a_write_that_began_before_the_submission_and_ended_after_it_is_kept(zap
         "append" if write == "append" else "commit", 1, lambda: jobs.append(zapfs.submit(operation, **options))
     )
     if write == "append":
-        append(zapfs, "k", b"ept")
+        zapfs.append("k", b"ept")
     else:
         zapfs.put("k", b"kept")
     assert (zapfs.finish(jobs[0]).state, zapfs.get("k")) == ("incomplete", b"kept")

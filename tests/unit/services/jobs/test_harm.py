@@ -11,7 +11,6 @@ from app.services.jobs.queue import KEPT_MS
 from app.services.jobs.records import encode_status
 from tests.support.in_process_server import noise
 from tests.support.job_server import SSE_KMS, SSE_S3
-from tests.unit.services.jobs.test_damaged_sources import put_damaged
 
 PAST = {"Date": "2001-01-01T00:00:00Z"}
 
@@ -50,7 +49,7 @@ def test_an_object_is_never_replaced_by_one_whose_kms_key_is_gone(zapfs, allow):
 def test_a_restore_fails_for_damaged_data_even_if_the_key_already_matches(zapfs, source, change):
     zapfs.enable_versioning()
     zapfs.fill(*"aaaaaabcdefg")
-    put_damaged(zapfs, "k", noise(100_000))
+    zapfs.put_damaged("k", noise(100_000))
     zapfs.snapshot()
     options = {"snapshot": "before"} if source == "snapshot" else {"at_ms": zapfs.zapfs.now_ms}
     if change == "deleted":
@@ -98,7 +97,7 @@ def test_a_rule_that_would_expire_the_restored_object_is_reported(zapfs):
 def test_an_undelete_reports_objects_that_expire_again_or_are_damaged(zapfs):
     zapfs.enable_versioning()
     zapfs.put("old")
-    put_damaged(zapfs, "damaged", noise(100_000))
+    zapfs.put_damaged("damaged", noise(100_000))
     zapfs.zapfs.now_ms += 9 * DAY_MS
     zapfs.run("delete")
     set_rule(zapfs, "old", Expiration={"Days": 5})
@@ -157,7 +156,7 @@ def test_a_key_is_not_deleted_if_its_history_could_have_vanished_without_a_gap(z
     assert zapfs.run("restore", at_ms=at_ms, delete_newer=True, allow=("deleted",)).counts == {"deleted": 1}
 
 
-def test_the_undo_snapshot_of_a_user_who_may_not_take_snapshots_is_temporary(zapfs):
+def test_the_undo_snapshot_of_a_user_without_create_snapshot_is_temporary(zapfs):
     user = zapfs.user("mia", {"Action": ["s3:*", "admin:RestoreBucket", "admin:ReadSnapshot"]})
     zapfs.put("k")
     zapfs.snapshot()

@@ -5,17 +5,15 @@ from dataclasses import replace
 import pytest
 
 from app.core import limits
-from app.core.checksums import NOTHING_DECLARED
 from app.core.cluster import Limits
 from app.core.cluster.state import SSE_S3_KEY
 from app.core.errors import CommandRefused, Full, S3Error, Unavailable
-from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.core.s3.versions import MIGRATION_CONFIG
-from app.services.context import ObjectRef, UploadBody
+from app.services.context import ObjectRef
 from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.objects import ReadSelection
-from tests.support.in_process_server import MIB, OTHER, BytesBody, noise
+from tests.support.in_process_server import MIB, OTHER, noise
 from tests.support.job_server import SSE_C, SSE_KMS, SSE_S3
 
 HEADERS = {"content-type": "text/x", "cache-control": "no-cache", "x-amz-meta-a": "b", "x-amz-tagging": "c=d"}
@@ -57,11 +55,6 @@ def put_shapes(zapfs, encryption, **more):
 
 def restore(zapfs, snapshot="before", **options):
     return zapfs.run("restore", snapshot=snapshot, **options)
-
-
-def append(zapfs, key, data):
-    body, size = UploadBody(BytesBody(data), NOTHING_DECLARED), zapfs.version(key).size
-    zapfs.zapfs.appends.append(zapfs.call(), ObjectRef("bucket", key.encode()), NO_WRITE_OPTIONS, body, size)
 
 
 @ENCRYPTIONS
@@ -141,7 +134,7 @@ def test_a_restored_encrypted_object_can_be_read_in_ranges_copied_and_renamed(za
     accounts.set_keys(accounts.key(SSE_S3_KEY, versions=2))  # a rotation
     assert services.get(b"k", (5 * MIB - 2, 4)) == data[5 * MIB - 2 : 5 * MIB + 2]
     with pytest.raises(S3Error, match="Encrypted objects cannot be appended to"):
-        append(zapfs, "k", b"more")
+        zapfs.append("k", b"more")
     services.copying.copy(
         zapfs.call(), CopyRequest(ObjectRef("bucket", b"k"), ReadSelection(), ObjectRef("bucket", b"copy"))
     )
@@ -151,11 +144,11 @@ def test_a_restored_encrypted_object_can_be_read_in_ranges_copied_and_renamed(za
 
 def test_an_appended_object_is_restored_to_its_earlier_length_and_can_grow_again(zapfs):
     zapfs.put("k", b"one")
-    append(zapfs, "k", b"two")
+    zapfs.append("k", b"two")
     zapfs.snapshot()
-    append(zapfs, "k", b"three")
+    zapfs.append("k", b"three")
     undo = restore(zapfs).undo_snapshot
-    append(zapfs, "k", b"four")
+    zapfs.append("k", b"four")
     assert zapfs.get("k") == b"onetwofour"
     restore(zapfs, undo)
     assert zapfs.get("k") == b"onetwothree"
