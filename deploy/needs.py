@@ -61,6 +61,8 @@ SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "openssl": _program("openssl"),
     "iproute2": _program("ss"),
     "e2fsprogs": _program("mkfs.ext4"),  # disks that fail or hang
+    "btrfs-progs": _program("mkfs.btrfs"),
+    "xfsprogs": _program("mkfs.xfs"),
     "rsync": _program("rsync"),  # the documented file copy of a server
     # Applications that keep their data in S3.
     "barman-cli-cloud": _program("barman-cloud-wal-archive"),

@@ -523,6 +523,9 @@ class MetadataStore(SnapshotStore, Protocol):
         and the next `after` (None = the end)."""
         ...
 
+    def is_disk_full(self) -> bool:
+        """Whether the remaining space of the database must be kept for deletions. Cheap enough for every upload."""
+
     def shrink_step(self) -> int:
         """Return free pages of the database's own files to the file system. Returns the bytes freed: 0 where little
         is free, and for database servers, which keep free space for new rows."""

@@ -6,12 +6,24 @@ zero into each block. That is slow, and corrupts a file that another process wri
 
 import ctypes
 import errno
+import fcntl
 import os
+import shutil
+import struct
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
+
+from app.runtime import mounts
+from app.runtime.durable_files import sync_directory
 
 _KEEP_SIZE: Final = 1
 _PUNCH_HOLE: Final = 2
 _UNSUPPORTED: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+_LONG_BYTES: Final = struct.calcsize("l")
+_GET_FLAGS: Final = 0x80006601 | _LONG_BYTES << 16  # ioctl_iflags(2)
+_SET_FLAGS: Final = 0x40006602 | _LONG_BYTES << 16
+_NO_COW: Final = 0x00800000
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.fallocate64.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64]
@@ -39,3 +51,53 @@ def punch(fd: int, offset: int, length: int) -> bool:
     """Free the whole blocks within [offset, offset + length); the range then reads as zeros. False when the file system
     does not support it."""
     return length <= 0 or _libc.fallocate64(fd, _PUNCH_HOLE | _KEEP_SIZE, offset, length) == 0
+
+
+def free_bytes(where: Path | int) -> int:
+    """The space that unprivileged users can allocate on the file system of a path or descriptor. Raises OSError."""
+    space = os.statvfs(where)
+    return space.f_bavail * space.f_frsize
+
+
+def disable_copy_on_write(path: Path) -> None:
+    """On btrfs, let a file, or the future files of a directory, be overwritten without free space. A write through a
+    mapping raises SIGBUS otherwise. btrfs keeps no checksums for such files.
+
+    Only an empty file can be changed, so another one is replaced by a copy and must not be open. Does nothing if the
+    path is missing or the copy does not fit. Raises OSError.
+    """
+    if mounts.file_system_type(path.resolve()) != "btrfs" or not path.exists() or _set_no_cow(path) or path.is_dir():
+        return
+    copy = path.with_name(f"{path.name}.tmp")
+    try:
+        copy.touch(0o600)
+        with path.open("rb") as old, copy.open("wb") as new:
+            if not _set_no_cow(copy):
+                return
+            shutil.copyfileobj(old, new)
+            new.flush()
+            os.fsync(new.fileno())
+        copy.replace(path)
+        sync_directory(path.parent)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+    finally:
+        copy.unlink(missing_ok=True)
+
+
+def _set_no_cow(path: Path) -> bool:
+    """Returns whether the attribute is set."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        with suppress(OSError):  # it conflicts with the attribute for compression
+            if not (flags := _flags(fd)) & _NO_COW:
+                fcntl.ioctl(fd, _SET_FLAGS, struct.pack("I4x", flags | _NO_COW))
+            return bool(_flags(fd) & _NO_COW)
+        return False
+    finally:
+        os.close(fd)
+
+
+def _flags(fd: int) -> int:
+    return int(struct.unpack_from("I", fcntl.ioctl(fd, _GET_FLAGS, bytes(8)))[0])

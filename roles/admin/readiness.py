@@ -9,6 +9,7 @@ from time import monotonic
 
 from app.api.wsgi import PROBE_AGENT
 from app.core import limits
+from app.core.database_space import DatabaseSpace, sqlite_floor
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -33,6 +34,7 @@ class Readiness:
         self._holder = config.settings.node_id or "manager"
         self._preconditions = preconditions
         self._directory = None if config.settings.metadata_url else config.settings.data_dir.absolute()
+        self._floor = sqlite_floor(config.settings.disk_reserve_bytes)
         self._asked = -limits.READY_CACHE_SECONDS
         self._found: list[Condition] = []
 
@@ -60,16 +62,17 @@ class Readiness:
         if self._directory is None:
             return ""
         # SQLite reports some writes to a full disk as I/O errors.
-        return f" ({joined(self._full_disk()) or f'in {self._directory}: {error}'})"
+        full = (each for each in self._full_disk() if each.code == codes.DATABASE_DISK_FULL.code)
+        return f" ({joined(full) or f'in {self._directory}: {error}'})"
 
     def _full_disk(self) -> Iterator[Condition]:
         """The small write of the readiness check can succeed although the disk of an SQLite database is full."""
-        with suppress(OSError):
-            space = None if self._directory is None else os.statvfs(self._directory)
-            if space and (space.f_bavail * space.f_frsize < limits.MIB or (space.f_files and not space.f_favail)):
-                yield codes.DATABASE_DISK_FULL(
-                    f"the disk of {self._directory} is full, so writes can fail", remedy="free some space on it"
-                )
+        if self._directory is not None:
+            with suppress(OSError):
+                space = os.statvfs(self._directory)
+                free = 0 if space.f_files and not space.f_favail else space.f_bavail * space.f_frsize
+                disk = DatabaseSpace(free, space.f_blocks * space.f_frsize, self._floor)
+                yield from disk.conditions(str(self._directory))
 
     def _unreachable(self) -> str:
         connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)

@@ -47,7 +47,8 @@ class WorkerProcess:
         hub = gevent.get_hub()
         # The caller that waits for a greenlet gets its error. Without this gevent would print a traceback too.
         hub.NOT_ERROR = (*hub.NOT_ERROR, StoreError, S3Error)
-        metrics.reserve_files(Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]))
+        if not metrics.reserve_files(Path(os.environ["PROMETHEUS_MULTIPROC_DIR"])):
+            self.log.write("warning", "metrics incomplete", reason="the disk is full; free some space, then restart")
         self.run_every("log", limits.LOG_FLUSH_SECONDS, self.log.flush)
         self.run_every("metrics", limits.METRICS_FLUSH_SECONDS, metrics.flush)
         if config.settings.tls_certificates:

@@ -182,7 +182,8 @@ def _reserve_log(settings: Settings) -> None:
     """Keep space allocated behind the end of SQLite's log. A deletion is a write too, and must work after another
     program has filled the file system. SQLite holds no locks on this file, so closing it here releases none."""
     with suppress(OSError), open(f"{DataDir(settings.data_dir).database}-wal", "r+b") as log:
-        disk_space.reserve(log.fileno(), os.fstat(log.fileno()).st_size, limits.WAL_RESERVE_BYTES)
+        if disk_space.free_bytes(log.fileno()) >= 2 * limits.WAL_RESERVE_BYTES:
+            disk_space.reserve(log.fileno(), os.fstat(log.fileno()).st_size, limits.WAL_RESERVE_BYTES)
 
 
 def _view(own: "_OwnNode", placement: Callable[[], Placement]) -> ClusterView:

@@ -1,4 +1,4 @@
-"""An ext4 file system in a sparse file, with the kernel's I/O counters and real power failures. Needs root."""
+"""A file system in a sparse file, with the kernel's I/O counters and real power failures. Needs root."""
 
 import ctypes
 import fcntl
@@ -6,12 +6,20 @@ import os
 import random
 import struct
 import subprocess
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
+
+from app.runtime.durable_files import sync_file_system
 
 _SHUTDOWN, _WITHOUT_FLUSH = 0x8004587D, 2  # EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
 _WRITE_AND_WAIT = 7
 _PAGE = 4096
+_FORMAT_OPTIONS = {
+    "ext4": ("-m", "0", "-b", "4096", "-E", "lazy_itable_init=1,lazy_journal_init=1"),
+    "xfs": (),
+    "btrfs": (),
+}
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
 
@@ -32,12 +40,13 @@ class DiskCounts(NamedTuple):
 class LoopDisk:
     """A new file system at `path`, mounted until `close`."""
 
-    def __init__(self, path: Path, size: int):
+    def __init__(self, path: Path, size: int, kind: str = "ext4"):
+        self._kind = kind
         self.path, self._image = path, path.with_name(f"{path.name}.image")
         path.mkdir(parents=True, exist_ok=True)
         with self._image.open("wb") as file:
             file.truncate(size)
-        _run("mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=1,lazy_journal_init=1", self._image)
+        _run(f"mkfs.{kind}", "-q", *_FORMAT_OPTIONS[kind], self._image)
         self._mount()
 
     def counts(self) -> DiskCounts:
@@ -46,6 +55,29 @@ class LoopDisk:
             int(one) for one in Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
         ]
         return DiskCounts(fields[0], fields[2] * 512, fields[4], fields[6] * 512, fields[15])
+
+    def fill(self):
+        """Take every free block, as another program would. `empty` gives them back."""
+        with (self.path / "filler").open("ab", buffering=0) as file:
+            sync_file_system(self.path)
+            for size in (16 << 20, 1 << 20, 64 << 10, _PAGE):
+                with suppress(OSError):
+                    while True:
+                        os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
+
+    def empty(self):
+        (self.path / "filler").unlink()
+        sync_file_system(self.path)
+
+    @contextmanager
+    def frozen(self):
+        """Block all writes, as during the snapshot of a virtual machine."""
+        assert self.path.is_mount()
+        _run("fsfreeze", "--freeze", self.path)
+        try:
+            yield
+        finally:
+            _run("fsfreeze", "--unfreeze", self.path)
 
     def remount(self):
         """Empty the caches of pages, directories and inodes. No file may be open."""
@@ -81,7 +113,8 @@ class LoopDisk:
         self._image.unlink()
 
     def _mount(self):
-        _run("mount", "-o", "loop,noatime,noinit_itable,no_prefetch_block_bitmaps", self._image, self.path)
+        options = ",noinit_itable,no_prefetch_block_bitmaps" if self._kind == "ext4" else ""
+        _run("mount", "-o", f"loop,noatime{options}", self._image, self.path)
         self._device = self.path.stat().st_dev
 
 

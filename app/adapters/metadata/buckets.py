@@ -20,6 +20,7 @@ from app.core.limits import BUCKETS_REMEMBERED_MAX, BUCKETS_REMEMBERED_SECONDS
 from app.core.model import Bucket, BucketId, RefId, Usage, Versioning
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.core.snapshot_model import BucketHasSnapshots
+from app.runtime import disk_space
 
 _COLUMNS = ", ".join(f"b.{name}" for name in BUCKET_COLUMNS.split(", "))
 _WIDTH = BUCKET_COLUMNS.count(",") + 1
@@ -269,6 +270,8 @@ class BucketCache:
         """Open the cache. `path`: the shared file, created when missing. Its content need not survive a reboot."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
+            if os.fstat(fd).st_blocks * 512 < mmap.PAGESIZE:  # a write to a hole raises SIGBUS on a full disk
+                disk_space.reserve(fd, 0, mmap.PAGESIZE)
             os.ftruncate(fd, mmap.PAGESIZE)
             self._shared_generation = memoryview(mmap.mmap(fd, mmap.PAGESIZE)).cast("Q")
         finally:

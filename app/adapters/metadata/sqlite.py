@@ -38,6 +38,7 @@ from app.core.limits import (
     COMMIT_BATCH_MAX,
     COMMIT_QUEUE_MAX,
     KIB,
+    MIB,
     SQL_BUSY_SECONDS_MAX,
     SQL_CACHE_BYTES,
     SQL_SHRINK_FREE_BYTES_MIN,
@@ -56,6 +57,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _PRIMARY: Final = 0xFF  # the low byte of an extended result code is the primary one
+_UNRESERVED_BYTES: Final = 24 * MIB  # left for other files; an allocation that fails keeps all blocks that it got
 _SYNC_ERRORS: Final = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
 
 
@@ -692,6 +694,13 @@ class Checkpointer:
         return int(pages)
 
 
+def prepare_for_full_disk(database: Path) -> None:
+    """Let btrfs overwrite the log and the mapped files in place. The existing database file keeps copy-on-write, and
+    with it the checksums of btrfs. No process may use the database. Raises OSError."""
+    for path in (database.parent, Path(f"{database}{SUFFIX}"), Path(f"{database}.namespace")):
+        disk_space.disable_copy_on_write(path)
+
+
 def _reserve_log_space(log: str) -> None:
     """Allocate WAL_BYTES_MAX for the log, so that deletions can be logged on a full disk. Raises OSError.
 
@@ -699,7 +708,9 @@ def _reserve_log_space(log: str) -> None:
     """
     fd = os.open(log, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        disk_space.allocate(fd, 0, WAL_BYTES_MAX)
+        size = min(WAL_BYTES_MAX, os.fstat(fd).st_size + disk_space.free_bytes(fd) - _UNRESERVED_BYTES)
+        if size > 0:
+            disk_space.allocate(fd, 0, size)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise

@@ -25,6 +25,7 @@ from app.adapters.metadata.database import BucketResolver, Database
 from app.adapters.metadata.search import SqlScans
 from app.adapters.metadata.sqlite import SqliteDatabase
 from app.adapters.metadata.verified import VerifiedDatabase
+from app.core.callbacks import always_false
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, S3Error, StoreError
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
@@ -77,6 +78,7 @@ class SqlStore:
     def __init__(self, database: Database, namespace: BucketResolver) -> None:
         self._database = database
         self._namespace = namespace
+        self.is_disk_full: Callable[[], bool] = always_false
 
     def verify_against(
         self, expected: Callable[[], DatabaseMark], monotonic: Callable[[], float], first_slot: int

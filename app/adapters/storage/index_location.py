@@ -17,12 +17,13 @@ from app.adapters.storage.index_layers import FILES, LOCK_FILES
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_walk import RECENT_FILE
 from app.adapters.storage.segments import DeviceFiles, is_full
-from app.core.limits import MIB, PLACE_SECONDS_MAX
+from app.core.limits import INDEX_READERS_MAX, MIB, PLACE_SECONDS_MAX
 from app.runtime import disk_space
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import sync_directory, sync_file_system
 from app.runtime.new_directories import why_unsuitable
 from app.runtime.side_thread import call_within
 
+_LOCK_BYTES: Final = 64 * (INDEX_READERS_MAX + 4)
 _SPARE_FILE: Final = "recent.spare"
 _SPARE_BYTES: Final = MIB  # for about 5,000 changes
 
@@ -50,8 +51,43 @@ def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], objec
             link.symlink_to(device.indexes / name)
     if link.is_symlink() and not is_own_link(device, device_id):
         link.unlink()
+    if device.indexes is None:
+        _return_from_overflow(device, name, progress)
     link.mkdir(mode=0o700, exist_ok=True)
     sync_directory(device.files)
+
+
+def release_spare(device: DeviceFiles) -> None:
+    """Free the spare file for a recovery on a full disk."""
+    (device.index / _SPARE_FILE).unlink(missing_ok=True)
+    sync_file_system(device.files)  # XFS and btrfs free the blocks later
+
+
+def move_to_overflow(device: DeviceFiles, device_id: str, progress: Progress) -> bool:
+    """Free space on a full disk by moving the index to `device.overflow`. False if it has no room there."""
+    if device.overflow is None or device.index.is_symlink() or not _has_room(device, device.overflow.parent):
+        return False
+    device.overflow.mkdir(mode=0o700, exist_ok=True)
+    target = device.overflow / _own_name(device, device_id)
+    _copy_index(device, target, progress)
+    _remove_index(device.index, target.name)
+    sync_file_system(device.files)
+    device.index.symlink_to(target)
+    sync_directory(device.files)
+    return True
+
+
+def _return_from_overflow(device: DeviceFiles, name: str, progress: Progress) -> None:
+    link, copy = device.index, device.files / "index.tmp"
+    if link.is_symlink() and link.readlink().parent == device.overflow and _has_room(device, device.files):
+        _copy_index(device, copy, progress)
+        _remove_index(link, name)
+        copy.rename(link)
+
+
+def _has_room(device: DeviceFiles, directory: Path) -> bool:
+    size = sum(path.stat().st_size for name in FILES if (path := device.index / name).exists())
+    return disk_space.free_bytes(directory) > 2 * size + max(device.reserve_bytes, 2 * _SPARE_BYTES)
 
 
 def is_own_link(device: DeviceFiles, device_id: str) -> bool:
@@ -150,6 +186,12 @@ def place_locks(device: DeviceFiles, device_id: str) -> None:
         if not link.is_symlink() or link.readlink() != outside:
             link.unlink(missing_ok=True)
             link.symlink_to(outside)
+    for path in ((device.index / name).resolve() for name in LOCK_FILES):
+        with suppress(FileNotFoundError):  # a link into another data directory
+            path.touch(0o600)
+            disk_space.disable_copy_on_write(path)
+            with path.open("ab") as file:  # LMDB maps a sparse file, which raises SIGBUS on a full disk
+                disk_space.reserve(file.fileno(), 0, _LOCK_BYTES)
 
 
 def has_misplaced_locks(device: DeviceFiles, device_id: str) -> bool:

@@ -116,9 +116,30 @@ def _recover_locked(
 
     try:
         index_location.place_index(device, _device_id(device), warn, publish)
-        return IndexRecovery(device, _device_id(device), publish).run()
+        return _recover_index(device, warn, publish)
     finally:
         os.ftruncate(lock, 0)
+
+
+def _recover_index(device: DeviceFiles, warn: Callable[[str], object], progress: Progress) -> RecoveryReport:
+    """An upgrade creates files, and copy-on-write needs space for any write. So space is freed on a full disk."""
+
+    def attempt() -> RecoveryReport:
+        try:
+            return IndexRecovery(device, _device_id(device), progress).run()
+        except OSError as error:
+            raise segments.store_error(error, f"recovering {device.root}") from error
+
+    with suppress(Full):
+        return attempt()
+    index_location.release_spare(device)
+    try:
+        return attempt()
+    except Full:
+        if not index_location.move_to_overflow(device, _device_id(device), progress):
+            raise
+    warn(f"the disk of {device.root} is full: its index is kept in {device.overflow} until a start finds free space")
+    return attempt()
 
 
 def recovery_progress(device: DeviceFiles) -> str:

@@ -98,6 +98,7 @@ class DeviceFiles:
     directory: int = -1
     locks: Path | None = None
     indexes: Path | None = None
+    overflow: Path | None = None  # takes the index if the disk is too full for a recovery
     crash_log: Path | None = None
     has_groups: bool = True
     small_index_bytes: int = INDEX_SMALL_BYTES

@@ -18,12 +18,14 @@ from app.cli.serve.listeners import listen, local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
 from app.config.settings import Settings
 from app.config.values import Bind
+from app.core.database_space import ballast_size
 from app.core.errors import StoreError
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials, data_dir
 from app.operations.node.credentials import RootCredentials
 from app.operations.node.data_dir import DataDir, InvalidSetting
 from app.runtime import service_manager
+from app.runtime.ballast import holding_ballast
 from roles.control import control_plane, manager_bootstrap
 from roles.node import inherited_config, server_address, tls
 from roles.node.inherited_config import InheritedConfig
@@ -57,7 +59,8 @@ def _serve(settings: Settings) -> int:
     log = data_dir.WatchedDirectory(settings.raft_dir)
     lost = lambda: data_dir.why_lost(prepared.directory.root, prepared.lock) or log.why_lost()  # noqa: E731 -- asked every second
     supervisor = cli_supervisor.Supervisor(_children(prepared), settings.shutdown_timeout_s, float("inf"), lost)
-    return supervisor.run([probe], lambda: _announce(prepared))
+    with holding_ballast(prepared.directory.ballast, ballast_size(settings.disk_reserve_bytes)):
+        return supervisor.run([probe], lambda: _announce(prepared))
 
 
 def _prepare_start(settings: Settings) -> ManagerStart:

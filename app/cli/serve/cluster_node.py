@@ -22,10 +22,12 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import Settings
 from app.config.values import Bind
+from app.core.database_space import ballast_size
 from app.core.errors import StoreError
 from app.operations.node import data_dir
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.runtime import service_manager
+from app.runtime.ballast import holding_ballast
 from migrations.run import MigrationError
 from roles.node import inherited_config, server_address, tls
 from roles.node.inherited_config import InheritedConfig
@@ -84,7 +86,8 @@ def _serve(settings: Settings, kind: NodeKind) -> int:
     ]
     lost = partial(data_dir.why_lost, prepared.directory.root, prepared.lock)
     supervisor = cli_supervisor.Supervisor(_children(prepared, kind), settings.shutdown_timeout_s, float("inf"), lost)
-    return supervisor.run(probes, lambda: _announce(prepared, kind))
+    with holding_ballast(prepared.directory.ballast, ballast_size(settings.disk_reserve_bytes)):
+        return supervisor.run(probes, lambda: _announce(prepared, kind))
 
 
 def check_cluster_settings(settings: Settings, *binds: Bind) -> None:

@@ -29,6 +29,7 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
+from app.core.database_space import ballast_size
 from app.core.errors import StoreError, Unavailable
 from app.core.limits import READY_SECONDS_MAX
 from app.core.model import make_id
@@ -43,6 +44,7 @@ from app.operations.node.server_places import Survey
 from app.operations.storage import stores
 from app.operations.storage.disk_preparation import abandon_disk_locks, prepare_storage
 from app.runtime import service_manager
+from app.runtime.ballast import holding_ballast
 from app.runtime.crash_log import record_crashes
 from app.runtime.process import descendants
 from app.services.context import ClockAndIds
@@ -162,7 +164,8 @@ def _supervise(
             scrub.start()
         _announce(prepared)
 
-    return supervisor.run(probes, on_ready), supervisor.was_stopped
+    with holding_ballast(prepared.directory.ballast, ballast_size(settings.disk_reserve_bytes)):
+        return supervisor.run(probes, on_ready), supervisor.was_stopped
 
 
 class Sockets:

@@ -213,6 +213,13 @@ DISK_FULL: Final = ConditionKind(
 DISK_NEARLY_FULL: Final = ConditionKind(
     "disk_nearly_full", WARNING, "a disk is nearly full", "free space on it, delete objects, or add disks"
 )
+DATABASE_DISK_NEARLY_FULL: Final = ConditionKind(
+    "database_disk_nearly_full",
+    WARNING,
+    "the disk of the database is nearly full",
+    "free space on that disk or enlarge it, before uploads are rejected",
+    is_private=True,
+)
 HOST_DOWN: Final = ConditionKind(
     "host_down",
     WARNING,

@@ -14,6 +14,7 @@ from typing import Final
 from app.adapters.standby.inspection import Inspection, differs, inspect_database, only_contents_are_damaged
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.wal_index import read_index
+from app.core.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Lineage
 from app.operations.clock import now_ms
@@ -21,6 +22,7 @@ from app.operations.node import data_dir
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
 from app.operations.node.server_places import FOLDER, Survey, survey_places
 from app.operations.options import NodeOptions
+from app.runtime import disk_space
 from app.runtime.side_thread import call_within, map_concurrently, require_writable
 
 RECOVERY_PAGE: Final = "docs/recovery.md"
@@ -66,7 +68,7 @@ def choose_database(settings: NodeOptions, without: Path | None = None) -> Start
             lambda path: (path, inspect_database(DataDir(path).database, survey.witnesses)), locks
         )
         found = _compare_copies(found)
-        directory = _best(survey, found)
+        directory = _best(survey, found, sqlite_floor(settings.disk_reserve_bytes))
         standbys = tuple(path for path, each in found.items() if path != directory and not each.problem)
         rejected = {path: each for path, each in found.items() if path != directory and each.problem}
         return Start(survey, directory, locks.pop(directory), found[directory], standbys, rejected)
@@ -195,15 +197,15 @@ def _difference(found: Inspection, best: Inspection) -> str:
     return f"differs from {best.database}" if is_foreign or differs(best.database, found.database) else ""
 
 
-def _best(survey: Survey, found: Mapping[Path, Inspection]) -> Path:
-    """The directory to serve from: the configured one if it is as good as any. Raises CannotStart."""
+def _best(survey: Survey, found: Mapping[Path, Inspection], free_min: int) -> Path:
+    """The directory to serve from: the configured one if it is as good as any and not full. Raises CannotStart."""
     intact = [path for path, each in found.items() if not each.problem]
     if intact:
         trusted = max(intact, key=lambda path: _trust(found[path], [found[each] for each in intact]))
         home = survey.configured[0]
         lineages = _lineage(found[trusted]), home in intact and _lineage(found[home])
         is_equal = lineages[0] == lineages[1] and (bool(lineages[0].runs) or home == survey.primary == trusted)
-        return home if is_equal else trusted
+        return home if is_equal and (home == survey.primary or disk_space.free_bytes(home) >= free_min) else trusted
     usable = next((path for path, each in found.items() if only_contents_are_damaged(each)), None)
     if usable is None:
         raise _refusal(survey, found)

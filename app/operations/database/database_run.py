@@ -111,6 +111,7 @@ def begin_run(start: Start, say: Say) -> int:
     database = DataDir(start.directory).database
     if start.chosen is None or start.chosen.problem:
         _learn_checksums(start, say)
+    sqlite.prepare_for_full_disk(database)
     corruption = _remaining_corruption(database, say)
     with closing(PageSums(database)) as sums:
         sums.write_head((sums.head() or SumsHead())._replace(boot=boot_id().encode()))

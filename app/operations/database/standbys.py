@@ -26,8 +26,9 @@ from app.adapters.standby.seeding import seed_standby
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.witness import read_evidence
 from app.core.cluster import ClusterState
-from app.core.errors import Corrupt, Unavailable
-from app.core.limits import COPY_SECONDS_MAX, PLACE_SECONDS_MAX, STANDBYS_MAX
+from app.core.database_space import sqlite_floor
+from app.core.errors import Corrupt, Full, Unavailable
+from app.core.limits import COPY_SECONDS_MAX, MIB, PLACE_SECONDS_MAX, STANDBYS_MAX
 from app.core.lineage import Lineage
 from app.core.placement.cluster_map import DRAINING, OUT
 from app.operations.clock import now_ms
@@ -38,7 +39,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
 from app.operations.storage.known_devices import KnownDevices
-from app.runtime import mounts
+from app.runtime import disk_space, mounts
 from app.runtime.side_thread import call_within, require_writable
 
 _PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
@@ -134,12 +135,24 @@ def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable
     An earlier state of the same database in that place is removed once the new standby is verified. Anything else
     there is set aside, and its new directory returned. Raises OSError, StoreError."""
     database = DataDir(settings.data_dir).database
+    _require_space(settings, target.path, database)
     kept = _make_room(target.path, database)
     for folder in (CONTROL_STATE, SECRETS):
         (target.path / folder).mkdir(mode=0o700, exist_ok=True)
     seed_standby(database, target.place, target.path, partial(_complete, settings, target), spend)
     shutil.rmtree(target.path / _PREVIOUS, ignore_errors=True)
     return kept
+
+
+def _require_space(settings: NodeOptions, place: Path, database: Path) -> None:
+    """Raise Full unless a server could run on the copy. What an interrupted attempt has copied is reused."""
+    folder = place / DATABASE_FOLDER
+    copied = sum(file.stat().st_size for file in folder.glob(DATABASE)) if (folder / INCOMPLETE).exists() else 0
+    needed = database.stat().st_size - copied + sqlite_floor(settings.disk_reserve_bytes)
+    if (free := disk_space.free_bytes(place)) < needed:
+        raise Full(
+            f"a standby needs {needed // MIB} MiB, but {place} has {free // MIB} MiB free; free some space there"
+        )
 
 
 def _make_room(place: Path, database: Path) -> Path | None:

@@ -14,7 +14,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.runtime.durable_files import sync_directory, write_durably
+from app.core.limits import MIB
+from app.runtime import disk_space
+from app.runtime.durable_files import sync_directory, sync_file_system, write_durably
 from app.runtime.mounts import missing_mount
 from app.runtime.new_directories import is_litter, why_unsuitable
 
@@ -23,6 +25,7 @@ LOCK = "lock"
 RESTORING = "restoring"  # the folder of an unfinished `zapfs backup restore`
 FORMAT_VERSION = 2  # 1: the first release; it reads neither this one's control state nor its metadata
 _LEFTOVER_SECONDS = 5.0  # a killed server's last process may still be finishing a write to the disk
+_START_BYTES = 32 * MIB
 _LEFTOVER_TRIES = 100
 _TOLERATED = frozenset({LOCK, MARKER + ".tmp"})  # in a directory that has no marker yet
 LOST_ADVICE = "the server stops without modifying it. Restore the correct directory, then start the server again"
@@ -78,6 +81,16 @@ class DataDir:
         return self.run / "metrics"
 
     @property
+    def ballast(self) -> Path:
+        """Holds space for the next start."""
+        return self.run / "ballast"
+
+    @property
+    def database_full(self) -> Path:
+        """Exists on a gateway while the disk of a database member is full."""
+        return self.run / "database-full"
+
+    @property
     def rates(self) -> Path:
         """Counters for rate limits, which the workers share."""
         return self.run / "rates"
@@ -127,8 +140,18 @@ def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
     if fresh:
         create_marker(root, cluster_id, now_ms, owner)
     else:
+        _free_space_for_start(DataDir(root))
         _upgrade_marker(root)
     return lock
+
+
+def _free_space_for_start(directory: DataDir) -> None:
+    """On a full disk, delete the ballast and the metrics of the last run before anything is written."""
+    with suppress(OSError):  # the next write reports a disk that fails
+        if directory.run.exists() and disk_space.free_bytes(directory.root) < _START_BYTES:
+            for path in (directory.ballast, *directory.metrics.glob("*")):
+                path.unlink(missing_ok=True)
+            sync_file_system(directory.root)  # XFS and btrfs free the blocks later
 
 
 def check_creation(name: str, path: Path, *, initialize: bool) -> None:
@@ -251,6 +274,8 @@ def create_directories(directory: DataDir) -> None:
     """Create the directories, and empty `run`. Raises CannotStart."""
     try:
         shutil.rmtree(directory.run, ignore_errors=True)
+        directory.run.mkdir(parents=True, exist_ok=True)
+        disk_space.disable_copy_on_write(directory.run)
         for path in (
             directory.database.parent,
             directory.device.parent,

@@ -34,6 +34,7 @@ def disk_files(settings: StorageOptions, path: str) -> DeviceFiles:
         reserve_bytes=settings.disk_reserve_bytes,
         locks=DataDir(settings.data_dir).run.resolve() / "indexes",
         indexes=settings.index_dir and settings.index_dir.absolute(),
+        overflow=settings.data_dir.resolve() / "overflow",
         crash_log=settings.data_dir / crash_log.FILE,
     )
 

@@ -1,6 +1,8 @@
 """Opens the metadata database and the device in the data directory."""
 
-from contextlib import AbstractContextManager
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -10,15 +12,19 @@ from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.store import SqliteStore, SqlStore
 from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentStore
+from app.core.database_space import sqlite_floor
 from app.core.placement.cluster_map import ZSTD
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.operations.storage.local_devices import disk_files
 from app.ports.storage import Compressor
+from app.runtime import disk_space
 from app.runtime.tasks import ThreadPool
 from app.services.placement.compressed_disk import CompressedDisk, IndexedChunks
 from migrations import run
 from migrations.run import migrate_sqlite
+
+_SPACE_CHECK_SECONDS = 0.01
 
 
 def server_device(settings: StorageOptions) -> DeviceFiles:
@@ -31,6 +37,7 @@ def migrate_metadata(settings: StorageOptions) -> None:
     updates it. Raises MigrationError, StoreError, sqlite3.Error."""
     if not settings.metadata_url:
         migrate_sqlite(DataDir(settings.data_dir).database)
+        sqlite.prepare_for_full_disk(DataDir(settings.data_dir).database)
         return
     with _shared_database(settings) as cursor:
         run.require_current(cursor)
@@ -56,8 +63,28 @@ def open_metadata(settings: StorageOptions) -> SqlStore:
     if settings.metadata_url:
         from app.adapters.metadata.mysql import MysqlStore  # see _shared_database
 
-        return MysqlStore(settings.metadata_url, settings.metadata_connections)
-    return SqliteStore(DataDir(settings.data_dir).database)
+        store: SqlStore = MysqlStore(settings.metadata_url, settings.metadata_connections)
+        store.is_disk_full = _briefly_cached(DataDir(settings.data_dir).database_full.exists)
+        return store
+    store, floor = SqliteStore(DataDir(settings.data_dir).database), sqlite_floor(settings.disk_reserve_bytes)
+    store.is_disk_full = _briefly_cached(lambda: disk_space.free_bytes(settings.data_dir) < floor)
+    return store
+
+
+def _briefly_cached(is_full: Callable[[], bool]) -> Callable[[], bool]:
+    """Saves a system call for most uploads. Only a negative result is cached."""
+    next_check = 0.0
+
+    def check() -> bool:
+        nonlocal next_check
+        if (now := time.monotonic()) >= next_check:
+            with suppress(OSError):  # the commit reports a disk that fails
+                if is_full():
+                    return True
+            next_check = now + _SPACE_CHECK_SECONDS
+        return False
+
+    return check
 
 
 def read_metadata(settings: StorageOptions, *, is_in_use: bool) -> SqlStore:

@@ -19,6 +19,7 @@ from prometheus_client.multiprocess import MultiProcessCollector, mark_process_d
 from prometheus_client.registry import Collector
 
 from app.core.limits import METRICS_FILE_BYTES
+from app.runtime import disk_space
 from app.runtime.telemetry.activity import LATENCY_BOUNDS_S, ActivityCounts
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -169,15 +170,24 @@ def count_audit_dropped(sink: str) -> None:
     _audit_dropped.labels(sink).inc()
 
 
-def reserve_files(directory: Path) -> None:
+def reserve_files(directory: Path) -> bool:
     """Allocate disk space for the metrics files of this process. Called after the fork, before anything is counted.
 
-    The library maps sparse files. Writing to one on a full disk raises SIGBUS, which ends the process. When the disk is
-    full already, nothing is allocated and that risk remains.
+    The library maps sparse files, and writing to one on a full disk raises SIGBUS. Without enough space this returns
+    False, and the process counts in its own memory, which scrapes do not see.
     """
-    for kind in ("counter", "histogram"):
-        with suppress(OSError), (directory / f"{kind}_{os.getpid()}.db").open("ab") as file:
-            os.posix_fallocate(file.fileno(), 0, METRICS_FILE_BYTES)
+    paths = [directory / f"{kind}_{os.getpid()}.db" for kind in ("counter", "histogram")]
+    with suppress(OSError):
+        if disk_space.free_bytes(directory) >= 8 * METRICS_FILE_BYTES:  # the database needs the last megabytes
+            for path in paths:
+                with path.open("ab") as file:
+                    os.posix_fallocate(file.fileno(), 0, METRICS_FILE_BYTES)
+            return True
+    values.ValueClass = values.MutexValue
+    for path in paths:
+        with suppress(OSError):  # a scrape cannot read an empty file
+            path.unlink()
+    return False
 
 
 def use_shared_files() -> None:

@@ -657,6 +657,8 @@ class ObjectWriter:
         inline = receiver.stored_size <= inline_bytes
         if inline:
             self.require_space(receiver.stored_size)
+        else:
+            self._require_database_space()
         hashing = ParallelHasher(self.offload, algorithms)
         try:
             pending.receive(hashing, receiver, inline=inline)
@@ -671,6 +673,11 @@ class ObjectWriter:
         """Raises Full. Chunks are refused by their store; deletions need free space in the database too."""
         if self.chunks.bytes_free() <= inline_size:
             raise Full("not enough free space (disk_reserve_bytes)")
+        self._require_database_space()
+
+    def _require_database_space(self) -> None:
+        if self.store.is_disk_full():
+            raise Full("not enough free space on the disk of the database")
 
     def digests(self, pieces: Iterable[BodyPiece], algorithms: Iterable[str]) -> dict[str, bytes]:
         """The digests of stored bytes by algorithm: one piece is hashed while the next is read.

@@ -95,7 +95,9 @@ def test_status_and_readiness_name_why_the_database_cannot_be_written(tmp_path, 
     def fail(*_: object) -> None:
         raise Unavailable("SQLITE_IOERR_SHMSIZE: disk I/O error")
 
-    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_blocks, f_frsize=4096, f_files=0))
+    monkeypatch.setattr(
+        os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_blocks, f_frsize=4096, f_files=0, f_blocks=1 << 20)
+    )
     config: Any = SimpleNamespace(settings=Settings(data_dir=tmp_path), s3_port=0)
     failing: Any = SimpleNamespace(lease_take=fail)
     verdict = judge([*Readiness(config, failing, list).conditions(), codes.GC_PAUSED("paused")])

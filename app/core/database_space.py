@@ -1,0 +1,44 @@
+"""The levels of free space on a database's disk at which it warns and rejects uploads. All values are bytes."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.limits import DISK_RESERVE_BYTES, GIB, MIB
+
+
+def sqlite_floor(disk_reserve_bytes: int) -> int:
+    """Below the reserve of a device on the same disk, which should become full first."""
+    return min(disk_reserve_bytes, DISK_RESERVE_BYTES) // 2
+
+
+def ballast_size(disk_reserve_bytes: int) -> int:
+    """Well below the floor, so that uploads cannot consume a ballast that was released."""
+    return sqlite_floor(disk_reserve_bytes) // 4
+
+
+def member_floor(disk_bytes: int) -> int:
+    """Larger than for SQLite, because gateways learn the free space some seconds late."""
+    return min(max(disk_bytes // 20, 128 * MIB), GIB)
+
+
+class DatabaseSpace(NamedTuple):
+    """The disk of a database. `floor`: the free space that is kept for deletions."""
+
+    free: int
+    total: int
+    floor: int
+
+    @property
+    def is_full(self) -> bool:
+        return self.free < max(self.floor, MIB)
+
+    def conditions(self, name: str, subject: str = "") -> Iterator[Condition]:
+        """Report a full or nearly full disk. `name`: its directory or database member."""
+        if self.is_full:
+            message = f"the disk of {name} is full, so uploads are rejected"
+            yield codes.DATABASE_DISK_FULL(message, subject=subject, remedy="free some space on it")
+        elif self.free < max(min(self.total // 10, 20 * GIB), self.floor * 5 // 2):
+            message = f"the disk of {name} has the database and is nearly full"
+            yield codes.DATABASE_DISK_NEARLY_FULL(message, subject=subject)

@@ -1,0 +1,111 @@
+"""Servers on real ext4, XFS and btrfs file systems that are full, shared or stalled. Needs root."""
+
+import os
+import shutil
+import signal
+from contextlib import ExitStack, closing
+
+import pytest
+
+from app.adapters.storage.recovery import recover
+from app.config.settings import Settings
+from app.operations.storage.local_devices import disk_files
+from app.runtime.durable_files import sync_file_system
+from tests.released.stores import RELEASES, unpack
+from tests.support.loop_disk import LoopDisk
+from tests.support.payloads import MIB, noise
+from tests.support.server import Server
+from tests.support.stopped_server import Machine
+from tests.support.waiting import wait_until
+
+OBJECTS = {f"/full/{number}": noise(size, number) for number, size in enumerate([9_000, 300_000] * 6)}
+
+
+@pytest.fixture
+def mount(tmp_path):
+    with ExitStack() as disks:
+        yield lambda name, kind="ext4": disks.enter_context(closing(LoopDisk(tmp_path / name, 1024 * MIB, kind)))
+
+
+def store_objects(server):
+    assert server.raw().call("PUT", "/full").status == 200
+    for key, body in OBJECTS.items():
+        assert server.raw().call("PUT", key, body).status == 200
+    return dict(OBJECTS)
+
+
+def check_full_server(server, stored):
+    raw, workers = server.raw(), server.worker_pids()
+    wait_until(lambda: raw.call("PUT", "/full/more", b"small").status == 507, describe=server.log_tail)
+    assert raw.call("PUT", "/full/more", noise(MIB, 99)).status == 507
+    assert {key: raw.call("GET", key).body for key in stored} == stored
+    for _ in range(2):
+        assert raw.call("DELETE", stored.popitem()[0]).status == 204, server.log_tail()
+    assert server.admin_get("/metrics")[0] == 200
+    assert set(workers) <= set(server.pids()), server.log_tail()
+    assert not (server.data_dir / "crashes.log").read_text()
+
+
+@pytest.mark.parametrize("kind", ["ext4", "xfs", "btrfs"])
+def test_a_disk_that_another_program_fills_allows_everything_but_uploads(tmp_path, mount, kind):
+    disk = mount("disk", kind)
+    with Server(disk.path, workers=1, dev=True) as server:
+        stored = store_objects(server)
+        server.process.send_signal(signal.SIGSTOP)  # so that the ballast is released afterwards
+        disk.fill()
+        server.process.send_signal(signal.SIGCONT)
+        wait_until(lambda: shutil.disk_usage(disk.path).free > 8 * MIB or sync_file_system(disk.path))
+        check_full_server(server, stored)
+        backup = server.launch_raw(["backup", "create", str(tmp_path / "backup"), "--dev"])
+        assert backup.returncode == 0, backup.stderr
+        disk.fill()
+        check_full_server(server, stored)
+        server.stop()
+        disk.fill()
+        check_full_server(server.start(), stored)
+        disk.empty()
+        assert server.raw().call("PUT", "/full/more", noise(MIB, 99)).status == 200
+
+
+def test_the_disk_of_the_database_warns_and_then_rejects_uploads_although_the_devices_have_space(tmp_path, mount):
+    disk, device = mount("disk"), mount("device", "btrfs")
+    with Server(disk.path, workers=1, dev=True, arguments=["--devices", str(device.path)]) as server:
+        stored = store_objects(server)
+        with (disk.path / "filler").open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk.path).free - 200 * MIB)
+        assert "nearly full" in server.admin_get("/ready")[1]
+        assert server.raw().call("PUT", "/full/more", b"small").status == 200
+        disk.fill()
+        check_full_server(server, stored)
+        server.stop()
+        disk.empty()
+        device.fill()
+        check_full_server(server.start(), stored)
+
+
+def test_a_server_does_not_fail_back_to_a_disk_without_space(tmp_path, mount, monkeypatch):
+    disk, machine = mount("data"), Machine(tmp_path, monkeypatch, "ab")
+    machine.run("kept")
+    machine.directory.database.write_bytes(b"damaged" * 4096)
+    (disk.path / "room").write_bytes(bytes(4 * MIB))
+    disk.fill()
+    (disk.path / "room").unlink()
+    assert "a standby needs" in machine.run()
+    assert machine.directory.root != disk.path
+    disk.empty()
+    machine.start()
+    assert (machine.directory.root, machine.names()) == (disk.path, ["kept"])
+
+
+@pytest.mark.parametrize("kind", ["ext4", "xfs", "btrfs"])
+def test_a_device_of_an_earlier_release_is_upgraded_without_free_space(tmp_path, mount, kind):
+    disk = mount("disk", kind)
+    unpack(next(release for release in RELEASES if release.name == "2162e517") / "disks.tar.xz", disk.path)
+    device = disk_files(Settings(data_dir=tmp_path), str(disk.path / "disks/disk1"))
+    with (device.index / "data.mdb").open("ab") as index:  # as large as on a device with some gigabytes
+        index.write(bytes(MIB))
+    disk.fill()
+    assert not recover(device).rebuilt
+    disk.empty()
+    assert not recover(device).rebuilt
+    assert (device.index.is_symlink(), list(tmp_path.glob("overflow/*"))) == (False, [])
