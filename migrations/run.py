@@ -9,6 +9,7 @@ import hashlib
 import os
 import re
 import sqlite3
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -18,7 +19,11 @@ from typing import Any, Final, Protocol
 DIRECTORY: Final = Path(__file__).parent
 PAGE_BYTES: Final = 4096  # faster than 8 and 16 KiB: docs/internals/metadata.md
 REBUILD_BYTES_MAX: Final = 64 * 1024 * 1024  # rebuilt at start to enable auto_vacuum: takes under a second
-BUSY_MS: Final = 60_000  # waits for another process's migration
+BUSY_MS: Final = 60_000  # waits for another process's migration, for a backup, or for a table
+BACKUP_LEASE: Final = "database-backup"
+_TABLE_WAIT_S: Final = 1  # all other statements on a table queue behind a waiting ALTER TABLE
+_RETRY_S: Final = 2.0
+_LOCK_WAIT_TIMEOUT: Final = 1205
 
 _FILE: Final = re.compile(r"(\d{4})_([a-z0-9_]+)\.sql")
 _SECTION: Final = re.compile(r"^-- dialect: (\w+)\s*$", re.MULTILINE)
@@ -217,6 +222,8 @@ def migrate_mysql(cursor: Cursor, up_to: int | None = None) -> int:
     try:
         cursor.execute(_HISTORY)
         done, begun = _applied_mysql(cursor, migrations)
+        if 0 < done < len(migrations):
+            _wait_for_backup(cursor)
         for migration in migrations[done:]:
             _apply_mysql(cursor, migration, again=migration.number in begun)
     finally:
@@ -264,13 +271,48 @@ def _apply_mysql(cursor: Cursor, migration: SchemaMigration, *, again: bool) -> 
             "INSERT INTO schema_migration (number, name, checksum, finished) VALUES (%s, %s, %s, 0)",
             (migration.number, migration.name, migration.checksum),
         )
+    cursor.execute(f"SET SESSION lock_wait_timeout = {_TABLE_WAIT_S}")
     for statement in split_mysql(migration.sql):
         try:
-            cursor.execute(statement)
+            _execute_when_unlocked(cursor, statement)
         except Exception as error:
             if not (again and error.args and error.args[0] in _EXISTS_ALREADY):
                 raise
+    cursor.execute(f"SET SESSION lock_wait_timeout = {LOCK_WAIT_S}")
     cursor.execute("UPDATE schema_migration SET finished = 1 WHERE number = %s", (migration.number,))
+
+
+def _attempts(obstacle: str) -> Iterator[None]:
+    """Yield every few seconds, and raise MigrationPending after LOCK_WAIT_S."""
+    deadline = time.monotonic() + LOCK_WAIT_S
+    yield
+    while time.monotonic() < deadline:
+        time.sleep(_RETRY_S)
+        yield
+    raise MigrationPending(
+        f"the schema migration waited {LOCK_WAIT_S} s for {obstacle}; run `zapfs migrate` again later"
+    )
+
+
+def _wait_for_backup(cursor: Cursor) -> None:
+    """A schema change would wait for a backup on a single server, and abort it on Galera."""
+    for _ in _attempts("a database backup"):
+        cursor.execute(
+            "SELECT 1 FROM lease WHERE name = %s AND expires_ms > %s", (BACKUP_LEASE, time.time_ns() // 1_000_000)
+        )
+        if not cursor.fetchall():
+            return
+
+
+def _execute_when_unlocked(cursor: Cursor, statement: str) -> None:
+    for _ in _attempts("a long transaction"):
+        try:
+            cursor.execute(statement)
+        except Exception as error:
+            if error.args[:1] != (_LOCK_WAIT_TIMEOUT,):
+                raise
+        else:
+            return
 
 
 def split_mysql(sql: str) -> list[str]:

@@ -287,6 +287,14 @@ class Settings(SignInSettings):
         "by commas. If unset, a single gateway uses SQLite.",
         secret=True,
     )
+    metadata_verify_members: bool = _setting(
+        (CLUSTER, (GATEWAY,)),
+        form.flag,
+        False,
+        _BOOLEAN,
+        "Require TLS to the database, with a certificate that was issued from cluster_secret. Use it with members "
+        "that `zapfs database serve` runs.",
+    )
     metadata_connections: int = _setting(
         (CLUSTER, (GATEWAY,)),
         form.whole_number(1, 256),
@@ -849,6 +857,8 @@ def _contradictions(settings: Settings) -> list[str]:
         ]
     if settings.s3_bind == settings.admin_bind and settings.s3_bind.port:
         mistakes.append(f"s3_bind and admin_bind: both are {settings.s3_bind}; choose another port for one of them")
+    if settings.metadata_verify_members and not settings.cluster_secret:
+        mistakes.append("metadata_verify_members: requires cluster_secret")
     if settings.iam_master_key and settings.iam_master_key_file:
         mistakes.append("iam_master_key and iam_master_key_file: set only one of them")
     if settings.backup_bucket and not (settings.backup_access_key and settings.backup_secret_key):

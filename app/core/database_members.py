@@ -61,6 +61,7 @@ class Report:
     - `position`: Galera's sequence number of the last applied write; -1 for none.
     - `token`: random; changes whenever the member enters WAITING.
     - `detail`: for operators.
+    - `is_writer`, `bytes_free`: as of the last time that it was synced. Release 0.3.0 reports neither.
     """
 
     name: str
@@ -71,6 +72,8 @@ class Report:
     position: int = -1
     token: str = ""
     detail: str = ""
+    is_writer: bool = False
+    bytes_free: int | None = None
 
 
 Reports = Mapping[str, Report]
@@ -138,6 +141,11 @@ def stop_reason(own: Report, seconds: float, latest: Reports, without: Collectio
     if seconds >= STALLED_SECONDS and all(name in latest or name in without for name in own.members):
         return "no member has a majority, so all restart from the most advanced one"
     return ""
+
+
+def preferred_donors(latest: Reports) -> list[str]:
+    """The synced members except the writer, whose commits a state transfer would delay."""
+    return [report.name for report in latest.values() if report.phase is Phase.SYNCED and not report.is_writer]
 
 
 def must_leave(own: Report, disk_blocked_seconds: float, latest: Reports) -> bool:

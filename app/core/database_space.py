@@ -1,11 +1,15 @@
 """The levels of free space on a database's disk at which it warns and rejects uploads. All values are bytes."""
 
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
 
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import DISK_RESERVE_BYTES, GIB, MIB
+
+MEMBER_DISK_TABLE: Final = "zapfs_member.disk"
+"""A member's supervisor publishes its free space in this table, which is in memory and is not replicated."""
+MEMBER_BALLAST_BYTES: Final = 64 * MIB  # InnoDB extends its system tablespace by this much
 
 
 def sqlite_floor(disk_reserve_bytes: int) -> int:
@@ -40,5 +44,19 @@ class DatabaseSpace(NamedTuple):
             message = f"the disk of {name} is full, so uploads are rejected"
             yield codes.DATABASE_DISK_FULL(message, subject=subject, remedy="free some space on it")
         elif self.free < max(min(self.total // 10, 20 * GIB), self.floor * 5 // 2):
-            message = f"the disk of {name} has the database and is nearly full"
+            message = f"the disk of {name} is nearly full, and the database needs space to grow"
             yield codes.DATABASE_DISK_NEARLY_FULL(message, subject=subject)
+
+
+MemberDisks = Mapping[str, DatabaseSpace | None]
+"""By the address of each member that publishes its space; None if that is out of date."""
+
+
+def member_conditions(disks: MemberDisks) -> Iterator[Condition]:
+    """Report the members whose disks are full, nearly full or unknown."""
+    for address, disk in disks.items():
+        if disk is None:
+            message = f"the free space of database member {address} is unknown"
+            yield codes.DATABASE_DISK_UNKNOWN(message, subject=address)
+        else:
+            yield from disk.conditions(f"database member {address}", address)

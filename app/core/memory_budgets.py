@@ -17,3 +17,9 @@ def galera_cache(buffer_pool: int, disk_room: int) -> int:
     """The file of recent transactions. A member that has missed more than it holds needs a full copy."""
     least = min(max(buffer_pool // 2, 16 * MIB), 2 * GIB)
     return max(least, min(2 * buffer_pool, disk_room) // GIB * GIB) if buffer_pool > GIB else least
+
+
+def redo_log(buffer_pool: int, disk_room: int) -> int:
+    """A state transfer fails if the donor's redo log wraps before it is copied, so a small pool gets a larger share."""
+    least = min(max(buffer_pool // 4 // MIB * MIB, 16 * MIB), 2 * GIB)
+    return max(least, min(2 * buffer_pool, GIB, disk_room) // (128 * MIB) * 128 * MIB)

@@ -397,7 +397,7 @@ groups:
       - alert: ZapfsHealthUnknown
         expr: >-
           max by (job, code)
-          (zapfs_condition{code=~"objects_unconfirmed|check_failed|managers_unreachable"}
+          (zapfs_condition{code=~"objects_unconfirmed|check_failed|database_disk_unknown|managers_unreachable"}
           or zapfs_condition{code=~"database_unknown|reads_unconfirmed|writes_unconfirmed"})
         for: 15m
         labels: {severity: warning}

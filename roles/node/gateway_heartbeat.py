@@ -15,6 +15,9 @@ from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.savings import Savings
 from app.operations.clock import now_ms
+from app.operations.database.member_space import MemberSpace
+from app.operations.node.data_dir import DataDir
+from app.operations.storage import stores
 from app.services.cluster.conditions import for_heartbeat
 from roles.node.gateway_urls import OwnUrls
 from roles.node.process import WorkerProcess
@@ -33,6 +36,7 @@ class GatewayHeartbeat:
         self._observed = DatabaseReport()
         self._observed_s = float("-inf")
         self._backup = _configured_backup(running.config.settings)
+        self.space = MemberSpace(DataDir(running.config.settings.data_dir), monotonic)
         self.savings: Callable[[], Savings | None] = lambda: None
         self.census: Callable[[], CensusReport] = CensusReport
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
@@ -68,14 +72,15 @@ class GatewayHeartbeat:
             self._observed = DatabaseReport(members=(DatabaseMember(settings.node_id, SYNCED, is_writer=True),))
             self._observed_s = began_s
             return
-        from app.adapters.metadata import mysql, mysql_replicas  # 11 MiB that a gateway on SQLite does not need
+        from app.adapters.metadata import mysql_replicas  # 11 MiB that a gateway on SQLite does not need
 
-        address = mysql.parse_mysql_url(settings.metadata_url)
-        replication, members, replicas = mysql_replicas.observe_database(address)
+        address = stores.database_address(settings)
+        replication, members, replicas, disks = mysql_replicas.observe_database(address)
         if settings.metadata_replicas and all(member.state in (SYNCED, UNKNOWN) for member in members):
             replicas = settings.metadata_replicas
         self._database, self._replicas = str(address), replicas
         self._observed, self._observed_s = DatabaseReport(replication, members), began_s
+        self.space.record(disks)
 
     def _beat(self) -> None:
         settings, verdict = self._running.config.settings, self._verdict

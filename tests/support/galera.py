@@ -29,11 +29,11 @@ SECONDS_MAX = 240.0
 class Galera:
     """Members are numbered from 0, and named HOST:PORT."""
 
-    def __init__(self, root: Path, count: int = 3) -> None:
+    def __init__(self, root: Path, count: int = 3, host: str = "127.0.0.1") -> None:
         self.root = root
         self.secret = os.urandom(32)
         first = free_ports(own_ports(), set(), count * MEMBER_PORTS)
-        self.names = [f"127.0.0.1:{first + number * MEMBER_PORTS}" for number in range(count)]
+        self.names = [f"{host}:{first + number * MEMBER_PORTS}" for number in range(count)]
         self.url = f"mysql://zapfs:{PASSWORD}@{','.join(self.names)}/zapfs"
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self._peers = Peers(self.names, create_identity(self.secret, "test"))
@@ -130,9 +130,9 @@ def signal_session(session: int, which: signal.Signals) -> None:
 
 
 @contextmanager
-def running_galera(root: Path) -> Iterator[Galera]:
+def running_galera(root: Path, host: str = "127.0.0.1") -> Iterator[Galera]:
     """Three synced members with a migrated database."""
-    cluster = Galera(root)
+    cluster = Galera(root, host=host)
     try:
         cluster.start(0, 1, 2)
         cluster.wait_synced()

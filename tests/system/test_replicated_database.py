@@ -1,6 +1,7 @@
 """Gateways and supervisors on one real Galera cluster. Each test leaves three synced members."""
 
 import signal
+from dataclasses import replace
 
 import gevent
 import gevent.event
@@ -12,8 +13,10 @@ from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
 from app.adapters.metadata.mysql_connection import connect_server
 from app.adapters.metadata.mysql_errors import UnsupportedServer, is_read_only
 from app.adapters.metadata.mysql_replicas import observe_database
-from app.core.database_members import Data, Phase
-from app.core.errors import Missing
+from app.config.settings import Settings
+from app.core.database_members import Data, Phase, preferred_donors
+from app.core.errors import Missing, Unavailable
+from app.operations.storage import stores
 from tests.support.galera import PASSWORD, Galera, running_galera
 from tests.support.metadata_values import BUCKET, bucket, inline
 from tests.support.waiting import wait_until
@@ -47,6 +50,20 @@ def test_members_are_synced_and_use_tls(galera):
     ((options,),) = galera.sql(0, "SELECT @@wsrep_provider_options")
     assert "socket.ssl = YES" in options
     assert "openssl-listen" in (galera.root / "member-2.log").read_text() + (galera.root / "member-1.log").read_text()
+
+
+def test_gateways_accept_only_members_that_have_the_cluster_secret(galera, tmp_path):
+    settings = Settings(data_dir=tmp_path, metadata_url=galera.url, metadata_verify_members=True)
+    stranger = replace(settings, cluster_secret=bytes(32))
+    stores.open_metadata(replace(settings, cluster_secret=galera.secret)).close()
+    stores.migrate_database(replace(stranger, cluster_secret_secondary=galera.secret))
+    with pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+        connect_server(stores.database_address(stranger))
+
+
+def test_the_writer_is_not_a_preferred_donor(galera):
+    others = set(galera.names) - {galera.names[galera.writer()]}
+    wait_until(lambda: set(preferred_donors(galera.reports())) == others, describe=galera.reports)
 
 
 def test_status_shows_the_members_the_writer_and_a_donor(galera):

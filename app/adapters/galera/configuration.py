@@ -1,20 +1,21 @@
 """The configuration of a member's MariaDB server, which is written again before every start."""
 
 import shutil
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from pymysql.converters import escape_string
 
-from app.core.limits import GIB, MEMBER_PORTS, MIB
-from app.core.memory_budgets import galera_cache
+from app.core.database_space import MEMBER_DISK_TABLE
+from app.core.limits import MEMBER_PORTS
+from app.core.memory_budgets import galera_cache, redo_log
 
 ADMINISTRATOR: Final = "zapfs_supervisor"
 
 _READ_WRITE: Final = "SELECT, INSERT, UPDATE, DELETE"
 _MIGRATE: Final = f"{_READ_WRITE}, CREATE, ALTER, DROP, INDEX"
-_FILE_BYTES: Final = (16 * MIB, 2 * GIB)  # least and most, of the redo log
 
 
 class MemberAddress(NamedTuple):
@@ -69,24 +70,29 @@ class LocalAccess:
     password: str = field(repr=False)
 
 
-def server_options(options: MemberOptions, local: LocalAccess, listen: str, cluster_name: str) -> str:
-    """The options file. `listen`: an IP address. The operator's file overrides the tuning, but nothing after it."""
+def server_options(
+    options: MemberOptions, local: LocalAccess, listen: str, cluster_name: str, donors: Sequence[str] = ()
+) -> str:
+    """The options file. The operator's file overrides the tuning, but nothing after it.
+
+    `listen`: an IP address. `donors`: the members to ask first for a state transfer.
+    """
     own, tls = MemberAddress.of(options.name), local.root / "tls"
     bind = MemberAddress(f"[{listen}]" if ":" in listen else listen, own.port)
-    least, most = _FILE_BYTES
     provider = {
         "pc.recovery": "false",  # Galera's own restart does not wait for the member with the latest writes
         "gmcast.listen_addr": f"ssl://{bind.at(1)}",
         "ist.recv_addr": own.at(2),
         "ist.recv_bind": bind.at(2),
-        "gcache.size": galera_cache(options.memory_bytes, _cache_room(local)),
+        "gcache.size": galera_cache(options.memory_bytes, _room_for(local, "galera.cache")),
         "socket.ssl_key": tls / "key.pem",
         "socket.ssl_cert": tls / "certificate.pem",
         "socket.ssl_ca": tls / "authority.pem",
     }
     tuning = {
         "innodb_buffer_pool_size": options.memory_bytes,
-        "innodb_log_file_size": min(max(options.memory_bytes // 4 // MIB * MIB, least), most),
+        "innodb_log_file_size": redo_log(options.memory_bytes, _room_for(local, "ib_logfile0")),
+        "wsrep_sst_donor": "".join(f"{_node_name(options, name)}," for name in donors),  # a last comma allows others
         "max_connections": 4000,
         "max_allowed_packet": "64M",
         "wsrep_slave_threads": 4,
@@ -104,17 +110,22 @@ def server_options(options: MemberOptions, local: LocalAccess, listen: str, clus
         **_replication(options, local, cluster_name),
         "wsrep_provider_options": ";".join(f"{name}={value}" for name, value in provider.items()),
     }
-    transfer = {"ssl-mode": "VERIFY_CA", "encrypt": 3, "sockopt": f",bind={bind.host}"}
+    family = ",pf=ip6" if ":" in listen else ""  # MariaDB's script adds it for an IPv6 address, but not for a host name
+    transfer = {"ssl-mode": "VERIFY_CA", "encrypt": 3, "sockopt": f"{family},bind={bind.host}"}
     transfer |= {"tca": tls / "authority.pem", "tcert": tls / "certificate.pem", "tkey": tls / "key.pem"}
     include = f"!include {options.extra}\n" if options.extra else ""
     head = "# Written by `zapfs database serve` at every start. Put your own options into database_options.\n"
     return head + _group("mysqld", tuning) + include + _group("mysqld", required) + _group("sst", transfer)
 
 
-def _cache_room(local: LocalAccess) -> int:
-    """Galera allocates its cache at the start: allow 5 % of the disk, and a quarter of the space available to it."""
+def _node_name(options: MemberOptions, name: str) -> str:
+    return f"member-{options.members.index(name) + 1}"
+
+
+def _room_for(local: LocalAccess, name: str) -> int:
+    """For a file that is allocated at the start: allow 5 % of the disk, and a quarter of the space available to it."""
     disk = shutil.disk_usage(next(path for path in (local.data, *local.data.parents) if path.exists()))
-    present = sum(file.stat().st_size for file in local.data.glob("galera.cache"))
+    present = sum(file.stat().st_size for file in local.data.glob(name))
     return min(disk.total // 20, (disk.free + present) // 4)
 
 
@@ -134,10 +145,14 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         f"CREATE OR REPLACE USER {ADMINISTRATOR}@localhost IDENTIFIED BY '{local.password}'",
         f"GRANT ALL ON *.* TO {ADMINISTRATOR}@localhost WITH GRANT OPTION",
         "CREATE DATABASE IF NOT EXISTS zapfs",
+        f"CREATE DATABASE IF NOT EXISTS {MEMBER_DISK_TABLE.partition('.')[0]}",
+        f"CREATE TABLE IF NOT EXISTS {MEMBER_DISK_TABLE} "
+        "(id INT PRIMARY KEY, bytes_free BIGINT, bytes_total BIGINT, measured_s BIGINT) ENGINE = MEMORY",
     ]
     for user, (password, privileges) in users.items():
         statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'")
         statements.append(f"GRANT {privileges} ON zapfs.* TO {user}@'%'")
+        statements.append(f"GRANT SELECT ON {MEMBER_DISK_TABLE} TO {user}@'%'")
     return "".join(f"{statement};\n" for statement in statements)
 
 
@@ -160,7 +175,7 @@ def _replication(options: MemberOptions, local: LocalAccess, cluster_name: str) 
         "wsrep_provider": local.provider,
         "wsrep_cluster_name": cluster_name,
         "wsrep_cluster_address": "gcomm://" + ",".join(MemberAddress.of(name).at(1) for name in options.members),
-        "wsrep_node_name": f"member-{options.members.index(options.name) + 1}",
+        "wsrep_node_name": _node_name(options, options.name),
         "wsrep_node_address": own.at(1),
         "wsrep_node_incoming_address": options.name,
         "wsrep_sst_method": "mariabackup",

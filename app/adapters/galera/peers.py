@@ -32,7 +32,8 @@ def _parse_report(line: bytes) -> Report:
     found = json.loads(line)
     lineage = MemberLineage(*(found["lineage"][name] for name in MemberLineage._fields))
     state = Phase(found["phase"]), Data(found["data"]), lineage, int(found["position"])
-    return Report(found["name"], tuple(found["members"]), *state, found["token"], found["detail"])
+    extra = bool(found.get("is_writer")), found.get("bytes_free")
+    return Report(found["name"], tuple(found["members"]), *state, found["token"], found["detail"], *extra)
 
 
 def serve_reports(listener: socket.socket, identity: TlsIdentity, respond: Callable[[Sequence[str]], Report]) -> None:

@@ -26,6 +26,7 @@ from app.adapters.galera.configuration import (
 )
 from app.adapters.node_tls import TlsIdentity
 from app.core.database_members import MemberLineage
+from app.core.database_space import MEMBER_DISK_TABLE
 from app.core.errors import Corrupt, Unavailable
 from app.runtime import service_manager
 from app.runtime.durable_files import write_shared
@@ -39,6 +40,7 @@ _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN "
     "('wsrep_ready', 'wsrep_cluster_status', 'wsrep_local_state', 'wsrep_last_committed')"
 )
+_WRITER: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT slot, writer FROM zapfs.writer_fence WHERE slot = 0"
 _CAUGHT_UP: Final = ("2", "4")  # donor, synced
 
 
@@ -70,7 +72,7 @@ class MemberServer:
         self._process: subprocess.Popen[bytes] | None = None
         self._connection: pymysql.Connection[pymysql.cursors.Cursor] | None = None
 
-    def configure(self, lineage: MemberLineage) -> None:
+    def configure(self, lineage: MemberLineage, donors: Sequence[str] = ()) -> None:
         """Write the server's files. Members of different branches get different cluster names, so that Galera never
         merges them. Raises StoreError, and OSError if the listen address cannot be resolved."""
         local, identity = self._local, self._identity
@@ -83,7 +85,7 @@ class MemberServer:
             "tls/authority.pem": identity.authority,
             "accounts.sql": accounts_script(self._options, local).encode(),
             "client.cnf": client_options(local).encode(),
-            "server.cnf": server_options(self._options, local, listen, name).encode(),
+            "server.cnf": server_options(self._options, local, listen, name, donors).encode(),
         }.items():
             write_shared(local.root / file, content)
 
@@ -140,6 +142,20 @@ class MemberServer:
         has_majority = found.get("wsrep_cluster_status") == "Primary"
         is_caught_up = has_majority and found["wsrep_ready"] == "ON" and found["wsrep_local_state"] in _CAUGHT_UP
         return ServerStatus(has_majority, is_caught_up, int(found.get("wsrep_last_committed", -1)))
+
+    def publish_space(self) -> int:
+        """Show the free bytes of the disk to the gateways, and return them. Raises OSError."""
+        disk = shutil.disk_usage(self._local.data)
+        row = f"1, {disk.free}, {disk.total}, UNIX_TIMESTAMP()"
+        with suppress(pymysql.MySQLError):  # gateways see the age of the last row
+            self._query(f"REPLACE INTO {MEMBER_DISK_TABLE} VALUES ({row})")  # noqa: S608 -- numbers only
+        return disk.free
+
+    def is_writer(self) -> bool:
+        """Whether gateways use this member. False if that is unknown, as before the first schema migration."""
+        with suppress(pymysql.MySQLError, OSError):
+            return dict(self._query(_WRITER)).get("0") == self._options.name
+        return False
 
     def admit_writes(self) -> None:
         """Let gateways use the server. Raises Unavailable."""
@@ -198,6 +214,7 @@ class MemberServer:
                     user=ADMINISTRATOR,
                     password=self._local.password,
                     autocommit=None,
+                    init_command="SET SESSION wsrep_on = OFF",
                     ssl_disabled=True,
                     connect_timeout=_QUERY_SECONDS_MAX,
                     read_timeout=_QUERY_SECONDS_MAX,

@@ -335,12 +335,12 @@ def cursor(address: MysqlAddress) -> Iterator[Cursor]:
 class MysqlStore(SqlStore):
     """The MetadataStore on a migrated MySQL or MariaDB database, for any number of gateways. Created after the fork."""
 
-    def __init__(self, url: str, connections: int) -> None:
+    def __init__(self, url: str | MysqlAddress, connections: int) -> None:
         """Connect to `url` (see `parse_mysql_url`), with a pool of at most `connections`.
 
         Opens the first connection. Raises Unavailable, UnsupportedServer, ReadOnlyServer.
         """
-        address = parse_mysql_url(url)
+        address = parse_mysql_url(url) if isinstance(url, str) else url
         locator = WriterLocator(address, connect_server)
 
         def connect_pooled() -> Connection:

@@ -16,6 +16,7 @@ class MysqlAddress:
 
     `host`, `port`: the first server. `others`: the other servers of a replicated database.
     `ca`: a PEM file of certificates, one of which must have signed the server's. "" does not verify the server.
+    `authority`: replaces `ca` with the cluster's authorities as PEM. Their certificates have no host names.
     """
 
     host: str
@@ -26,6 +27,7 @@ class MysqlAddress:
     socket: str = ""
     ca: str = ""
     others: tuple[tuple[str, int], ...] = ()
+    authority: str = field(default="", repr=False)
 
     @property
     def servers(self) -> tuple["MysqlAddress", ...]:

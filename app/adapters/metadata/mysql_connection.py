@@ -93,7 +93,7 @@ _MYSQL_MIN: Final = (8, 0)
 def connect_server(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS_MAX) -> Connection:
     """Connect to the first server in autocommit mode and check its configuration. Blocks only the calling greenlet.
 
-    With `address.ca` the connection uses TLS, and the server's certificate and name are verified. Without it, TCP
+    With `address.ca` or `address.authority` the connection uses TLS, and the server is verified. Otherwise, TCP
     connections use TLS if the server offers it, unverified: that protects against eavesdropping only.
 
     Raises Unavailable when the server does not respond or refuses the user, UnsupportedServer when it is too old or
@@ -214,15 +214,19 @@ def _encrypt(connection: Connection, address: MysqlAddress) -> None:
     """
     driver: Any = connection
     driver._secure = bool(address.socket)
-    if address.ca or not address.socket:
-        driver.ctx, driver.ssl, driver._ssl_required = _context(address.ca), True, bool(address.ca)
+    verifies = bool(address.ca or address.authority)
+    if verifies or not address.socket:
+        driver.ctx, driver.ssl, driver._ssl_required = _context(address.ca, address.authority), True, verifies
 
 
 @cache
-def _context(ca: str) -> ssl.SSLContext:
+def _context(ca: str, authority: str) -> ssl.SSLContext:
     """A TLS context for gevent sockets. Raises OSError when `ca` cannot be read."""
     context: ssl.SSLContext = green_ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if ca:
+    if authority:
+        context.check_hostname = False
+        context.load_verify_locations(cadata=authority)
+    elif ca:
         context.load_verify_locations(ca)
     else:
         context.check_hostname = False

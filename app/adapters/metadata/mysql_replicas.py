@@ -18,8 +18,14 @@ from app.adapters.metadata.mysql_connection import ReplicationKind, connect_erro
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
 from app.adapters.metadata.mysql_writer import lists_all_members
+from app.core.database_space import MEMBER_DISK_TABLE, DatabaseSpace, MemberDisks, member_floor
 from app.core.errors import Unavailable
-from app.core.limits import DATABASE_MEMBERS_MAX, DATABASE_PROBE_SECONDS_MAX, NODE_NAME_CHARS_MAX
+from app.core.limits import (
+    DATABASE_MEMBERS_MAX,
+    DATABASE_OBSERVATION_SECONDS_MAX,
+    DATABASE_PROBE_SECONDS_MAX,
+    NODE_NAME_CHARS_MAX,
+)
 from app.core.placement import database_report as states
 from app.core.placement.database_report import DatabaseMember, host_failures_survived
 
@@ -37,6 +43,7 @@ _GROUP_LAG: Final = (
     "SELECT member_id, count_transactions_remote_in_applier_queue "
     "FROM performance_schema.replication_group_member_stats"
 )
+_DISK: Final = f"SELECT min(bytes_free), min(bytes_total), UNIX_TIMESTAMP() - min(measured_s) FROM {MEMBER_DISK_TABLE}"
 _GALERA_STATES: Final = {"2": states.DONOR, "4": states.SYNCED}  # by wsrep_local_state; the others are joining
 _GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "UNREACHABLE": states.UNREACHABLE}
 
@@ -50,6 +57,7 @@ class Observation(NamedTuple):
     replication: str
     members: tuple[DatabaseMember, ...]
     replicas: int
+    disks: Mapping[str, DatabaseSpace | None] = {}
 
 
 class ServerView(NamedTuple):
@@ -62,6 +70,7 @@ class ServerView(NamedTuple):
     status: Mapping[str, str] = {}
     fence: str = ""
     group: tuple[DatabaseMember, ...] = ()
+    disks: Mapping[str, DatabaseSpace | None] = {}
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -87,7 +96,8 @@ def observation_of(views: Sequence[ServerView]) -> Observation:
     else:
         replication, members = "", [_unreplicated(view, is_first=view is views[0]) for view in views]
     replicas = host_failures_survived(members) if replication else int(_is_semi_synchronous(views[0].status))
-    return Observation(replication, tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX])), replicas)
+    disks = {address: disk for view in views for address, disk in view.disks.items()}
+    return Observation(replication, tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX])), replicas, disks)
 
 
 def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
@@ -195,10 +205,19 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
     if replication is ReplicationKind.GALERA:
         fence = _optional(cursor, "SELECT writer FROM writer_fence ORDER BY slot LIMIT 1")
         writer = as_text(fence[0][0]) if fence else ""
-        return ServerView(own["wsrep_node_incoming_address"], None, own["hostname"], status, writer)
+        name = own["wsrep_node_incoming_address"]
+        return ServerView(name, None, own["hostname"], status, writer, disks=_read_disk(cursor, name))
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()
     return ServerView(listed, None, own.get("hostname", ""), status, group=group)
+
+
+def _read_disk(cursor: Cursor, name: str) -> MemberDisks:
+    """Empty for a member without a supervisor, or with one of release 0.3.0."""
+    for free, total, age_s in _optional(cursor, _DISK):
+        is_recent = age_s is not None and abs(int(age_s)) <= DATABASE_OBSERVATION_SECONDS_MAX
+        return {name: DatabaseSpace(int(free), int(total), member_floor(int(total))) if is_recent else None}
+    return {}
 
 
 def _read_group(cursor: Cursor) -> tuple[DatabaseMember, ...]:

@@ -127,7 +127,7 @@ INTEGRITY_CHECK_FAILED: Final = ConditionKind(
     "run `zapfs fsck`, then follow docs/recovery.md",
 )
 DATABASE_DISK_FULL: Final = ConditionKind(
-    "database_disk_full", CRITICAL, "the disk of the database is full", "free some space on that disk"
+    "database_disk_full", CRITICAL, "the disk of the database is full", "free some space on that disk", is_private=True
 )
 TOO_MANY_ORPHANS: Final = ConditionKind(
     "too_many_orphans",
@@ -147,6 +147,13 @@ CHECK_FAILED: Final = ConditionKind(
     UNKNOWN,
     "a health check failed or did not finish",
     "check the database, the disks and the log of the node",
+)
+DATABASE_DISK_UNKNOWN: Final = ConditionKind(
+    "database_disk_unknown",
+    UNKNOWN,
+    "a database member has not reported its free space recently",
+    "run `zapfs database members`, and check the disk and the log of that member",
+    is_private=True,
 )
 MANAGERS_UNREACHABLE: Final = ConditionKind(
     "managers_unreachable",

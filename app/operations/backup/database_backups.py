@@ -33,6 +33,7 @@ from app.core.garbage_collection import Pause
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.clock import now_ms
 from app.operations.options import DatabaseBackupOptions
+from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.runtime.mounts import may_be_shared
@@ -41,9 +42,9 @@ from app.services.background.pauses import read_pause
 from app.services.leases import Lease
 from app.services.lookups import read_note
 from migrations import run as migrations
+from migrations.run import BACKUP_LEASE
 
 OWNER_PREFIX: Final = "database "
-_LEASE: Final = "database-backup"
 
 
 class BackupRunning(Conflict):
@@ -70,7 +71,7 @@ class DatabaseBackups:
     def __init__(self, settings: DatabaseBackupOptions, deps: DatabaseBackupDeps) -> None:
         self._settings = settings
         self._deps = deps
-        self._lease = Lease(deps.store, _LEASE, deps.holder, now_ms, limits.BACKUP_LOCK_SECONDS * 1000)
+        self._lease = Lease(deps.store, BACKUP_LEASE, deps.holder, now_ms, limits.BACKUP_LOCK_SECONDS * 1000)
         self._access = DestinationAccess(settings, deps.remotes)
 
     def record(self) -> BackupRecord:
@@ -159,7 +160,7 @@ class DatabaseBackups:
     @contextmanager
     def _snapshot(self) -> Iterator[tuple[MysqlSnapshot, DatabaseMark]]:
         expected = self._deps.expected()  # first: a position that is learned later may be newer than the snapshot
-        with mysql.cursor(mysql.parse_mysql_url(self._settings.metadata_url)) as cursor:
+        with mysql.cursor(stores.database_address(self._settings)) as cursor:
             snapshot = MysqlSnapshot(cursor)
             _require_known_schema(snapshot.schema, "the database was migrated")
             found = snapshot.identity()
@@ -231,7 +232,7 @@ class DatabaseBackupSchedule:
 
 def require_unused_database(settings: DatabaseBackupOptions) -> None:
     """Raises DatabaseInUse if a restore would refuse the database, and other StoreErrors."""
-    with mysql.cursor(mysql.parse_mysql_url(settings.metadata_url)) as cursor:
+    with mysql.cursor(stores.database_address(settings)) as cursor:
         Restore(cursor, b"").require_unused()
 
 
@@ -239,7 +240,7 @@ def restore_database(settings: DatabaseBackupOptions, archive: DatabaseArchive, 
     """Verify a backup, then load it. Raises DatabaseInUse, other StoreErrors and MigrationError."""
     _require_known_schema(manifest.schema, f"backup {manifest.name} was written")
     archive.verify(manifest)
-    with mysql.cursor(mysql.parse_mysql_url(settings.metadata_url)) as cursor:
+    with mysql.cursor(stores.database_address(settings)) as cursor:
         if "schema_migration" in existing_tables(cursor):
             ((schema,),) = query(cursor, "SELECT max(number) FROM schema_migration")
             _require_known_schema(schema or 0, "the database was migrated")

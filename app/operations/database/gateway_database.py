@@ -98,5 +98,5 @@ def _is_initialized(settings: StorageOptions) -> bool:
         return database.exists() and database.stat().st_size > 0
     from app.adapters.metadata import mysql  # 11 MiB that `zapfs server` does not need
 
-    with mysql.cursor(mysql.parse_mysql_url(settings.metadata_url)) as cursor:
+    with mysql.cursor(stores.database_address(settings)) as cursor:
         return is_initialized_mysql(cursor)

@@ -8,6 +8,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Any, Final
 
@@ -27,9 +28,13 @@ from app.core.database_members import (
     Reports,
     decide,
     must_leave,
+    preferred_donors,
     stop_reason,
 )
+from app.core.database_space import MEMBER_BALLAST_BYTES
 from app.core.errors import Corrupt, StoreError
+from app.operations.node.data_dir import DataDir, free_space_for_start
+from app.runtime.ballast import holding_ballast
 
 ORDER_SECONDS: Final = 15.0
 """An order to continue without members expires unless the operator's command repeats it."""
@@ -39,8 +44,9 @@ _SYNCED_COLLECT_SECONDS: Final = 5.0  # each report costs a TLS handshake
 _STALE_SECONDS: Final = 20.0  # a supervisor that hangs for longer no longer reports SYNCED
 _RECHECK_SECONDS: Final = 30.0  # between two recoveries of damaged data
 _RETRY_SECONDS_MAX: Final = 30.0
-_STOP_SECONDS: Final = 60.0
+STOP_SECONDS: Final = 14 * 60.0  # flushing a large buffer pool takes minutes; the systemd unit allows 15
 _UNSYNCED_STOP_SECONDS: Final = 10.0
+_SLOW_DISK_SECONDS: Final = 2.0
 _FULL_COPY_AFTER: Final = 2  # failed starts, before a member stops trying an incremental transfer
 
 
@@ -88,7 +94,7 @@ class MemberSupervisor:
                 if decision := self._wait_for_decision():
                     self._failed_starts += 1
                     lineage = self._start(decision)
-                    with DiskProbe(self._directory.data, time.monotonic) as disk:
+                    with DiskProbe(self._directory.data, time.monotonic) as disk, self._ballast():
                         self._supervise(lineage, disk)
             except (StoreError, OSError) as error:
                 self._failed_starts += 1
@@ -99,7 +105,14 @@ class MemberSupervisor:
             if self._failed_starts:
                 self.stopping.wait(min(2.0 ** min(self._failed_starts - 1, 5), _RETRY_SECONDS_MAX))
 
+    def _ballast(self) -> AbstractContextManager[None]:
+        """MariaDB aborts if a rollback finds no space."""
+        path = DataDir(self._directory.root).ballast
+        path.parent.mkdir(exist_ok=True)
+        return holding_ballast(path, MEMBER_BALLAST_BYTES, self._directory.data)
+
     def _check_data(self) -> None:
+        free_space_for_start(DataDir(self._directory.root))
         self._publish(Phase.CHECKING, "reading the position")
         data, lineage = self._directory.examine()
         self._position, detail = GaleraPosition(), ""
@@ -147,7 +160,7 @@ class MemberSupervisor:
             self._prepare_bootstrap(before, lineage)
         else:
             self._prepare_join(before, decision)
-        self._server.configure(lineage)
+        self._server.configure(lineage, () if is_bootstrap else preferred_donors(self._collect()))
         self._server.start(self._position, bootstrap=is_bootstrap)
         return lineage
 
@@ -206,13 +219,13 @@ class MemberSupervisor:
                 lineage = lineage._replace(is_alone=False)
                 self._directory.complete(lineage)
             now = self._report.phase, any(report.phase is Phase.SYNCED for report in others)
-            if now != situation:
+            if now != situation or disk.blocked_seconds() >= _SLOW_DISK_SECONDS:  # no restart cures a stalled disk
                 situation, since = now, time.monotonic()
             reason = stop_reason(self._report, time.monotonic() - since, latest, self._without())
             is_synced = self._report.phase is Phase.SYNCED
             if reason or self.stopping.wait(_SYNCED_POLL_SECONDS if is_synced else _POLL_SECONDS):
                 self._publish(Phase.CHECKING, f"stopping: {reason or 'requested'}", "warning" if reason else "info")
-                self._server.stop(_STOP_SECONDS if is_synced else _UNSYNCED_STOP_SECONDS)
+                self._server.stop(STOP_SECONDS if is_synced else _UNSYNCED_STOP_SECONDS)
                 self._failed_starts = 0
                 return
         self._publish(Phase.CHECKING, f"mariadbd exited with code {code}; its messages are above", "error")
@@ -221,11 +234,12 @@ class MemberSupervisor:
         """Publish the server's state, and admit writes when it is first synced. Returns whether they are admitted."""
         status = self._server.status()
         if status is not None and status.is_caught_up:
+            own = {"bytes_free": self._server.publish_space(), "is_writer": self._server.is_writer()}
             if not is_admitted:
                 self._directory.complete(lineage)
                 self._server.admit_writes()
                 self._failed_starts = 0
-            self._publish(Phase.SYNCED, "", data=Data.INTACT, lineage=lineage, position=status.position)
+            self._publish(Phase.SYNCED, "", data=Data.INTACT, lineage=lineage, position=status.position, **own)
             return True
         if status is not None and status.has_majority:
             if is_admitted:

@@ -140,12 +140,12 @@ def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
     if fresh:
         create_marker(root, cluster_id, now_ms, owner)
     else:
-        _free_space_for_start(DataDir(root))
+        free_space_for_start(DataDir(root))
         _upgrade_marker(root)
     return lock
 
 
-def _free_space_for_start(directory: DataDir) -> None:
+def free_space_for_start(directory: DataDir) -> None:
     """On a full disk, delete the ballast and the metrics of the last run before anything is written."""
     with suppress(OSError):  # the next write reports a disk that fails
         if directory.run.exists() and disk_space.free_bytes(directory.root) < _START_BYTES:

@@ -9,6 +9,7 @@ from typing import Any
 
 from app.adapters.metadata import sqlite
 from app.adapters.metadata.buckets import BucketCache
+from app.adapters.metadata.mysql_address import MysqlAddress, parse_mysql_url
 from app.adapters.metadata.store import SqliteStore, SqlStore
 from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentStore
@@ -51,11 +52,26 @@ def migrate_database(settings: StorageOptions) -> int:
         return run.migrate_mysql(cursor)
 
 
+def database_address(settings: StorageOptions) -> MysqlAddress:
+    """The database of `metadata_url`, and how its servers are verified."""
+    address = parse_mysql_url(settings.metadata_url)
+    if not settings.metadata_verify_members:
+        return address
+    return replace(address, authority=_authority(settings.cluster_secret, settings.cluster_secret_secondary))
+
+
+@cache
+def _authority(secret: bytes, secondary: bytes) -> str:
+    from app.adapters.node_tls import create_identity  # `zapfs server` does not need it
+
+    return create_identity(secret, "gateway", secondary).authority.decode()
+
+
 def _shared_database(settings: StorageOptions) -> AbstractContextManager[Any]:
     """A cursor of the database of `metadata_url`."""
     from app.adapters.metadata import mysql  # 11 MiB that `zapfs server` does not need
 
-    return mysql.cursor(mysql.parse_mysql_url(settings.metadata_url))
+    return mysql.cursor(database_address(settings))
 
 
 def open_metadata(settings: StorageOptions) -> SqlStore:
@@ -63,7 +79,7 @@ def open_metadata(settings: StorageOptions) -> SqlStore:
     if settings.metadata_url:
         from app.adapters.metadata.mysql import MysqlStore  # see _shared_database
 
-        store: SqlStore = MysqlStore(settings.metadata_url, settings.metadata_connections)
+        store: SqlStore = MysqlStore(database_address(settings), settings.metadata_connections)
         store.is_disk_full = _briefly_cached(DataDir(settings.data_dir).database_full.exists)
         return store
     store, floor = SqliteStore(DataDir(settings.data_dir).database), sqlite_floor(settings.disk_reserve_bytes)

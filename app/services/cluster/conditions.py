@@ -87,7 +87,8 @@ def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
     for condition in verdict.conditions:
         kind = kind_of(condition)
         if not kind.blocks and kind not in _KNOWN_TO_MANAGERS and (condition.subject or kind not in _OF_CENSUS):
-            is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED, codes.DATABASE_DISK_FULL)
+            is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED)
+            is_local |= kind in (codes.DATABASE_DISK_FULL, codes.DATABASE_DISK_NEARLY_FULL) and not condition.subject
             named = replace(condition, subject=node_id, message=f"on {node_id}, {condition.message}")
             found.append(
                 Condition(*(text[: limits.CONDITION_CHARS_MAX] for text in astuple(named if is_local else condition)))

@@ -1,0 +1,67 @@
+"""Database members with IPv6 host names, on a file system that becomes full. Needs root."""
+
+import os
+import shutil
+import signal
+import subprocess
+import time
+from contextlib import closing
+
+import pytest
+
+from app.adapters.metadata.mysql_replicas import observe_database
+from app.config.settings import Settings
+from app.core.limits import MIB
+from app.operations.database.member_space import MemberSpace
+from app.operations.node.data_dir import DataDir
+from app.operations.storage import stores
+from tests.chaos.accidents.sandbox import run_in_sandbox
+from tests.support.galera import running_galera
+from tests.support.loop_disk import LoopDisk
+from tests.support.waiting import wait_until
+
+
+def fill_a_member(directory):
+    """In a sandbox, which has its own mounts."""
+    (directory / "hosts").write_text("127.0.0.1 localhost\n::1 member.test\n")
+    subprocess.run(["mount", "--bind", directory / "hosts", "/etc/hosts"], check=True)
+    with (
+        closing(LoopDisk(directory / "member-0", 2048 * MIB)) as disk,
+        running_galera(directory, "member.test") as galera,
+    ):
+        settings = Settings(data_dir=directory, metadata_url=galera.url)
+        DataDir(directory).run.mkdir()
+        space, store = MemberSpace(DataDir(directory), time.monotonic), stores.open_metadata(settings)
+
+        def expect(*codes, rejects):
+            def observed():
+                space.record(observe_database(stores.database_address(settings)).disks)
+                return [(one.code, one.subject) for one in space.conditions()], store.is_disk_full()
+
+            wait_until(lambda: observed() == ([(code, galera.names[0]) for code in codes], rejects), describe=observed)
+
+        store.note_put("test/kept", b"kept")
+        store.note_put("test/deleted", b"deleted")
+        with (disk.path / "filler").open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk.path).free - 200 * MIB)
+        expect("database_disk_nearly_full", rejects=False)
+        galera.processes[0].send_signal(signal.SIGSTOP)
+        disk.fill()
+        galera.sql(0, "SET SESSION wsrep_on = OFF", "UPDATE zapfs_member.disk SET measured_s = measured_s - 60")
+        expect("database_disk_unknown", rejects=False)
+        galera.processes[0].send_signal(signal.SIGCONT)
+        expect("database_disk_full", rejects=True)
+        store.note_put("test/deleted", None)
+        galera.kill(0)
+        disk.fill()
+        galera.start(0)
+        galera.wait_synced()
+        assert galera.sql(0, "SELECT document FROM note WHERE name LIKE 'test/%'") == ((b"kept",),)
+        disk.empty()
+        expect(rejects=False)
+    return "served"
+
+
+@pytest.mark.timeout(600)
+def test_members_join_by_ipv6_names_report_their_space_and_restart_on_a_full_disk(tmp_path):
+    assert run_in_sandbox(fill_a_member, tmp_path) == "served"
