@@ -857,7 +857,7 @@ def _contradictions(settings: Settings) -> list[str]:
         ]
     if settings.s3_bind == settings.admin_bind and settings.s3_bind.port:
         mistakes.append(f"s3_bind and admin_bind: both are {settings.s3_bind}; choose another port for one of them")
-    if settings.metadata_verify_members and not settings.cluster_secret:
+    if settings.metadata_verify_members and settings.metadata_url and not settings.cluster_secret:
         mistakes.append("metadata_verify_members: requires cluster_secret")
     if settings.iam_master_key and settings.iam_master_key_file:
         mistakes.append("iam_master_key and iam_master_key_file: set only one of them")

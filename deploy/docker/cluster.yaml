@@ -91,17 +91,20 @@ services:
   migration:
     <<: *node
     command: migrate --data-dir /tmp
-    secrets: [metadata_url]
+    extends: {file: "database-${DATABASE:-single}.yaml", service: client}
+    secrets: [cluster_secret, cluster_secret_secondary, metadata_url]
     tmpfs: [/tmp, /data]
     restart: on-failure
     depends_on: [database]
 
   gateway-1:
     <<: *gateway
+    extends: {file: "database-${DATABASE:-single}.yaml", service: client}
     command: metadata --node-id gateway-1 --advertise gateway-1:8082
     volumes: ["gateway-1:/data", "database-backups:/backups"]
   gateway-2:
     <<: *gateway
+    extends: {file: "database-${DATABASE:-single}.yaml", service: client}
     command: metadata --node-id gateway-2 --advertise gateway-2:8082
     volumes: ["gateway-2:/data", "database-backups:/backups"]
 

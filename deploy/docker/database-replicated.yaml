@@ -17,3 +17,7 @@ x-member: &member
 services:
   database: *member
   other-member: *member
+  # Settings of the services that connect to the database.
+  client:
+    image: ${ZAPFS_IMAGE:-zapfs}
+    environment: {ZAPFS_METADATA_VERIFY_MEMBERS: "true"}

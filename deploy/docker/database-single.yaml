@@ -19,3 +19,7 @@ services:
   other-member:
     image: ${MARIADB_IMAGE:-docker.io/library/mariadb:11.8}
     deploy: {replicas: 0}
+
+  # Settings of the services that connect to the database.
+  client:
+    image: ${ZAPFS_IMAGE:-zapfs}

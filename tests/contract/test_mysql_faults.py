@@ -376,6 +376,24 @@ class TestMigrations:
             run.migrate_mysql(cursor)
         assert error.value.__context__ is None  # no later one hides it
 
+    def test_a_migration_gives_way_to_a_backup(
+        self, mortal: sql_server.SqlServer, cursor: Any, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        run.migrate_mysql(cursor, up_to=1)
+        monkeypatch.setattr(run, "LOCK_WAIT_S", 0)
+        cursor.execute("INSERT INTO lease VALUES (%s, 'gateway', %s)", (run.BACKUP_LEASE, 2**62))
+        with pytest.raises(run.MigrationPending, match="a database backup"):
+            run.migrate_mysql(cursor)
+        cursor.execute("DELETE FROM lease")
+        with mortal.connect("young") as reader:
+            reader.begin()
+            reader.cursor().execute("SELECT 1 FROM obj_head, bucket, chunk")
+            with pytest.raises(run.MigrationPending, match="a long transaction"):
+                run.migrate_mysql(cursor)
+            reader.rollback()
+        run.migrate_mysql(cursor)
+        run.require_current(cursor)
+
     def test_a_migration_cut_short_is_finished_by_the_next(self, cursor: Any) -> None:
         run.migrate_mysql(cursor)
         cursor.execute("UPDATE schema_migration SET finished = 0 WHERE number >= 3")

@@ -298,6 +298,7 @@ def settings_of(objects: list[dict[str, Any]], component: str, directory: Path) 
     directory.mkdir()
     for name in mounted_secrets(spec).keys() & {"backup_secret_key", "ldap_bind_password", "database_password"}:
         (directory / name).write_text("secret-value")
+    (directory / "cluster_secret").write_text(base64.b64encode(bytes(range(32))).decode())
     known = {"POD_NAME": f"zapfs-{component}-0", "POD_IP": "10.0.0.1", "ZAPFS_ZONE": "ip-10-0-0-1.ec2.internal"}
     for each in spec["containers"][0]["env"]:
         value = each.get("value", known.get(each["name"], "value"))
@@ -322,10 +323,15 @@ def test_members_gateways_and_file_hosts_get_settings_that_fit_together(tmp_path
     assert member.advertise == member.database_members[0]
     assert gateway.metadata_url == f"mysql://zapfs:value@{','.join(member.database_members)}/zapfs"
     assert (gateway.database_backup_to, gateway.database_backup_keep) == ("https://backup.example.com/zapfs", 9)
+    assert gateway.metadata_verify_members
     assert gateway.node_tls == host.node_tls == "require"
     assert manager.backup_bucket
     (variables,) = (each["env"] for each in dict(pods(objects))["file"]["containers"])
     assert {"name": "ZAPFS_ZONE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}} in variables
+
+
+def test_gateways_of_an_earlier_image_get_no_setting_that_they_reject() -> None:
+    assert "VERIFY_MEMBERS" not in str(helm.manifests(REPLICATED | {"image": {"tag": "0.3.0"}}))
 
 
 def test_members_have_separate_nodes_and_a_disruption_budget() -> None:

@@ -132,6 +132,8 @@ database:
   existing: ""
   # Key in that Secret with the URL for `zapfs migrate`. Set it if the user in metadata_url cannot alter tables
   migrateKey: metadata_url
+  # Verify the certificates of the three members. With Argo CD or `helm template`, set it to false during a conversion
+  verify: true
   # 3 for a replicated database, or 1 for a single MariaDB. With null, a new release gets 3 and an existing one keeps its
   # number. Argo CD and `helm template` get 1. Setting 3 converts a single MariaDB: read docs/kubernetes.md first
   members: null

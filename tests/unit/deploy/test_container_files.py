@@ -35,7 +35,7 @@ SECRETS_OF = {
     "manager": {"cluster_secret", "cluster_secret_secondary", "iam_master_key", "root_access_key", "root_secret_key"},
     "file": {"cluster_secret", "cluster_secret_secondary"},
     "metadata": {"cluster_secret", "cluster_secret_secondary", "iam_master_key", "metadata_url"},
-    "migrate": {"metadata_url"},
+    "migrate": {"cluster_secret", "cluster_secret_secondary", "metadata_url"},
 }
 
 

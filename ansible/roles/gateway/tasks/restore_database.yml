@@ -7,6 +7,7 @@
   ansible.builtin.shell:
     cmd: |
       {{ gateway_read_url }}
+      {{ gateway_read_secrets }}
       {{ gateway_release }}/bin/zapfs database restore --if-empty --json {{ '' if database_backup == 'latest' else database_backup | quote }}
     stdin: "{{ gateway_migration_url }}"
   environment:

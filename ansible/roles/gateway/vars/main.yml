@@ -26,3 +26,13 @@ gateway_read_url: |-
   trap 'rm "$ZAPFS_METADATA_URL_FILE"' EXIT
   export ZAPFS_METADATA_URL_FILE
   cat > "$ZAPFS_METADATA_URL_FILE"
+# Only members have certificates from the cluster secret. A single database has none until it is converted.
+gateway_verifies_members: >-
+  {{ zapfs_gateway_settings.metadata_verify_members | default(zapfs_cluster.database | length > 1 and gateway_single_database | length == 0
+  and 'metadata-verify-members' in gateway_help.stdout | default('')) }}
+gateway_database_settings: "{{ {'metadata_verify_members': true} if gateway_verifies_members | bool else {} }}"
+gateway_read_secrets: |-
+  export ZAPFS_CLUSTER_SECRET_FILE=/etc/zapfs/credentials/cluster_secret
+  if grep -qs . /etc/zapfs/credentials/cluster_secret_secondary; then
+    export ZAPFS_CLUSTER_SECRET_SECONDARY_FILE=/etc/zapfs/credentials/cluster_secret_secondary
+  fi

@@ -17,6 +17,12 @@
       key: database_password
 - name: ZAPFS_METADATA_URL
   value: mysql://zapfs:$(DATABASE_PASSWORD)@{{ include "zapfs.memberAddresses" . }}/zapfs
+{{- /* Earlier releases reject the setting, and a single server has no certificate until it is converted. */}}
+{{- $isOld := regexMatch "^v?0\\.[123]\\." (include "zapfs.version" .) }}
+{{- if not (or (eq (toString .Values.database.verify) "false") $isOld (eq (include "zapfs.installedMembers" .) "1")) }}
+- name: ZAPFS_METADATA_VERIFY_MEMBERS
+  value: "true"
+{{- end }}
 {{- end -}}
 
 {{/* The container of a member. Takes the dict that _pod.tpl describes. */}}

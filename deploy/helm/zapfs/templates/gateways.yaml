@@ -29,6 +29,8 @@ spec:
             - name: ZAPFS_DATA_DIR
               value: /data/migrate
             {{- if $isReplicated }}
+            - name: CREDENTIALS_DIRECTORY
+              value: /run/zapfs/secrets
             {{- include "zapfs.membersUrl" . | nindent 12 }}
             {{- else }}
             - name: ZAPFS_METADATA_URL
