@@ -45,6 +45,7 @@ PAGE = RECORD_ALIGN_BYTES
 KEY_BYTES = 16
 OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 
+_AHEAD_DIVISOR = 16  # of the free space
 _SEAL_BYTES = 16
 _RECORD = struct.Struct(">4sHHII4x16s32s16s8s20x")
 _SEGMENT = struct.Struct(f">8sHHQ{KEY_BYTES}s")
@@ -339,7 +340,9 @@ class OpenSegment:
         """Allocate space for `size` more bytes. Raises Full (the segment stays usable) or Unavailable."""
         if self.end + size <= self._allocated:
             return
-        for step in (max(size, self._device.step_bytes), size):
+        # Space that is allocated ahead counts as used, so it must not make a nearly full device refuse writes.
+        ahead = min(self._device.step_bytes, self._device.free_bytes() // _AHEAD_DIVISOR // PAGE * PAGE)
+        for step in (max(size, ahead), size):
             target = min(self.end + step, max(self._device.segment_bytes_max, self.end + size))
             try:
                 disk_space.allocate(self.fd, self._allocated, target - self._allocated)
