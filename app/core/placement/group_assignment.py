@@ -440,11 +440,11 @@ def next_epoch(placement: Placement, *, reverts: bool = False) -> Placement:
 
     During a transition, `previous` gets the present place of each group's data: the homes under `current` for a group
     that was reported complete, else the homes before. Groups that were pending stay pending. Without moves the
-    transition ends at once. `reverts`: derive the maps from those places, so that only what has moved is moved back.
+    transition ends at once. `reverts`: derive the maps from the previous ones, where the data is known to fit.
     """
     placement = with_default_profile(placement)
     former = maps_of_data(placement)
-    base = former if reverts else placement.current.maps
+    base = {**placement.current.maps, **(placement.previous.maps if reverts and placement.previous else {})}
     maps = {width: _map(placement, width, base.get(width)) for width in widths(placement)}
     pending = {
         width: frozenset(group for group, homes in enumerate(groups) if _has_moved(former.get(width), group, homes))

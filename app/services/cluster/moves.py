@@ -75,7 +75,9 @@ def blocked_moves(
 
 
 def _remedy_if_space_is_needed(placement: Placement, health: Health, number: int, *, is_server: bool) -> str:
-    """For a full device; "" if the move does not involve it, or frees enough space on it."""
+    """For a full device; "" if the move does not involve it, or can free enough space on it."""
+    capacity = Capacity(placement, health)
+    with_space = {n for n, one in capacity.measured(IN).items() if one.size - one.used >= CHUNK_BYTES_MAX}
     is_home = receives = gives = False
     for width, groups in placement.pending.items():
         for group in groups:
@@ -84,8 +86,8 @@ def _remedy_if_space_is_needed(placement: Placement, health: Health, number: int
             for index, holders in enumerate(placement.holders(width, group)):
                 if number in holders and len(holders) > 1:
                     receives |= homes[index % len(homes)] == number
-                    gives |= homes[index % len(homes)] != number
-    fill = Capacity(placement, health).projected(placement).get(number)
+                    gives |= homes[index % len(homes)] in with_space
+    fill = capacity.projected(placement).get(number)
     if not is_home or (gives and (fill is None or fill.ratio < 1)):
         return ""
     add = "disk add DIRECTORY" if is_server else "cluster add-devices --waiting"

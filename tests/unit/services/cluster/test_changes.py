@@ -206,3 +206,15 @@ def test_disk_changes_its_host_unless_it_is_a_copy(hosts):
     assert hosts.changes.add(DeviceSelection(nodes=("f3",)))["added"] == [2]
     assert hosts.placement.devices[2].node_id == "f3"
     assert "f2" not in hosts.placement.nodes
+
+
+def test_full_devices_that_wait_for_each_other_are_all_named(stuck):
+    stuck.changes.cancel()
+    stuck.used |= {1: 10, 2: 80}
+    assert stuck.blocked().keys() == {"f2/device-2", "f3/device-3", "f4/device-4"}
+
+
+def test_cancellation_also_returns_completed_groups_to_their_devices(stuck):
+    original = stuck.placement.previous.maps
+    stuck.changes.cancel()
+    assert stuck.placement.current.maps == original
