@@ -1,0 +1,1 @@
+"""Seeded sequences of documented commands and faults. Manual: docs/internals/operator-test.md."""
