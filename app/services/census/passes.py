@@ -89,23 +89,23 @@ class PassState:
         self.phase, self.position, self.checked = IDLE, None, 0
         self.reason, self.expects_loss, self.is_whole = "", False, False
 
-    def observe(self, state: ClusterState, restored_ms: int) -> None:
-        """Start a pass if data or keys may have been lost since the last call. `restored_ms`: of the database."""
-        restores, keys = [state.restored, restored_ms], state.kms_keys.values()
-        versions, destroyed = sum(len(key.versions) for key in keys), sum(key.state == DELETED for key in keys)
-        if not self.basis:
+    def observe_restores(self, state: ClusterState, restored_ms: int) -> None:
+        """Start a pass after a restore, or if there has been none. `restored_ms`: of the database."""
+        restores = [state.restored, restored_ms]
+        if not self.restores:
             self.begin("no check has been completed yet", expects_loss=any(restores))
         elif restores != self.restores:
             self.begin("the database or the control state may have been restored", expects_loss=True)
-        elif versions < self.key_versions or destroyed > self.keys_destroyed:
+        self.restores = restores
+
+    def observe(self, state: ClusterState) -> None:
+        """Start a pass if devices or keys were given up since the last call."""
+        keys = state.kms_keys.values()
+        versions, destroyed = sum(len(key.versions) for key in keys), sum(key.state == DELETED for key in keys)
+        if versions < self.key_versions or destroyed > self.keys_destroyed:
             self.begin("a KMS key was deleted", expects_loss=True)
         self._observe_devices(state.placement)
-        self.basis, self.restores, self.key_versions, self.keys_destroyed = (
-            basis_of(state),
-            restores,
-            versions,
-            destroyed,
-        )
+        self.basis, self.key_versions, self.keys_destroyed = basis_of(state), versions, destroyed
 
     def observe_sweeps(self, lost: int, *, is_complete: bool) -> None:
         """Start a pass if sweeps count more lost blobs than before. Their count is too low unless `is_complete`."""

@@ -90,6 +90,8 @@ class Census:
             self._save()
         else:
             self._blocked.clear()
+            self._pass = PassState.decode(stored)  # a restored note is out of date before the responsible node notices
+            self._pass.observe_restores(self._deps.state(), last_deletion_pause_ms(self._store))
         self._publish()
         return has_more
 
@@ -121,7 +123,8 @@ class Census:
 
     def _observe(self, evidence: DeviceEvidence) -> None:
         before = self._evidence
-        self._pass.observe(self._deps.state(), last_deletion_pause_ms(self._store))
+        self._pass.observe(self._deps.state())
+        self._pass.observe_restores(self._deps.state(), last_deletion_pause_ms(self._store))
         self._pass.observe_sweeps(evidence.swept_lost, is_complete=evidence.is_swept)
         self._recorder.walk = self._pass.walk + 1
         if evidence.up != before.up:

@@ -37,9 +37,12 @@ class Ledger:
         for key in keys[:2]:
             self.put(key)
         for key in keys[2:]:
-            del self.hashes[key]
-            assert self._site.s3().call("DELETE", f"/{BUCKET}/{key}").status == 204
+            self.delete(key)
         return set(keys)
+
+    def delete(self, key: str) -> None:
+        self.hashes.pop(key, None)
+        assert self._site.s3().call("DELETE", f"/{BUCKET}/{key}").status == 204
 
     def unreadable(self) -> set[str]:
         """Read every object."""

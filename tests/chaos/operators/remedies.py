@@ -2,7 +2,9 @@
 
 import re
 import shlex
+import shutil
 import time
+from collections.abc import Callable
 
 from tests.chaos.operators.installations import Installation
 from tests.chaos.operators.oracle import Claims
@@ -15,7 +17,8 @@ _CHANGES = re.compile(r"zapfs admin (gc resume|cluster (cancel-change|profile|\w
 class RemedyFollower:
     """Each turn makes at most one change, and takes the least drastic remedy."""
 
-    def __init__(self, site: Installation) -> None:
+    def __init__(self, site: Installation, delete_lost: Callable[[], None]) -> None:
+        self._delete_lost = delete_lost
         self._site = site
         self._acted_s = time.monotonic()
         self._tried: set[str] = set()
@@ -47,6 +50,10 @@ class RemedyFollower:
                 site.note(f"remedy: start {name}")
                 site.start(name)
             return True
+        if "delete the set-aside" in text:
+            for path in (site.get("/v1/disks") or {}).get("metadata", {}).get("set_aside", ()):
+                assert path.startswith(f"{site.root}/")
+                shutil.rmtree(path)
         return bool(re.search("free (some )?space", text)) and site.free_space()
 
     def _replace(self, text: str, is_persistent: bool) -> bool:
@@ -78,6 +85,10 @@ class RemedyFollower:
                 self._site.admin(*words, at_gateway=True)
             elif words[0] == "loss" and is_persistent and is_settled:
                 return self._site.admin(*words)
+            elif "--convert" in words:
+                if is_persistent and len(remedies) == 1:
+                    self._delete_lost()
+                    return self._site.admin(*words)
             elif words[0] == "cluster" and is_persistent and command not in self._tried:
                 self._tried.add(command)
                 return self._site.admin(*words)

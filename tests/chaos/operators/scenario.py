@@ -59,6 +59,8 @@ class Scenario:
     def run(self) -> None:
         self._install()
         self._check_quiet()
+        if self.plan.is_tight:  # each small disk gets two thirds of it
+            self.ledger.write(4 * (TIGHT_MIB - 4), 1 << 18)
         for step in self.plan.steps:
             self.note(f"--- {step}")
             getattr(self, step.replace(" ", "_"))()
@@ -168,13 +170,11 @@ class Scenario:
         wait_until(lambda: self._claims().state == "healthy", _RECOVERY_SECONDS, describe=self._claims, interval_s=1)
         assert self.site.s3().call("PUT", f"/{BUCKET}").status == 200
         assert self.ledger.write(30) == 30
-        if self.plan.is_tight:  # each small disk gets two thirds of it
-            self.ledger.write(4 * (TIGHT_MIB - 4), 1 << 18)
 
     def _check_quiet(self) -> None:
         def alarms() -> list[dict[str, Any]]:
             self.ledger.write(1, 20_000)
-            return [one for one in self._claims().conditions if not (self.plan.is_tight and "full" in one["code"])]
+            return self._claims().conditions
 
         found = eventually(alarms, _QUIET_SECONDS, 1)
         self.require(not found, QUIET, str(found))
@@ -218,7 +218,7 @@ class Scenario:
 
     def _recover(self) -> None:
         self.note("--- following the remedies")
-        follower = RemedyFollower(self.site)
+        follower = RemedyFollower(self.site, self._delete_lost)
 
         def is_healthy(claims: Claims) -> bool:
             if claims.state != "healthy":
@@ -240,6 +240,14 @@ class Scenario:
         self.require(lost <= listed, TRUTHFUL, f"healthy, but unreadable and not listed: {sorted(lost - listed)[:5]}")
         self.require(listed <= lost, QUIET, f"listed as lost, but readable: {sorted(listed - lost)[:5]}")
         self.require(self.ledger.write(3) == 3, TRUTHFUL, "healthy, but uploads fail")
+
+    def _delete_lost(self) -> None:
+        lost = self.ledger.unreadable()
+        self.require(lost <= self.excused, GUARDED, f"lost without an override: {sorted(lost - self.excused)[:5]}")
+        for snapshot in self.site.get(f"/v1/buckets/{BUCKET}/snapshots", at_gateway=True)["snapshots"]:
+            self.site.admin("snapshot", "delete", BUCKET, snapshot["name"], at_gateway=True)
+        for row in self.site.get("/v1/losses?acknowledged=true", at_gateway=True)["objects"]:
+            self.ledger.delete(row["key"])
 
     def _wait_for(self, holds: Callable[[Claims], bool], seconds: int = DETECTION_SECONDS) -> bool:
         return eventually(lambda: holds(self._claims()), seconds, 2)

@@ -63,13 +63,15 @@ class Store:
         placement = replace(self.cluster.placement, numbered=6)
         return replace(self.zapfs.accounts.state(), placement=placement, restored=self.restored)
 
-    def restart(self):
+    def restart(self, *, is_responsible=True):
         register, now_ms = LossRegister(self.store), self.zapfs.sources.now_ms
         reader = ObjectReader(self.store, self.cluster.store, self.zapfs.sources)
         objects = ObjectProbe(register, reader, self.zapfs.sealing, self.state)
         self.census = Census(
             LossRecorder(self.store, register, ChunkProbe(self.cluster.store), objects, now_ms, Mock()),
-            CensusDeps(self.state, lambda: True, lambda: self.is_night, lambda: now_ms() / 1000, 15_000 * DAY_S),
+            CensusDeps(
+                self.state, lambda: is_responsible, lambda: self.is_night, lambda: now_ms() / 1000, 15_000 * DAY_S
+            ),
         )
 
     def run(self, steps=1):
@@ -241,6 +243,9 @@ def test_database_restore_starts_a_pass_even_if_collection_was_resumed_at_once(s
     store.erase(9)
     add_pause(store.store, Pause("restored", store.zapfs.now_ms, lifecycle=True))
     end_pause(store.store)
+    store.restart(is_responsible=False)
+    assert store.run() == "unknown"
+    store.restart()
     assert (store.run(), list(store.lost())) == ("critical", ["9"])
 
 
