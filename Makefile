@@ -31,7 +31,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos rollout brokers sources kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout brokers sources kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -90,6 +90,9 @@ scale: $(TEST) ## count the cost of starts, recoveries and background jobs at tw
 
 chaos: $(TEST) ## inject faults into a cluster under load and verify the data: make chaos SEED=1 SEEDS=20
 	$(BIN)/python -m tests.chaos.cluster --seed $(SEED) --seeds $(SEEDS)
+
+operators: $(TEST) ## run 100 seeds of operator commands and faults; needs root
+	$(BIN)/python -m tests.chaos.operators
 
 rollout: $(TEST) ## test the playbooks on systemd containers: deploy, upgrade and replace a host; needs root
 	@$(BIN)/python deploy/needs.py rollout
