@@ -55,9 +55,12 @@ def control_state_harm(present: ClusterState, restored: ClusterState) -> Iterato
 
 
 def database_harm(rollback: Rollback) -> Iterator[Harm]:
-    """Without a readable database to compare with, everything public counts as harm. Raises sqlite3.Error, Corrupt."""
+    """Public access needs consent only in a bucket that is known to lack it now. Raises sqlite3.Error, Corrupt."""
     with closing(ComparedDatabases(rollback.restored)) as databases:
         restored = databases.restored_buckets()
+        present: dict[BucketId, Bucket] = {}
+        public: set[BucketId] = set()
+        with_acls: set[BucketId] = set()
         try:
             present = databases.open_replaced(rollback.replaced)
             for bucket_id, bucket in present.items():
@@ -67,15 +70,21 @@ def database_harm(rollback: Rollback) -> Iterator[Harm]:
             with_acls = {bucket_id for bucket_id, bucket in present.items() if _honors_public_acls(bucket)}
             yield from _object_harm(rollback, databases, present | restored)
         except _DAMAGE:  # the usual reason for a recovery
-            public = with_acls = set()
             yield _NOT_COMPARED
         for bucket_id, bucket in restored.items():
             if bucket_id not in public and is_public(bucket):
-                yield Harm(PUBLIC, "buckets that become public", examples=(bucket.name,))
+                yield Harm(
+                    PUBLIC, "buckets that become public", examples=(bucket.name,), allowed=bucket_id not in present
+                )
         for version in databases.restored_versions("acl"):
             bucket = restored[version.bucket_id]
             if version.bucket_id not in with_acls and acl.is_public_acl(acl.effective_grants(bucket, version)):
-                yield Harm(PUBLIC, "objects whose public ACL takes effect", examples=(_name(bucket, version),))
+                yield Harm(
+                    PUBLIC,
+                    "objects whose public ACL takes effect",
+                    examples=(_name(bucket, version),),
+                    allowed=version.bucket_id not in present,
+                )
         for version in databases.restored_versions("encryption"):
             if not _has_key(rollback.state, version):
                 name = _name(restored[version.bucket_id], version)

@@ -41,15 +41,19 @@ def lifecycle_rules(bucket: Bucket) -> tuple[LifecycleRule, ...]:
 
 
 def expiry_harm(bucket: Bucket, version: Version, now_ms: int) -> Iterator[Harm]:
-    """The harm if a lifecycle rule would undo making `version` current."""
-    for rule in lifecycle_rules(bucket):
-        if (
-            rule.expiration is not None
-            and rule.covers(version.key, version.size, version.attributes.tags)
-            and rule.expiration.due_ms(LifecycleClock(), version.modified_ms) <= now_ms + DAY_MS
-        ):
-            yield Harm(EXPIRED, "objects that a lifecycle rule of the bucket expires within a day")
-            return
+    """The harm if a lifecycle rule would undo making `version` current. An object on the last day of its normal
+    lifetime is only reported."""
+    is_on_schedule = [
+        rule.expiration.days is not None and due_ms > now_ms
+        for rule in lifecycle_rules(bucket)
+        if rule.expiration is not None
+        and rule.covers(version.key, version.size, version.attributes.tags)
+        and (due_ms := rule.expiration.due_ms(LifecycleClock(), version.modified_ms)) <= now_ms + DAY_MS
+    ]
+    if is_on_schedule:
+        yield Harm(
+            EXPIRED, "objects that a lifecycle rule of the bucket expires within a day", allowed=all(is_on_schedule)
+        )
 
 
 def access_harm(bucket: Bucket, version: Version, replaced: Version | None) -> Iterator[Harm]:
@@ -66,8 +70,12 @@ def access_harm(bucket: Bucket, version: Version, replaced: Version | None) -> I
 
 def encryption_harm(bucket: Bucket, version: Version, replaced: Version | None) -> Iterator[Harm]:
     """The harm of writing `version` with its own encryption."""
-    is_required = default_encryption_of(bucket).scheme if replaced is None else replaced.attributes.encryption
-    if is_required and version.attributes.encryption is None:
+    if version.attributes.encryption is not None:
+        return
+    if replaced is None:
+        if default_encryption_of(bucket).scheme:
+            yield Harm(UNENCRYPTED, "deleted objects that return in plaintext despite default encryption", allowed=True)
+    elif replaced.attributes.encryption:
         yield Harm(UNENCRYPTED, "plaintext objects in place of encrypted ones")
 
 

@@ -35,8 +35,11 @@ class Server(JobServer):
             db.backup(copy)
 
     def refused(self, lost=()):
+        return self.harms(lost, allowed=False)
+
+    def harms(self, lost=(), *, allowed):
         rollback = Rollback(self.database, self.copy, self.zapfs.accounts.state(), lost.__contains__, self.zapfs.now_ms)
-        return [(each.kind, *each.examples) for each in summarize(database_harm(rollback)) if not each.allowed]
+        return [(each.kind, *each.examples) for each in summarize(database_harm(rollback)) if each.allowed == allowed]
 
     def lock(self, lock):
         self.store.version_amend(self.bucket().bucket_id, b"k", None, lambda old: replace(old.attributes, lock=lock))
@@ -126,7 +129,8 @@ def test_everything_public_is_listed_if_the_replaced_database_is_unreadable(zapf
     zapfs.database = tmp_path / "unreadable"
     if content is not None:
         zapfs.database.write_bytes(content)
-    assert zapfs.refused() == [("public", "bucket"), ("public", "bucket/k")]
+    assert zapfs.refused() == []
+    assert zapfs.harms(allowed=True) == [("public", "bucket"), ("public", "bucket/k"), ("unlocked",)]
 
 
 def test_newer_keys_and_key_versions_are_listed(zapfs):

@@ -66,8 +66,9 @@ def test_plaintext_returns_only_if_it_is_allowed(zapfs, deleted):
     if deleted:
         zapfs.configure(encryption=default_encryption_document("AES256"))
         zapfs.delete("k")
-    assert refused(zapfs, snapshot="before", allow=("public",)) == {"unencrypted": ("k",)}
-    status = zapfs.run("restore", snapshot="before", allow=("unencrypted",))
+    else:
+        assert refused(zapfs, snapshot="before", allow=("public",)) == {"unencrypted": ("k",)}
+    status = zapfs.run("restore", snapshot="before", allow=() if deleted else ("unencrypted",))
     assert (status.counts, status.harm[0].allowed, zapfs.version("k").attributes.encryption) == (
         {"restored": 1},
         True,
@@ -107,6 +108,16 @@ def test_an_undelete_reports_objects_that_expire_again_or_are_damaged(zapfs):
     assert (zapfs.run("undelete", **options).counts, list(zapfs.contents())) == ({"undeleted": 1}, ["old"])
 
 
+def test_an_object_is_undeleted_on_the_last_day_of_its_lifetime(zapfs):
+    zapfs.enable_versioning()
+    zapfs.put("k")
+    zapfs.zapfs.now_ms += 5 * DAY_MS
+    zapfs.run("delete")
+    set_rule(zapfs, Expiration={"Days": 5})
+    status = zapfs.run("undelete")
+    assert (status.counts, status.harm[0].kind) == ({"undeleted": 1}, "expired")
+
+
 def test_an_object_is_not_moved_to_a_key_that_expires_at_once(zapfs):
     before = zapfs.fill("k")
     set_rule(zapfs, "trash/", Expiration=PAST)
@@ -142,7 +153,7 @@ def test_an_earlier_version_does_not_silently_stand_in_for_a_removed_one(zapfs):
 
 
 @pytest.mark.parametrize("cause", ["rule", "replication"])
-def test_a_key_is_not_deleted_if_its_history_could_have_vanished_without_a_gap(zapfs, cause):
+def test_a_deleted_key_is_reported_if_its_history_could_have_vanished_without_a_gap(zapfs, cause):
     zapfs.enable_versioning()
     if cause == "rule":
         set_rule(zapfs, NoncurrentVersionExpiration={"NoncurrentDays": 1})
@@ -152,8 +163,8 @@ def test_a_key_is_not_deleted_if_its_history_could_have_vanished_without_a_gap(z
     zapfs.zapfs.now_ms += 3 * DAY_MS
     zapfs.put("k")
     assert zapfs.run("restore", at_ms=at_ms).counts == {"kept": 1}
-    assert refused(zapfs, at_ms=at_ms, delete_newer=True) == {"deleted": ("k",)}
-    assert zapfs.run("restore", at_ms=at_ms, delete_newer=True, allow=("deleted",)).counts == {"deleted": 1}
+    status = zapfs.run("restore", at_ms=at_ms, delete_newer=True)
+    assert (status.counts, status.harm[0].kind, status.harm[0].examples) == ({"deleted": 1}, "deleted", ("k",))
 
 
 def test_the_undo_snapshot_of_a_user_without_create_snapshot_is_temporary(zapfs):
