@@ -187,6 +187,22 @@ def test_a_dry_run_of_a_deletion_shows_permanent_losses_and_deletes_nothing(pers
     assert keys_in(s3, bucket) == ["dir/a", "dir/b"]
 
 
+@pytest.mark.parametrize("action", ["undelete", "copy/start"])
+def test_an_undelete_or_move_that_does_harm_is_repeated_with_consent(person: Person, s3, bucket: str, action: str):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    put(s3, bucket, "k", "trash/old")
+    s3.delete_object(Bucket=bucket, Key="trash/old")
+    rule = {"Status": "Enabled", "Filter": {"Prefix": "trash/"}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+    form = {"key": "trash/old"} if action == "undelete" else {"key": "k", "to": "trash/k", "do": "move"}
+    page = person.fill(f"{bucket}/{action}", prefix="", **form).text
+    assert "Accept this harm: expired" in page
+    assert all(f'name="{name}" value="{value}"' in page for name, value in form.items())
+    before = s3.list_object_versions(Bucket=bucket)["DeleteMarkers"]
+    person.fill(f"{bucket}/{action}", prefix="", allow="expired", **form)
+    wait_until(lambda: s3.list_object_versions(Bucket=bucket).get("DeleteMarkers") != before)
+
+
 def test_a_deletion_that_is_no_longer_restorable_is_confirmed_again(person: Person, s3, bucket: str):
     put(s3, bucket, "old")
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})

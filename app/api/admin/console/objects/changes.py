@@ -14,6 +14,7 @@ from app.api.admin.console.objects.selections import Selection
 from app.api.admin.console.texts import say, texts_below
 
 _BUCKETS_OFFERED: Final = 200
+_REPEATED_FIELDS: Final = ("bucket", "to", "do", "replace", "defaults", "allow")  # besides the selection
 _SCATTERED_KEYS_MAX: Final = 50  # the size of each costs a request
 
 
@@ -192,7 +193,13 @@ def _selected(selection: Selection) -> dict[str, Any]:
 
 
 def _run(console: ConsoleContext, selection: Selection, action: str, **options: object) -> Any:
+    if allowed := request.form.getlist("allow"):  # gateways of 0.3.0 reject the field
+        options["allow"] = allowed
     job = jobs.start(console, action, _selected(selection) | options)
+    if not all(each["allowed"] for each in job.harm):
+        kept = [(name, value) for name in _REPEATED_FIELDS for value in request.form.getlist(name)]
+        report = _job_address(job, selection.prefix)
+        return _confirmation(console, "objects/consent.html", selection, job=job, kept=kept, report=report)
     if job.ended and not job.failed and not job.error:
         return console.go(_origin(selection), f"objects_{action}")
     return console.go(_job_address(job, selection.prefix))

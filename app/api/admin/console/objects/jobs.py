@@ -1,6 +1,6 @@
 """The durable jobs of the admin API (docs/jobs.md) that delete, copy or move objects, as the console shows them."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode
 
@@ -36,6 +36,7 @@ class JobView(NamedTuple):
     failed: int
     error: str
     ended: bool
+    harm: Sequence[Mapping[str, Any]]
 
     @classmethod
     def of(cls, job: Mapping[str, Any]) -> "JobView":
@@ -48,6 +49,7 @@ class JobView(NamedTuple):
             sum(job["counts"].get(outcome, 0) for outcome in _NOT_DONE),
             say("jobs.stopped") if job["state"] == "cancelled" else job["error"],
             bool(job["finished"]),
+            job.get("harm", ()),
         )
 
     @property
