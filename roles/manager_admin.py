@@ -36,7 +36,7 @@ from app.services.cluster.rollout import Rollout
 from app.services.cluster.silences import Silences
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
-from roles.admin import admin_api, console, live, node_health
+from roles.admin import admin_api, console, key_scans, live, node_health
 from roles.admin.console import ConsoleDeps
 from roles.admin.nodes import nodes_of_cluster
 from roles.control import cluster_client
@@ -105,7 +105,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
             *account_endpoints(accounts, iam),
             *identity_endpoints(iam, accounts),
             *permissions.permission_endpoints(iam),
-            *system.kms_endpoints(kms_keys),
+            *system.kms_endpoints(kms_keys, key_scans.through_gateways(nodes_of_cluster(cluster), sealer)),
             *endpoints_of(components),
             *admin_api.principal_simulation_endpoints(cluster),
             admin_api.key_use_endpoint(running, cluster),

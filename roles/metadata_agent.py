@@ -32,8 +32,9 @@ from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
+from app.services.key_harm import scan_key_harm
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
-from roles.admin import admin_api, live, node_health
+from roles.admin import admin_api, key_scans, live, node_health
 from roles.admin.readiness import Readiness
 from roles.control import cluster_client, control_plane, rate_limits
 from roles.control.cluster_client import follow_managers
@@ -96,7 +97,7 @@ def build(config: InheritedConfig) -> Application:
     api = AdminApi(node_health.publish(running, health, components), endpoints)
     heartbeat.savings = lambda: meter.last
     heartbeat.watch(health.verdict)
-    return _application(running, cluster, authenticator, sealer, api)
+    return _application(running, cluster, authenticator, sealer, api, store)
 
 
 def _background_deps(
@@ -169,10 +170,16 @@ def _start_database_backups(
 
 
 def _application(
-    running: WorkerProcess, cluster: RemoteCluster, authenticator: AdminAuthenticator, sealer: Sealer, api: AdminApi
+    running: WorkerProcess,
+    cluster: RemoteCluster,
+    authenticator: AdminAuthenticator,
+    sealer: Sealer,
+    api: AdminApi,
+    store: SqlStore,
 ) -> Application:
     report = partial(running.log.failure, "operations request failed")
     flask = admin_application(authenticator, api, report)
+    key_scans.serve(flask, sealer, partial(scan_key_harm, store, now_ms))
     settings = running.config.settings
     if settings.minio_compatibility:
         from roles.admin.minio import cluster_devices, serve_availability  # most gateways do not need it

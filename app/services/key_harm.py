@@ -5,8 +5,7 @@ from contextlib import suppress
 from typing import Final
 
 from app.core import limits
-from app.core.cluster import KmsKey
-from app.core.errors import Missing
+from app.core.errors import Missing, StoreError
 from app.core.harm import UNREADABLE, Harm, summarize
 from app.core.model import BucketId, Version
 from app.core.snapshot_model import DataHolder, Snapshot, SnapshotDeleted
@@ -19,27 +18,42 @@ _VERSIONS: Final = "objects and versions that are encrypted with the key"
 _HELD: Final = "deleted or overwritten objects in snapshots that are encrypted with the key"
 _SNAPSHOTS: Final = "snapshots with objects that are encrypted with the key"
 
-KeyHarm = Callable[[KmsKey], tuple[Harm, ...]]
+KeyHarm = Callable[[str], tuple[Harm, ...]]
+"""The harm of deleting the key with this ARN."""
 
 
-def unknown_key_harm(_: KmsKey) -> tuple[Harm, ...]:
-    """The KeyHarm of a node without the metadata database."""
-    return (Harm(UNREADABLE, f"{_VERSIONS} (a manager cannot count them)", 0, complete=False),)
+def unknown_key_harm(_: str) -> tuple[Harm, ...]:
+    """The KeyHarm of a node that cannot reach the metadata database."""
+    return (Harm(UNREADABLE, _VERSIONS, 0, complete=False),)
 
 
-def scan_key_harm(store: MetadataStore, now_ms: Callable[[], int], key: KmsKey) -> tuple[Harm, ...]:
+def needs_key(store: MetadataStore, holder: DataHolder, arn: str) -> bool:
+    """The versions of deleted snapshots remain until they are swept, and need no key. Raises StoreError."""
+    return _is_encrypted_with(holder.version, arn) and (
+        holder.is_live or bool(store.snapshots_list(holder.version.bucket_id))
+    )
+
+
+def _is_encrypted_with(version: Version, arn: str) -> bool:
+    return version.attributes.encryption is not None and version.attributes.encryption.key_id == arn
+
+
+def scan_key_harm(store: MetadataStore, now_ms: Callable[[], int], arn: str) -> tuple[Harm, ...]:
     """No index leads from a key to its objects, so this scans all buckets for at most SCAN_MS. The examples name
-    objects of every account. Raises StoreError."""
-    harms = summarize(_KeyScan(store, now_ms, key).harms())
+    objects of every account."""
+    try:
+        harms = summarize(_KeyScan(store, now_ms, arn).harms())
+    except StoreError:  # the background scan reports the error if it lasts
+        return unknown_key_harm(arn)
     complete = all(each.complete for each in harms)
     return tuple(each._replace(complete=complete) for each in harms)
 
 
 class _KeyScan:
-    def __init__(self, store: MetadataStore, now_ms: Callable[[], int], key: KmsKey) -> None:
+    def __init__(self, store: MetadataStore, now_ms: Callable[[], int], arn: str) -> None:
         self._store = store
         self._now_ms = now_ms
-        self._arn = key.arn
+        self._arn = arn
         self._begun_ms = now_ms()
         self._names = {bucket.bucket_id: bucket.name for bucket in all_buckets(store)}
         self._unaffected: dict[BucketId, set[Snapshot]] = {}
@@ -50,14 +64,11 @@ class _KeyScan:
             take_turn(len(page))
             for holder in page:
                 if abs(self._now_ms() - self._begun_ms) >= SCAN_MS:
-                    yield Harm(UNREADABLE, _VERSIONS, 0, complete=False)
+                    yield from unknown_key_harm(self._arn)
                     return
-                if self._needs_key(holder.version):
+                if needs_key(self._store, holder, self._arn):
                     yield from self._harms_of(holder)
             after = page[-1].cursor
-
-    def _needs_key(self, version: Version) -> bool:
-        return version.attributes.encryption is not None and version.attributes.encryption.key_id == self._arn
 
     def _harms_of(self, holder: DataHolder) -> Iterator[Harm]:
         bucket_id, key = holder.version.bucket_id, holder.version.key
@@ -68,6 +79,6 @@ class _KeyScan:
         for snapshot in sorted(self._unaffected[bucket_id]):
             take_turn(1)
             with suppress(Missing, SnapshotDeleted):
-                if self._needs_key(self._store.snapshot_object(snapshot, key)[0]):
+                if _is_encrypted_with(self._store.snapshot_object(snapshot, key)[0], self._arn):
                     self._unaffected[bucket_id].remove(snapshot)
                     yield Harm(UNREADABLE, _SNAPSHOTS, examples=(f"{snapshot.name} of {snapshot.bucket}",))

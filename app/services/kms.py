@@ -28,7 +28,15 @@ from app.core.cluster import (
     SetKmsKeyState,
 )
 from app.core.cluster.commands import ScheduleKmsKeyDestruction
-from app.core.cluster.state import DELETED, DISABLED, ENABLED, KEY_DESTRUCTION, KEY_SERVICES, PENDING_DELETION
+from app.core.cluster.state import (
+    CHECKED_KEY_DELETION,
+    DELETED,
+    DISABLED,
+    ENABLED,
+    KEY_DESTRUCTION,
+    KEY_SERVICES,
+    PENDING_DELETION,
+)
 from app.core.encryption import derive_key
 from app.core.errors import CommandRefused, Corrupt, S3Error, Unavailable
 from app.core.key_services import HeldMaterial, held_material
@@ -145,15 +153,18 @@ class KmsKeys:
         state = ENABLED if enabled else DISABLED
         self._commands.submit(lambda command_id: SetKmsKeyState(command_id, key.key_id, state))
 
-    def schedule_deletion(self, name: str, days: int) -> None:
+    def schedule_deletion(self, name: str, days: int, *, only_if_unused: bool = False, is_checked: bool = True) -> None:
         """Disable a key, and have its material destroyed after this many days. Until then `set_enabled` restores it.
 
-        While a node of an older release is in the cluster, the deletion stays unconfirmed and must be repeated.
+        `is_checked`: the key was just found to be unused, or that does not matter. If a node of an older release could
+        not carry out the deletion safely, it stays unconfirmed and must be repeated.
         """
         key = self.check_deletion(name, days)
         due_ms = self._commands.now_ms() + days * _DAY_MS
-        if self._commands.cluster.state().written_formats >= KEY_DESTRUCTION:
-            self._commands.submit(lambda command_id: ScheduleKmsKeyDestruction(command_id, key.key_id, due_ms))
+        formats = self._commands.cluster.state().written_formats
+        if formats >= (KEY_DESTRUCTION if is_checked else CHECKED_KEY_DELETION):
+            guarded = only_if_unused and formats >= CHECKED_KEY_DELETION
+            self._commands.submit(lambda command_id: ScheduleKmsKeyDestruction(command_id, key.key_id, due_ms, guarded))
         else:
             self._commands.submit(lambda command_id: SetKmsKeyState(command_id, key.key_id, PENDING_DELETION, due_ms))
 

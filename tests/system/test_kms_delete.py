@@ -2,6 +2,9 @@
 
 import base64
 import json
+import os
+import signal
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,7 +15,10 @@ import pytest
 from app.adapters.cluster.local import StateFileWriter
 from app.core.cluster.commands import ScheduleKmsKeyDestruction, SetKmsKeyState
 from tests.support.live_files import read_tree
+from tests.support.local_cluster import client, members, running
+from tests.support.preloaded import preloaded
 from tests.support.refusals import refusal
+from tests.support.server import ROOT, clean_environment
 from tests.support.waiting import eventually
 
 
@@ -79,6 +85,32 @@ def test_a_key_in_use_is_deleted_only_with_consent(own_server):
     assert "in the snapshot undo-" in server.admin("job", "delete", "bucket", "--all", "--keep-undo", "1h")
     report = server.admin("kms", "delete", "used", "--allow", "unreadable")
     assert ("PendingDeletion" in report, "\n  undo-" in report) == (True, True)
+
+
+def test_a_manager_counts_through_a_gateway_and_deletes_unused_keys_without_one(tmp_path):
+    def kms(*words: str, code: int = 0) -> str:
+        kept = json.loads((root / "cluster.json").read_text())
+        endpoint = f"http://127.0.0.1:{kept['ports']['manager-1.admin_bind']}"
+        keys = clean_environment(ZAPFS_ACCESS_KEY=kept["access_key"], ZAPFS_SECRET_KEY=kept["secret_key"])
+        command = [*preloaded("zapfs"), "admin", "kms", *words, "--endpoint", endpoint]
+        done = subprocess.run(command, cwd=ROOT, env=keys, capture_output=True, text=True, check=False)
+        assert done.returncode == code, done.stderr
+        return done.stdout
+
+    root = tmp_path / "cluster"
+    with running(root):
+        for name in ("used", "unused"):
+            kms("create", "--key-id", name)
+        headers = {"x-amz-server-side-encryption": "aws:kms", "x-amz-server-side-encryption-aws-kms-key-id": "used"}
+        assert client(root).call("PUT", "/bucket").status == 200
+        assert client(root).call("PUT", "/bucket/k", b"text", headers=headers).status == 200
+        assert "with the key: 1\n  bucket/k\n" in kms("delete", "used", "--dry-run", code=1)
+        kms("delete", "used", code=1)
+        key = json.loads(kms("delete", "unused", "--json"))
+        assert (key["state"], key["awaits_confirmation"], key["harm"]) == ("PendingDeletion", False, [])
+        (gateway,) = (pid for pid in members(root) if "/gateway-1.toml" in Path(f"/proc/{pid}/cmdline").read_text())
+        os.killpg(gateway, signal.SIGKILL)
+        assert "the check is incomplete" in kms("delete", "unused")
 
 
 def test_server_without_devices_explains_compression_requirements(server):

@@ -25,7 +25,7 @@ from app.api.admin.iam import Document, document_text
 from app.core.cluster import KmsKey
 from app.core.cluster.state import PENDING_DELETION, PENDING_DESTRUCTION
 from app.core.errors import CommandRefused
-from app.core.harm import require_consent, summarize
+from app.core.harm import UNREADABLE, require_consent, summarize
 from app.core.limits import BACKUP_BYTES_MAX, KMS_DELETION_DAYS_MAX, SIMULATED_CONTEXT_MAX, SIMULATED_POLICIES_MAX
 from app.core.model import iso_time, iso_time_or_empty
 from app.services.auth.simulator import PolicySimulator, RequestTraces, SimulationRequest, SimulationResult
@@ -87,7 +87,7 @@ class KmsKeyChangeShape(Shape):
 
 class DeletionShape(Shape):
     """A request to schedule the deletion of a KMS key. `days`: the key's material is destroyed after this many days.
-    `dry_run`: only report the harm. `allow`: must contain "unreadable" unless the key is known to be unused."""
+    `dry_run`: only report the harm. `allow`: must contain "unreadable" to destroy a key that objects use."""
 
     days: int = KMS_DELETION_DAYS_MAX
     dry_run: bool = False
@@ -157,10 +157,14 @@ def kms_endpoints(keys: KmsKeys, harm_of: KeyHarm = unknown_key_harm) -> list[En
 def _delete_key(keys: KmsKeys, harm_of: KeyHarm, request: AdminRequest) -> KmsKeyDeletionShape:
     body, allow = request.body, allowed_kinds(request.body.allow)
     key = keys.check_deletion(request.path_parameters["key_id"], body.days)
-    harms = summarize(harm_of(key), allow)
+    # Scheduling is reversible, and the key is scanned for again before its destruction.
+    harms = summarize((each._replace(allowed=not each.total) for each in harm_of(key.arn)), allow)
+    has_consent = UNREADABLE in allow
     if not body.dry_run:
         require_consent(harms)
-        keys.schedule_deletion(key.key_id, body.days)
+        keys.schedule_deletion(
+            key.key_id, body.days, only_if_unused=not has_consent, is_checked=has_consent or not harms
+        )
     shown = harm_shapes(each if request.call.caller.root else each._replace(examples=()) for each in harms)
     return KmsKeyDeletionShape(**dict(_kms_key_shape(keys.find(key.key_id))), dry_run=body.dry_run, harm=shown)
 

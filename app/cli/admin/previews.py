@@ -86,6 +86,11 @@ def _extent(extent: Mapping[str, Any]) -> str:
 def format_key_deletion(response: Mapping[str, Any]) -> list[str]:
     """The response to the deletion of a KMS key. Releases up to 0.3.0 send only the key."""
     harm = format_harm(response.get("harm", ()))
+    if not all(each["complete"] for each in response.get("harm", ())):
+        harm.append(
+            "the check is incomplete: without --allow unreadable, the key is destroyed only after a full scan has "
+            "found it unused; `zapfs admin check` reports a deletion that waits"
+        )
     if response.get("dry_run"):
         return ["dry run, nothing was changed", *(harm or ["no object is encrypted with the key"])]
     return [*format_fields({name: value for name, value in response.items() if name not in ("dry_run", "harm")}), *harm]

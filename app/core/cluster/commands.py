@@ -536,7 +536,18 @@ class SetKmsKeyState:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleKmsKeyDestruction:
-    """Sets the state PendingDestruction, which SetKmsKeyState cancels. Needs the formats KEY_DESTRUCTION."""
+    """Sets the state PendingDestruction, which SetKmsKeyState cancels. Needs the formats KEY_DESTRUCTION, and
+    CHECKED_KEY_DELETION for `only_if_unused`."""
+
+    command_id: str
+    key_id: str
+    deletion_ms: int
+    only_if_unused: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+
+
+@dataclass(frozen=True, slots=True)
+class SuspendKmsKeyDestruction:
+    """Makes the destruction that is scheduled for `deletion_ms` wait for confirmation, because objects use the key."""
 
     command_id: str
     key_id: str
@@ -743,7 +754,9 @@ EntityCommand = (
     | RemovePolicyVersion
     | SetDefaultVersion
 )
-KmsCommand = CreateKmsKey | RotateKmsKey | SetKmsKeyState | ScheduleKmsKeyDestruction | DestroyKmsKey
+KmsCommand = (
+    CreateKmsKey | RotateKmsKey | SetKmsKeyState | ScheduleKmsKeyDestruction | SuspendKmsKeyDestruction | DestroyKmsKey
+)
 SystemCommand = SetLimits | Reseal | ResealMaterial | PutSilence | RemoveSilence
 Command = (
     AccountCommand

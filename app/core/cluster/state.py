@@ -370,7 +370,8 @@ class KmsKey:
     `versions`: encrypted materials of 32 bytes, or those of a key service (core/key_services.py), newest last. A
     version's number is its index, which never changes. `arn`: arn:aws:kms:REGION:ACCOUNT:key/ID. `aliases`: begin with
     "alias/". `deletion_ms`: the end of the waiting period of a deletion, 0 without one. A Deleted key has no
-    versions.
+    versions. `only_if_unused`: the deletion has no consent to make objects unreadable; in the state PendingDeletion,
+    such objects were found.
     """
 
     key_id: str
@@ -381,6 +382,7 @@ class KmsKey:
     description: str = ""
     state: str = ENABLED
     deletion_ms: int = 0
+    only_if_unused: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
 
     @property
     def enabled(self) -> bool:
@@ -427,6 +429,8 @@ SILENCES: Final = 7
 """Level of formats: health conditions can be silenced."""
 LAYOUT_CHANGES: Final = 7
 """Level of formats: transitions are superseded and cancelled, devices change hosts, and profiles are converted."""
+CHECKED_KEY_DELETION: Final = 7
+"""Level of formats: the destruction of a KMS key may depend on its being unused."""
 FORMATS: Final = LAYOUT_CHANGES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""

@@ -753,7 +753,7 @@ def _set_kms_key_state(state: ClusterState, command: commands.SetKmsKeyState) ->
     if key.key_id == SSE_S3_KEY and command.state != ENABLED:
         raise Refused("InvalidInput", "the SSE-S3 key cannot be disabled")
     deletion_ms = command.deletion_ms if command.state == PENDING_DELETION else 0
-    return _with_kms_key(state, replace(key, state=command.state, deletion_ms=deletion_ms))
+    return _with_kms_key(state, replace(key, state=command.state, deletion_ms=deletion_ms, only_if_unused=False))
 
 
 def _with_kms_key(state: ClusterState, key: KmsKey) -> ClusterState:

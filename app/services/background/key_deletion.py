@@ -3,21 +3,33 @@
 The date alone is not sufficient: the clock guard tolerates jumps of days, and of weeks across a reboot, which is longer
 than a waiting period. Each key therefore has a note with a date that has certainly been reached. Only measured uptime,
 or an operator's confirmation of the date, advances it.
+
+A deletion without consent to harm is suspended if a scan finds an object of the key. The first scan warns the operator
+early. The last one follows the waiting period, and finds uploads and renames that raced with the first.
 """
 
+import json
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.cluster.commands import DestroyKmsKey
+from app.core.cluster.commands import DestroyKmsKey, SuspendKmsKeyDestruction
 from app.core.cluster.state import PENDING_DESTRUCTION, KmsKey
 from app.core.errors import Missing
 from app.core.garbage_collection import ClockReading
+from app.core.snapshot_model import HolderCursor
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
+from app.runtime.tasks import take_turn
 from app.services.background.clock_guard import ClockGuard
+from app.services.key_harm import needs_key
 
 _NOTE_PREFIX: Final = "kms/deletion/"
+_FIRST_SCAN: Final = "/first"
+_LAST_SCAN: Final = "/last"
+_UNUSED: Final = b"unused"  # the note of a finished scan; until then it has the cursor
+_SCAN_PAGES: Final = 100  # for each key and run, which is about 5,000 versions per second
 _SHORTEST_WAIT_MS: Final = limits.KMS_DELETION_DAYS_MIN * 86_400_000
 
 
@@ -57,7 +69,8 @@ class KeyDestroyer:
             f"{_NOTE_PREFIX}{key.key_id}/{key.deletion_ms}": key for key in keys if key.state == PENDING_DESTRUCTION
         }
         for note in self._progress.keys() - pending.keys():
-            self._store.note_put(note, None)
+            for suffix in ("", _FIRST_SCAN, _LAST_SCAN):
+                self._store.note_put(note + suffix, None)
             del self._progress[note]
         if not pending:
             return
@@ -65,10 +78,37 @@ class KeyDestroyer:
         has_jumped = bool(self._guard.jump_ms())
         for note, key in pending.items():
             reached_ms = self._advance(note, key, now)
-            if has_jumped or min(reached_ms, now.date_ms) < key.deletion_ms:
+            is_due = not has_jumped and min(reached_ms, now.date_ms) >= key.deletion_ms
+            is_allowed = not key.only_if_unused or self._scan(note + (_LAST_SCAN if is_due else _FIRST_SCAN), key)
+            if not (is_due and is_allowed):
                 continue
             if not self._cluster.submit(DestroyKmsKey(self._new_id().hex(), key.key_id, key.deletion_ms)).error:
                 self._destroyed(key.key_id)
+
+    def _scan(self, note: str, key: KmsKey) -> bool:
+        """Continue the scan that all nodes share. Returns whether it has finished without finding an object."""
+        after: HolderCursor | None = None
+        with suppress(Missing, ValueError):
+            if (saved := self._store.note_get(note)) == _UNUSED:
+                return True
+            bucket_id, name, place = json.loads(saved)
+            after = (
+                bytes.fromhex(bucket_id),
+                bytes.fromhex(name),
+                place if isinstance(place, int) else bytes.fromhex(place),
+            )
+        for _ in range(_SCAN_PAGES):
+            page = self._store.holders_walk(after, limits.SWEEP_ROWS)
+            if not page:
+                self._store.note_put(note, _UNUSED)
+                return True
+            take_turn(len(page))
+            if any(needs_key(self._store, holder, key.arn) for holder in page):
+                self._cluster.submit(SuspendKmsKeyDestruction(self._new_id().hex(), key.key_id, key.deletion_ms))
+                return False
+            after = page[-1].cursor
+        self._store.note_put(note, json.dumps(after, default=bytes.hex).encode())
+        return False
 
     def _advance(self, note: str, key: KmsKey, now: ClockReading) -> int:
         """The date that has certainly been reached."""

@@ -10,7 +10,7 @@ from tests.support.job_server import SSE_KMS, SSE_S3, JobServer
 def test_objects_and_snapshots_are_counted_and_an_unfinished_scan_is_unknown(tmp_path):
     server = JobServer(tmp_path)
     with closing(server.zapfs):
-        key = server.zapfs.accounts.key("named")
+        key = server.zapfs.accounts.key("named").arn
         server.put("a", headers=SSE_S3)
         server.snapshot("unaffected")
         assert scan_key_harm(server.store, int, key) == ()

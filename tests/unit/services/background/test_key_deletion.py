@@ -3,6 +3,7 @@
 import base64
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -14,7 +15,7 @@ from app.adapters.raft import RaftConfig, RaftNode, RaftRole, StartMode
 from app.core.cluster import CreateKmsKey, KmsKey, SetKmsKeyState
 from app.core.cluster.commands import DestroyKmsKey, ScheduleKmsKeyDestruction
 from app.core.cluster.key_deletion import key_deletion_conditions, with_unconfirmed_deletions
-from app.core.cluster.state import KEY_DESTRUCTION
+from app.core.cluster.state import CHECKED_KEY_DELETION, KEY_DESTRUCTION
 from app.core.errors import CommandRefused, S3Error
 from app.core.health.verdict import joined
 from app.services.background.key_deletion import KeyDestroyer
@@ -23,6 +24,7 @@ from app.services.iam.iam import DryRunCluster
 from app.services.kms import Keyring, KmsKeys
 from tests.raft.process import addresses
 from tests.support.in_process_server import InProcessServer
+from tests.support.job_server import SSE_KMS, JobServer
 from tests.support.waiting import eventually
 
 DAY_S = 86_400
@@ -151,6 +153,46 @@ def test_a_restored_deletion_needs_a_confirmation(server):
     assert "awaits confirmation" in joined(
         key_deletion_conditions(with_unconfirmed_deletions(server.cluster.state()), 0)
     )
+
+
+def test_an_unused_key_is_destroyed_without_consent(server):
+    server.keys.schedule_deletion("invoices", 7, only_if_unused=True, is_checked=False)
+    assert (server.state_after(6.9), server.warning()) == ("PendingDestruction", "")
+    assert server.state_after(0.2) == "Deleted"
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_key_in_use_is_not_destroyed_without_consent(tmp_path, monkeypatch, is_late):
+    monkeypatch.setattr("app.core.limits.SWEEP_ROWS", 1)
+    monkeypatch.setattr("app.services.background.key_deletion._SCAN_PAGES", 1)
+    objects = JobServer(tmp_path)
+    server = KeyServer(objects.zapfs, tmp_path / "cluster")
+    with closing(objects.zapfs), closing(server.cluster):
+        key = objects.zapfs.accounts.key("named")
+        server.cluster.submit(CreateKmsKey("create", key))
+        server.keys.schedule_deletion(key.key_id, 7, only_if_unused=True, is_checked=False)
+        if is_late:  # the upload commits after the first scan
+            server.state_after(6)
+        objects.fill("a", "b")
+        objects.put("c", headers=SSE_KMS)
+        server.state_after(2 if is_late else 0)
+        for _ in range(2):
+            server.restart()
+            server.destroyer.run()
+        assert "suspended, because objects are encrypted" in server.warning()
+        server.state_after(8)
+        assert server.keys.find(key.key_id).versions == key.versions
+        server.keys.schedule_deletion(key.key_id, 7)
+        server.state_after(7.1)
+        assert (server.keys.find(key.key_id).state, server.warning()) == ("Deleted", "")
+
+
+@pytest.mark.parametrize(("is_checked", "state"), [(True, "PendingDestruction"), (False, "PendingDeletion")])
+def test_an_unchecked_deletion_awaits_confirmation_during_an_upgrade(server, is_checked, state):
+    cluster = DryRunCluster(replace(server.cluster.state(), cluster_id="c" * 32, formats=CHECKED_KEY_DELETION - 1))
+    server.keys_of(cluster).schedule_deletion("invoices", 7, only_if_unused=True, is_checked=is_checked)
+    assert cluster.state().kms_keys["invoices"].state == state
+    assert b"only_if_unused" not in encode_command(cluster.commands[0])
 
 
 def test_a_cluster_with_older_nodes_gets_only_commands_that_they_know(server):

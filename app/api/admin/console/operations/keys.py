@@ -36,10 +36,10 @@ def _delete(console: ConsoleContext) -> Any:
     """A deletion that would do harm leads to a page that shows it and asks for consent."""
     path, allowed = f"/v1/kms/keys{step(text('which'))}", request.form.getlist("allow")
     try:
-        console.admin("DELETE", path, {"days": KMS_DELETION_DAYS_MAX, **({"allow": allowed} if allowed else {})})
+        key = console.admin("DELETE", path, {"days": KMS_DELETION_DAYS_MAX, **({"allow": allowed} if allowed else {})})
     except ApiError as error:
         if error.code != NOT_ALLOWED:
             raise
         key = console.admin("DELETE", path, {"dry_run": True})
         return console.page("operations/key_deletion.html", key=key, days=KMS_DELETION_DAYS_MAX)
-    return console.go("/console/keys", "key_delete")
+    return console.go("/console/keys", "key_delete_unchecked" if key["harm"] and not allowed else "key_delete")
