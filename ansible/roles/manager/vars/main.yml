@@ -30,4 +30,4 @@ manager_node_names:
   file: file-{{ zapfs_cluster.name }}
   metadata: gateway-{{ zapfs_cluster.name }}
   database: "{{ zapfs_cluster.address }}:3306"
-manager_stop_unchecked: NoSuchPath|NoSuchEntity|invalid choice
+manager_stop_unchecked: NoSuchPath|NoSuchEntity|unknown command|invalid choice
