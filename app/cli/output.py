@@ -426,6 +426,8 @@ def _next_failure(response: Row) -> str:
     if not response.get("may_fail_known", True):
         return _UNKNOWN_MARGIN
     text = "any one disk may fail" if spare == 1 else f"any {spare} disks may fail at the same time"
+    if unverified := response.get("unverified_disks"):
+        text += f", if the disks are independent: the kernel cannot identify the hardware of {unverified} of them"
     text = text if spare else "objects will be lost if one disk fails"
     return f"{text} (limited by the database; object data alone survives {data})" if data > spare else text
 

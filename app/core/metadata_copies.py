@@ -11,10 +11,14 @@ COPYING: Final = "copying"
 
 @dataclass(frozen=True, slots=True)
 class Standby:
-    """A copy of the database, the control state and the secrets. `path`: its directory."""
+    """A copy of the database, the control state and the secrets. `path`: its directory.
+
+    `is_independent`: False if it shares a disk with the database or an earlier standby, as release 0.3.0 allowed.
+    """
 
     path: str
     state: str
+    is_independent: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,5 +39,5 @@ class MetadataCopies:
 
     @property
     def losses_survived(self) -> int:
-        """How many disks may fail at once without the loss of metadata. Each copy is on a file system of its own."""
-        return sum(standby.state == CURRENT for standby in self.standbys)
+        """How many disks may fail at once without the loss of metadata."""
+        return sum(standby.state == CURRENT and standby.is_independent for standby in self.standbys)

@@ -67,6 +67,8 @@ def report_value(message: pb.NodeReport) -> NodeReport:
                 device.fragments,
                 device.errors,
                 device.recovery,
+                device.disk,
+                device.is_disk_certain,
             )
             for device in message.devices
         ),

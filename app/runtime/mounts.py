@@ -2,7 +2,6 @@
 
 import os
 import re
-from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -79,10 +78,16 @@ def mounted_disks(table: Path = MOUNTS) -> list[Path]:
     return [point for point in points if point.is_dir() and not point.is_relative_to("/boot") and point != Path("/")]
 
 
+def mount_of(path: Path) -> Mount | None:
+    """The mount of an absolute path without links; None if unknown. Does not access the path."""
+    found = {mount.point: mount for mount in read_mounts(MOUNTS)}  # the last mount at a point covers the others
+    return next((found[point] for point in (path, *path.parents) if point in found), None)
+
+
 def file_system_type(path: Path) -> str:
-    """The type of the file system of an absolute path without links; "" if unknown. Does not access the path."""
-    types = {mount.point: mount.type for mount in read_mounts(MOUNTS)}  # the last mount at a point covers the others
-    return next((types[point] for point in (path, *path.parents) if point in types), "")
+    """The type of `mount_of(path)`; "" if unknown."""
+    mount = mount_of(path)
+    return "" if mount is None else mount.type
 
 
 def is_network_type(name: str) -> bool:
@@ -107,10 +112,3 @@ def file_system(path: Path) -> int:
     Partitions and subvolumes of one disk have different identities.
     """
     return nearest_existing(path).stat().st_dev
-
-
-def shared_file_systems(paths: Iterable[Path]) -> list[tuple[Path, Path]]:
-    """Pairs of existing directories that are on one file system, and would be lost together."""
-    first: dict[int, Path] = {}
-    pairs = [(first.setdefault(file_system(path), path), path) for path in paths if path.exists()]
-    return [(one, other) for one, other in pairs if one != other]

@@ -13,11 +13,14 @@ from app.config.settings import Settings
 from app.core import limits
 from app.core.daily_window import parse_window
 from app.core.errors import StoreError
+from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import DeviceReport, HealingProgress, NodeReport, Placement
+from app.core.placement.shared_disks import with_disks
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.storage.local_devices import index_conditions
 from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
+from app.runtime import physical_disks
 from app.runtime.durable_files import write_shared
 from app.runtime.telemetry import metrics
 from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
@@ -80,6 +83,7 @@ class NodeDevices:
         """The state of the devices, of all that they hold, and of healing."""
         known = self._numbers_by_id()
         devices = [self._device_report(known[i], one) for i, one in list(self._opened.items()) if i in known]
+        backings = {known[i]: one.backing for i, one in list(self._opened.items()) if i in known and one.backing}
         healing = self._healing
         return NodeReport(
             self._node_id,
@@ -87,16 +91,19 @@ class NodeDevices:
             now_ms(),
             self._placement().current.epoch,
             address,
-            tuple(devices),
+            tuple(with_disks(devices, backings, self._placement())),
             {} if healing is None else healing.ledger(),
             () if healing is None else healing.work(),
             damaged=() if healing is None else healing.irreparable(),
         )
 
     def conditions(self, node: str = "") -> list[Condition]:
-        """The conditions of the indexes and of healing. `node`: the name of a file host."""
+        """The conditions of the indexes, of shared disks and of healing. `node`: the name of a file host."""
         healing = [] if self._healing is None else self._healing.conditions(node)
-        return [*index_conditions(self._running.config.settings, node), *healing]
+        backings = {one.root: one.backing for one in list(self._opened.values()) if one.backing}
+        lines = "; ".join(physical_disks.sharing_warnings(backings, node))[: limits.CONDITION_CHARS_MAX]
+        shared = codes.SINGLE_POINT_OF_FAILURE.each([lines], f"{node} devices".strip())
+        return [*index_conditions(self._running.config.settings, node), *shared, *healing]
 
     def gauges(self) -> metrics.Readings:
         """All devices together, and each by its path."""

@@ -1,8 +1,10 @@
 """Servers on real ext4, XFS and btrfs file systems that are full, shared or stalled. Needs root."""
 
+import json
 import os
 import shutil
 import signal
+import subprocess
 from contextlib import ExitStack, closing
 
 import pytest
@@ -109,3 +111,22 @@ def test_a_device_of_an_earlier_release_is_upgraded_without_free_space(tmp_path,
     disk.empty()
     assert not recover(device).rebuilt
     assert (device.index.is_symlink(), list(tmp_path.glob("overflow/*"))) == (False, [])
+
+
+def status(server):
+    return json.loads(server.admin("status", "--json"))
+
+
+def test_subvolumes_count_as_one_disk(mount):
+    disk = mount("disk", "btrfs")
+    data, *devices = (disk.path / name for name in ("data", *"abcd"))
+    for path in (data, *devices):
+        subprocess.run(["btrfs", "-q", "subvolume", "create", path], check=True)
+    with Server(data, workers=1, dev=True, arguments=["--devices", ",".join(map(str, devices))]) as server:
+        wait_until(lambda: status(server)["redundancy"] == "full", interval_s=0.5)
+        found = status(server)
+    assert (found["disks_may_fail"], found["data_disks_may_fail"], found["metadata"]["standbys"]) == (0, 0, [])
+    assert 0 < sum(one["bytes_free"] for one in found["disks"]) < 1024 * MIB
+    (shared,) = (one for one in found["health"]["conditions"] if one["subject"] == "devices")
+    assert (shared["code"], shared["severity"]) == ("single_point_of_failure", "info")
+    assert "4 devices share the disk or pool loop" in shared["message"]

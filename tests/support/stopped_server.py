@@ -14,10 +14,11 @@ from app.adapters.metadata.store import SqliteStore
 from app.adapters.standby.link import COMPLETE, read_link
 from app.cli.serve import server
 from app.config.settings import resolve_settings
+from app.core.placement.shared_disks import Backing
 from app.operations.database import database_run
 from app.operations.node import server_places
 from app.operations.node.data_dir import DataDir
-from app.runtime import mounts
+from app.runtime import physical_disks
 
 
 def flip(path: Path, offset: int) -> None:
@@ -38,7 +39,7 @@ def contents(root: Path) -> dict[Path, bytes]:
 
 
 class Machine:
-    """A server with `root/data` and the devices `root/NAME`. Each counts as a file system of its own."""
+    """A server with `root/data` and the devices `root/NAME`. Each counts as a disk of its own."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch, devices: Sequence[str] = "") -> None:
         self.root, self.devices = root, devices
@@ -49,7 +50,9 @@ class Machine:
         self.settings = resolve_settings(flags, {}, None)
         for name in devices:
             (root / name).mkdir(parents=True, exist_ok=True)
-        monkeypatch.setattr(mounts, "file_system", _disk_of)
+        monkeypatch.setattr(
+            physical_disks, "backing_of", lambda path: Backing(frozenset({str(_disk_of(path))}), str(path))
+        )
         monkeypatch.setattr(server_places, "_is_mounted", lambda path: not Path(f"{_disk_of(path)}.taken").exists())
         self._monkeypatch = monkeypatch
 

@@ -53,7 +53,7 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
         server.admin("disk", "replace", str(tmp_path / "c"))
         assert status(server)["disks_may_fail"] < 2
         assert eventually(lambda: status(server)["may_fail_known"], 60)
-        assert (status(server)["data_disks_may_fail"], status(server)["done_ms"]) == (1, None)
+        assert (status(server)["devices_may_fail"], status(server)["done_ms"]) == (1, None)
         server.admin("cluster", "repair", "--resume")
         assert eventually(lambda: status(server)["redundancy"] == "full", 180), server.admin("cluster", "status")
         remove_in_use(tmp_path / "a")
@@ -67,7 +67,7 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
 def test_status_and_fsck_follow_the_fragments_that_exist(tmp_path):
     def summary() -> tuple[object, ...]:
         found = status(server)
-        return found["redundancy"], found["data_disks_may_fail"], found["done_ms"]
+        return found["redundancy"], found["devices_may_fail"], found["done_ms"]
 
     with server_with(tmp_path, "a", "b", "c", "d") as server:
         server.client().create_bucket(Bucket="bucket")

@@ -31,6 +31,7 @@ from app.core.callbacks import always_zero
 from app.core.errors import Overloaded, StoreError, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX
 from app.core.model import BlobId, FileSpan
+from app.core.placement.shared_disks import Backing
 from app.ports.storage import (
     DEVICE_DOWN,
     DEVICE_FAILING,
@@ -46,6 +47,7 @@ from app.ports.storage import (
     ScrubPage,
     in_portions,
 )
+from app.runtime import physical_disks
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
 
@@ -187,6 +189,7 @@ class IsolatedDevice:
         self.device_id = device_id
         self.root = device.root
         self.found_id = ""
+        self.backing: Backing | None = None
         self.checked = Event()
         self._device = device
         self._owner = owner
@@ -423,6 +426,7 @@ class IsolatedDevice:
                 return
             self._opened = None  # mounted again since: the old store is dropped without a clean close
         self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
+        self.backing = self._offload.call(physical_disks.backing_of, self._device.root)
         self._offload.call(recovery.claim_device, self._device, *self._owner)
         self._opened = SegmentDevice(self.device_id, self._opener.open(self._device), self.clock)
         self._identity = self._offload.call(_directory_identity, self._device)

@@ -325,6 +325,7 @@ class DeviceReport:
 
     `status`: up, failing (too many errors, not used for a while) or down. `errors`: since the process started.
     `recovery`: the progress, while the device is down because its index is being rebuilt. 0.3.0 ignores it.
+    `disk`, `is_disk_certain`: see shared_disks.py; 0.3.0 sends neither. `bytes_free`: its share of a shared pool.
     """
 
     number: int
@@ -334,6 +335,8 @@ class DeviceReport:
     fragments: int
     errors: int = 0
     recovery: str = ""
+    disk: str = ""
+    is_disk_certain: bool = False
 
 
 @dataclass(frozen=True, slots=True)

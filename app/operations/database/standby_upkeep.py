@@ -47,7 +47,7 @@ def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object], *, cr
     used = {directory.root.parent, *(target.path.parent for target in targets)}
     unused = [each for each in settings.standby_dirs if Path(each) not in used]
     if unused and len(settings.standby_dirs) - len(unused) < standbys.standbys_wanted(state):
-        warn(f"warning: no standby in {', '.join(unused)}: each of standby_dirs must exist on a separate file system")
+        warn(f"warning: no standby in {', '.join(unused)}: each of standby_dirs must exist on a separate disk")
     if directory.database.stat().st_size > COPY_AT_START_BYTES_MAX:
         return
     present = {standby.place for standby in read_link(directory.database).standbys}

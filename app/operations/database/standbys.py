@@ -39,7 +39,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
 from app.operations.storage.known_devices import KnownDevices
-from app.runtime import disk_space, mounts
+from app.runtime import disk_space, physical_disks
 from app.runtime.side_thread import call_within, require_writable
 
 _PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
@@ -60,7 +60,7 @@ def standbys_wanted(state: ClusterState) -> int:
 
 
 def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[Path] = ()) -> list[StandbyTarget]:
-    """Where the standbys belong: each on a file system of its own, not on a disk that is being removed. First comes the
+    """Where the standbys belong: each on physical disks of its own, not on a disk that is being removed. First is the
     configured data directory, to which the next start returns; then `standby_dirs`; then present standbys; `failed`
     ones come last. Accesses no disk while nothing has to change. Raises OSError, StoreError."""
     record, link = _own_record(directory), read_link(directory.database)
@@ -75,14 +75,14 @@ def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[P
     places.sort(key=lambda one: (not record.places[one.place].is_preferred, one.place not in record.standbys))
     places.sort(key=lambda one: (one.path in failed, one.path in usable))
     targets: list[StandbyTarget] = []
-    file_systems = {mounts.file_system(directory.root)}
+    taken = physical_disks.backing_of(directory.root).disks
     for target in places:
         if len(targets) < standbys_wanted(state):
             with suppress(OSError, Corrupt):
-                file_system = call_within(PLACE_SECONDS_MAX, mounts.file_system, target.path)
-                if file_system not in file_systems and _is_available(target, record, link.database_id):
+                disks = call_within(PLACE_SECONDS_MAX, physical_disks.backing_of, target.path).disks
+                if taken.isdisjoint(disks) and _is_available(target, record, link.database_id):
                     targets.append(target)
-                    file_systems.add(file_system)
+                    taken |= disks
     return targets
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from app.core.errors import Conflict
 from app.operations.node.data_dir import MARKER
+from app.runtime import physical_disks
 from app.runtime.mounts import MOUNTS, file_system, missing_mount, mounted_disks, nearest_existing
 
 
@@ -41,11 +42,11 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
 def candidates(known: Sequence[Path], mounts: Path = MOUNTS) -> list[Path]:
     """A directory on each mounted disk that has none of the known ones, named like those: /disks/e/zapfs beside
     /disks/a/zapfs."""
-    taken = {file_system(path) for path in known}
+    taken = {disk for path in known for disk in physical_disks.backing_of(path).disks}
     names = {path.name for path in known if not path.is_mount()}
     name = names.pop() if len(names) == 1 else "zapfs"
-    found: dict[int, Path] = {}
+    found: dict[frozenset[str], Path] = {}
     for point in mounted_disks(mounts):
         with suppress(OSError):
-            found.setdefault(file_system(point), point / name)
-    return [path for device, path in found.items() if device not in taken]
+            found.setdefault(physical_disks.backing_of(point).disks, point / name)
+    return [path for disks, path in found.items() if taken.isdisjoint(disks)]

@@ -18,7 +18,7 @@ from app.operations.storage import local_devices, stores
 from app.operations.storage.parallel_recovery import progress_lines, recover_all
 from app.operations.storage.server_disks import ServerDisks, uses_disks
 from app.ports.storage import PreparedDisk
-from app.runtime.mounts import shared_file_systems
+from app.runtime import physical_disks
 from app.runtime.side_thread import require_writable
 from app.services.cluster.disks import DiskChanges
 from app.services.context import ClockAndIds
@@ -129,5 +129,6 @@ def _enter_disks(settings: StorageOptions, disks: ServerDisks, changes: DiskChan
     changes.register(prepared.values())
     changes.use_waiting(returned=[prepared[path].device_id for path in new])
     if not settings.dev:
-        for one, other in shared_file_systems(map(Path, disks.known())):
-            warn(f"{one} and {other} are on the same file system: if that disk fails, both are lost")
+        backings = {path: physical_disks.backing_of(path) for path in map(Path, prepared)}
+        for line in physical_disks.sharing_warnings(backings):
+            warn(line)

@@ -40,6 +40,7 @@ from app.core.placement.group_assignment import (
 )
 from app.core.placement.margins import Margin, smallest
 from app.core.placement.savings import status_field
+from app.core.placement.shared_disks import count_unverified, physical_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.services.cluster.availability import drives_of, quorum_conditions
 from app.services.cluster.census_exchange import result_of
@@ -193,10 +194,12 @@ class ClusterStatus:
         are 0 unless `may_fail_known`.
 
         Those of everything include the metadata; `data_hosts_may_fail` and `data_disks_may_fail` do not."""
-        placement, report = self._cluster.state().placement, {}
+        placement, health, report = self._cluster.state().placement, self._heartbeats.health(), {}
         for subject, (level, waiting, margin) in self._levels().items():
-            hosts, disks = margin or (0, 0)
+            hosts, devices = margin or (0, 0)
+            disks = physical_losses_survived(placement, health, hosts, devices)
             may_fail = {"hosts_may_fail": hosts, "disks_may_fail": disks, "may_fail_known": margin is not None}
+            may_fail["devices_may_fail"] = devices  # of the object data, whichever disks they share
             report[subject] = {"level": level, **self.history.progress(subject, level, waiting), **may_fail}
         rows = [
             {
@@ -211,7 +214,7 @@ class ClusterStatus:
         whole, survived = report[_EVERYTHING], self.metadata().losses_survived
         for name in ("hosts_may_fail", "disks_may_fail"):
             whole |= {f"data_{name}": whole[name], name: min(whole[name], survived)}
-        return {**whole, "profiles": rows}
+        return {**whole, "unverified_disks": count_unverified(placement, health), "profiles": rows}
 
     def _census(self) -> CensusReport:
         found = result_of(self._cluster.state(), self._heartbeats.health())

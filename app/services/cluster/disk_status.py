@@ -47,7 +47,7 @@ class DiskStatus:
         )
         return {
             "redundancy": report["level"],
-            **{name: report[name] for name in names},
+            **{name: report[name] for name in (*names, "devices_may_fail", "unverified_disks")},
             **({"converting": True} if self._status.is_converting() else {}),
             "kept_as": "" if standard is None else standard["redundancy"],
             "metadata": self._status.metadata().as_json(),
@@ -108,6 +108,8 @@ def single_disk_summary(row: JsonObject, metadata: MetadataStatus, census: Censu
         "disks_may_fail": 0,
         "data_disks_may_fail": 0,
         "may_fail_known": True,
+        "devices_may_fail": 0,
+        "unverified_disks": 0,
         "metadata": metadata.as_json(),
         "disks": [{**row, "state": IN, "status": status, "filled_percent": filled, "errors": 0, "device_id": ""}],
     }

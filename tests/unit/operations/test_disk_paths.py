@@ -6,7 +6,8 @@ import pytest
 
 from app.core.errors import Conflict
 from app.operations.storage.disk_paths import candidates, check_new_disks
-from app.runtime.mounts import mounted_disks, shared_file_systems
+from app.runtime.mounts import mounted_disks
+from app.runtime.physical_disks import backing_of, sharing_warnings
 
 TABLE = """\
 # comment /disks/c
@@ -64,7 +65,8 @@ def test_a_path_on_the_system_s_own_file_system_is_a_missing_mount_if_another_di
 
 def test_directories_that_are_lost_together_are_named(tmp_path):
     one, other = directories(tmp_path, "a", "b")
-    assert shared_file_systems([one, other, tmp_path / "absent"]) == [(one, other)]
+    (line,) = sharing_warnings({path: backing_of(path) for path in (one, other, Path("/proc"))})
+    assert line.endswith(f"would be lost together: {one}, {other}")
 
 
 def test_mounted_disks_without_one_of_the_servers_are_offered(tmp_path: Path) -> None:

@@ -59,7 +59,7 @@ def start_with(machine: Machine, *names: str) -> str:
 
 
 def test_standby_moves_to_a_standby_directory_takes_over_and_moves_back(machine):
-    assert "must exist on a separate file system" in start_with(machine, "ssd")
+    assert "must exist on a separate disk" in start_with(machine, "ssd")
     assert machine.standbys() == ["a"]
     (machine.root / "ssd").mkdir()
     assert (start_with(machine, "ssd"), machine.standbys()) == ("", ["ssd"])
