@@ -88,6 +88,7 @@ def on_starting(server):
 
 def pre_fork(server, worker):
     """In the master, before each worker."""
+    worker.tmp.last_update = process.excusing_disk_waits(worker.tmp.last_update, lambda: worker.pid)
     process.prepare_fork()
 
 

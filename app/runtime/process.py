@@ -11,10 +11,12 @@ import os
 import resource
 import signal
 import sys
-from collections.abc import Container
+import time
+from collections.abc import Callable, Container
+from contextlib import suppress
 from pathlib import Path
 
-from app.core.limits import CONNECTIONS_MAX, OPEN_FILES_RESERVED, OPEN_FILES_WANTED
+from app.core.limits import CONNECTIONS_MAX, OPEN_FILES_RESERVED, OPEN_FILES_WANTED, WORKER_SILENT_SECONDS_MAX
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -140,3 +142,27 @@ def act_as_owner(file: Path) -> None:
 def silence_grpc() -> None:
     """Stop gRPC from logging every lost connection and failed handshake. Call it before gRPC starts."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
+
+def waits_for_disk(pid: int) -> bool:
+    """Whether a thread of the process is in uninterruptible sleep. A signal would not end that wait."""
+    with suppress(OSError):  # the process has ended
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):
+                if (thread / "stat").read_bytes().rpartition(b") ")[2].startswith(b"D"):
+                    return True
+    return False
+
+
+def excusing_disk_waits(last_heartbeat: Callable[[], float], pid: Callable[[], int]) -> Callable[[], float]:
+    """Wrap the monotonic time of a worker's last heartbeat, so that waiting for a disk counts as a heartbeat."""
+    excused = 0.0
+
+    def latest() -> float:
+        nonlocal excused
+        now, heartbeat = time.monotonic(), last_heartbeat()
+        if now - heartbeat > WORKER_SILENT_SECONDS_MAX / 2 and waits_for_disk(pid()):
+            excused = now
+        return max(heartbeat, excused)
+
+    return latest

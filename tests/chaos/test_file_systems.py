@@ -2,17 +2,23 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
 from app.adapters.storage.recovery import recover
+from app.cli.serve.watchdog import Watchdog
 from app.config.settings import Settings
+from app.core.limits import DATABASE_DISK_SECONDS_MAX
 from app.operations.storage.local_devices import disk_files
 from app.runtime.durable_files import sync_file_system
+from app.runtime.process import excusing_disk_waits
 from tests.released.stores import RELEASES, unpack
 from tests.support.loop_disk import LoopDisk
 from tests.support.payloads import MIB, noise
@@ -130,3 +136,31 @@ def test_subvolumes_count_as_one_disk(mount):
     (shared,) = (one for one in found["health"]["conditions"] if one["subject"] == "devices")
     assert (shared["code"], shared["severity"]) == ("single_point_of_failure", "info")
     assert "4 devices share the disk or pool loop" in shared["message"]
+
+
+def test_a_stall_of_all_disks_is_waited_out(mount):
+    disks = [mount("data"), mount("a", "xfs"), mount("b", "btrfs")]
+    devices = ["--devices", ",".join(str(disk.path) for disk in disks[1:])]
+    with Server(disks[0].path, workers=1, dev=True, arguments=devices) as server, ThreadPoolExecutor() as clients:
+        store_objects(server)
+        processes, log = set(server.pids()), server.log_path.read_text()
+        with ExitStack() as stall:
+            for disk in disks:
+                stall.enter_context(disk.frozen())
+            puts = [clients.submit(server.raw().call, "PUT", f"/full/{n}", noise(n, n)) for n in (9_000, MIB)]
+            assert not wait(puts, DATABASE_DISK_SECONDS_MAX + 7).done
+        assert [put.result().status for put in puts] == [200, 200]
+        assert processes == set(server.pids())
+        assert not re.search("failing over|standby", server.log_path.read_text().removeprefix(log))
+        wait_until(lambda: "any one disk may fail, if the disks are independent" in server.admin("status"))
+
+
+def test_watchdogs_spare_a_process_that_waits_for_a_disk(mount):
+    disk, watchdog = mount("disk"), Watchdog(1e-9)
+    with disk.frozen():
+        child = subprocess.Popen(["touch", disk.path / "file"])
+        wait_until(lambda: "percpu_rwsem" in Path(f"/proc/{child.pid}/wchan").read_text())
+        assert not any(watchdog.poll([child.pid]) for _ in range(10))
+        assert excusing_disk_waits(lambda: -1e9, lambda: child.pid)() > 0
+    child.wait()
+    assert excusing_disk_waits(lambda: -1e9, lambda: child.pid)() == 0

@@ -119,17 +119,18 @@ class LogCopy:
                     self._copiers[standby.attempt] = _Copier(self._log)
                 copier = self._copiers[standby.attempt]
                 calls.append((standby.attempt, copier.thread.begin(copier.copy, standby, head)))
-        began = time.monotonic()
         try:
             os.fdatasync(self._log)
         except OSError as error:
             self._link.set_fault(DISK_FAILED, str(error))  # the next sync would succeed without writing anything
             raise
+        began = time.monotonic()  # a stall that other disks share does not count against a standby
         for attempt, call in calls:
             try:
                 state = state.with_standby(
                     witness.await_standby(call, self._directory, COPY_SECONDS_MAX, time.monotonic() - began)
                 )
+                began = time.monotonic()
             except (OSError, Corrupt):
                 failed.append(attempt)
         if calls:

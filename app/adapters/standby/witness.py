@@ -8,7 +8,9 @@ Manual: docs/internals/standbys.md.
 """
 
 import os
+import time
 import zlib
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -17,6 +19,7 @@ from app.core.lineage import Witness
 from app.runtime.cached_io import write_cached
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import SideCall
+from app.runtime.stalls import touch_durably
 
 WITNESS_FILE: Final = "position"
 _LINE_BYTES: Final = 512
@@ -73,11 +76,17 @@ def note_commit(fd: int, witness: Witness) -> None:
 
 def await_standby(call: SideCall[T], directory: Path, seconds: float, elapsed: float = 0.0) -> T:
     """Wait for a call to a standby for `seconds`, of which `elapsed` have passed. The wait is longer if the witness
-    of the data directory shows that the server was idle, so that the disk may have spun down. Raises as the call."""
+    of the data directory shows that the server was idle, so that the disk may have spun down. It begins again
+    if the disk of the data directory has stalled too. Raises as the call."""
     try:
         return call.wait(max(0.0, seconds - elapsed))
     except TimeoutError:
-        os.utime(directory)  # the present time by the clock of that file system
+        began = time.monotonic()
+        touch_durably(directory)  # also gives the present time by the clock of that file system
+        if time.monotonic() - began > seconds / 10:
+            return call.wait(seconds)
+        with suppress(TimeoutError):  # a stall may have ended just now
+            return call.wait(seconds / 10)
         if directory.stat().st_mtime - (directory / WITNESS_FILE).stat().st_mtime < _SPIN_DOWN_SECONDS_MIN:
             raise
     return call.wait(max(0.0, SPIN_UP_SECONDS_MAX - max(seconds, elapsed)))

@@ -1,6 +1,7 @@
 """One device of a file host. It may hang, fail or disappear without harming the other devices.
 
-- Each device has its own native threads, and every call returns within DEVICE_CALL_SECONDS_MAX.
+- Each device has its own native threads, and every call returns within DEVICE_CALL_SECONDS_MAX. If all disks of a
+  server stall, calls wait twelve times as long.
 - After DEVICE_ERRORS_MAX errors within DEVICE_ERRORS_SECONDS, calls are refused for DEVICE_RETRY_SECONDS.
 - The owner calls `check_health` every DEVICE_CHECK_SECONDS: it opens the device, checks that the same directory is
   still mounted, and takes the device back into use after a pause.
@@ -10,7 +11,7 @@ Manual: docs/internals/storage.md.
 
 import os
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -49,9 +50,12 @@ from app.ports.storage import (
 )
 from app.runtime import physical_disks
 from app.runtime.greenlets import run_beside
+from app.runtime.stalls import OtherDisks
 from app.runtime.tasks import ThreadPool
 
 T = TypeVar("T")
+_STEPS = 10  # of DEVICE_CALL_SECONDS_MAX
+_STALLED_STEPS_MAX = 120
 _DELETION_BYTES = 64 * limits.KIB  # what a deletion counts as: the disk passes over the record to the next header
 
 
@@ -205,6 +209,11 @@ class IsolatedDevice:
         self._reading_batch = BoundedSemaphore(1)
         self._opener = StoreOpener(self._offload)
         self._bytes_free = 0
+        self.neighbours: Callable[[], Iterable[IsolatedDevice]] = tuple
+        """The devices of the same server. A file host has none: while it stalls, other hosts serve."""
+        self._other_disks = OtherDisks()
+        self._others_respond = False
+        self._next_comparison = 0.0
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See DeviceStore. After DeviceTimeout, `data` is still in use."""
@@ -380,7 +389,7 @@ class IsolatedDevice:
         """
         response = run_beside(_result_or_error, work)
         try:
-            response.wait(limits.DEVICE_CALL_SECONDS_MAX)
+            self._wait(response)
         except BaseException:
             response.wait(limits.DEVICE_CALL_SECONDS_MAX)  # native threads may be reading the caller's buffer
             raise
@@ -393,6 +402,25 @@ class IsolatedDevice:
             )
         result: T = self._result_or_raise(*response.value)
         return result
+
+    def _wait(self, response: AsyncResult) -> None:
+        """Wait in steps. While all neighbours stall too, steps count only towards a much longer limit."""
+        counted = 0
+        for step in range(_STALLED_STEPS_MAX):
+            response.wait(limits.DEVICE_CALL_SECONDS_MAX / _STEPS)
+            if response.ready():
+                return
+            counted += step < _STEPS // 3 or self._is_slow_alone()
+            if counted == _STEPS:
+                return
+
+    def _is_slow_alone(self) -> bool:
+        """Concurrent calls share one result for each step."""
+        others = [one.root for one in self.neighbours() if one is not self and one.health().status == DEVICE_UP]
+        if others and self.clock() >= self._next_comparison:
+            self._next_comparison = self.clock() + 0.9 * limits.DEVICE_CALL_SECONDS_MAX / _STEPS
+            self._others_respond = self._other_disks.poll(others)
+        return not others or self._others_respond
 
     def _call_device(self, work: Callable[[SegmentDevice], T]) -> T:
         opened = self._require_up()

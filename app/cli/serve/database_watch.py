@@ -1,7 +1,7 @@
 """Detects that the database of a running `zapfs server` is damaged, or that its disk is missing, failing or hung.
 
 The front process asks every second. It then kills its children and starts again, which fails over to a standby or
-refuses to serve.
+refuses to serve. A stall of all disks is waited out.
 """
 
 import errno
@@ -24,7 +24,10 @@ from app.operations.database.database_scrub import DatabaseScrub
 from app.operations.node import data_dir
 from app.operations.node.data_dir import DataDir
 from app.runtime.side_thread import SideCall, SideThread, call_within
+from app.runtime.stalls import OtherDisks
 
+_POLL_SECONDS: Final = 0.9
+_STANDBY_RESPONSES: Final = 10
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)  # a full disk responds to requests, and must be able to delete
 
 
@@ -45,6 +48,9 @@ class DatabaseWatch:
         self._thread = SideThread()
         self._call: SideCall[str] | None = None
         self._began = 0.0
+        self._standby_disks = OtherDisks()
+        self._standby_responses = 0
+        self._polled = 0.0
         self.restarts = False
         self.failed: Path | None = None
 
@@ -112,7 +118,7 @@ class DatabaseWatch:
 
     def _fail_over(self) -> bool:
         """Whether the server can start again on a standby."""
-        if any(standby.phase == COMPLETE for standby in self._state.standbys):
+        if self._standby_paths():
             self.restarts, self.failed = True, self._directory.root
         return self.failed is not None
 
@@ -124,11 +130,12 @@ class DatabaseWatch:
         if self._call is None:
             if now - self._began >= DATABASE_DISK_CHECK_SECONDS:
                 self._call, self._began = self._thread.begin(self._probe), now
+                self._standby_responses, self._polled = 0, now + DATABASE_DISK_CHECK_SECONDS
             return "", False
         try:
             reason = self._call.wait(0.001)
         except TimeoutError:
-            if now - self._began < DATABASE_DISK_SECONDS_MAX:
+            if not self._hangs_alone(now):
                 return "", False
             return f"the disk of {self._directory.root} does not respond", False
         except OSError as error:
@@ -139,6 +146,17 @@ class DatabaseWatch:
             )
         self._call = None
         return reason, True
+
+    def _hangs_alone(self, now: float) -> bool:
+        """Whether the probe is overdue although a standby's disk responds. That must last some seconds, because disks
+        are frozen and thawed one after another."""
+        if now - self._polled >= _POLL_SECONDS:
+            self._polled = now
+            self._standby_responses += self._standby_disks.poll(self._standby_paths())
+        return now - self._began >= DATABASE_DISK_SECONDS_MAX and self._standby_responses >= _STANDBY_RESPONSES
+
+    def _standby_paths(self) -> list[Path]:
+        return [Path(standby.target) for standby in self._state.standbys if standby.phase == COMPLETE]
 
     def _probe(self) -> str:
         """Why the directory is no longer the one that was locked. Raises OSError when the disk fails."""

@@ -1,7 +1,8 @@
 """Sends keep-alive messages to systemd's watchdog (WatchdogSec=), and detects hung child processes.
 
 A child hangs when its main thread, which wakes up every second, has not run for the whole time of the watchdog. One
-that is slow, overloaded or waits for a database runs anyway. Workers are watched by gunicorn's masters.
+that is slow, overloaded or waits for a database runs anyway. One that waits for a disk is not restarted.
+Workers are watched by gunicorn's masters.
 """
 
 import re
@@ -11,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.runtime import service_manager
+from app.runtime.process import waits_for_disk
 
 _CHECKS = 4  # within the time of the watchdog; so many in a row must find that nothing ran
 
@@ -44,7 +46,7 @@ class Watchdog:
         for child in children:
             wakes = _wakes(child)
             before = self._seen.setdefault(child, _Sighting(wakes))
-            if wakes != before.wakes or not wakes:
+            if wakes != before.wakes or not wakes or waits_for_disk(child):
                 self._seen[child] = _Sighting(wakes)
             elif before.same == _CHECKS:
                 return child

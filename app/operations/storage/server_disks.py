@@ -203,6 +203,7 @@ class ServerDisks:
         for device_id in known.keys() - self.opened.keys():
             owner = self._cluster_id, NODE_ID
             self.opened[device_id] = IsolatedDevice(device_id, self._files(known[device_id]), owner, time.monotonic)
+            self.opened[device_id].neighbours = self.opened.values
 
 
 def open_chunks(

@@ -271,6 +271,8 @@ class DiskWatch:
                 self._down_since[number] = now
             since = self._down_since.setdefault(number, now)
             others = any(one.number != number and self._is_up(one) for one in _in_use(placement))
+            if not others:  # after a stall of all disks, they return one after another
+                self._down_since[number] = now
             if (
                 device.state == IN
                 and others
