@@ -12,6 +12,7 @@ from typing import Final
 
 FOLIO_BYTES_MAX: Final = mmap.PAGESIZE * mmap.PAGESIZE // 8
 """A huge page. A folio is aligned to its size, which is a power of two."""
+_EVICTED_BYTES_MAX: Final = 2 << 20  # a larger folio counts as in use; with 64 KiB pages, a huge page has 512 MiB
 _NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it, and raises NotImplementedError
 _TMPFS_MAGIC: Final = 0x01021994
 _MAP_FAILED: Final = ctypes.c_void_p(-1).value
@@ -43,7 +44,7 @@ def _is_in_use(fd: int, offset: int) -> bool:
     """
     size = mmap.PAGESIZE
     while _is_cached(fd, offset):
-        if size > FOLIO_BYTES_MAX:
+        if size > _EVICTED_BYTES_MAX:
             return not _is_tmpfs(fd)
         os.posix_fadvise(fd, offset - offset % size, size, os.POSIX_FADV_DONTNEED)
         size *= 2

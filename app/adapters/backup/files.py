@@ -15,6 +15,7 @@ from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
 from app.core.limits import MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.new_directories import is_litter
 
 _PARTIAL: Final = ".partial"
 
@@ -121,9 +122,11 @@ class DirectoryFiles:
             entries = self._run(self._entries, self._root / folder)
         for name, size in entries:
             path = f"{folder}/{name}".lstrip("/")
+            if is_litter(name):
+                continue
             if size is not None:
                 yield path, size
-            elif name != "lost+found":
+            else:
                 yield from self._walk(path)
 
     def _entries(self, directory: Path) -> list[tuple[str, int | None]]:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import gevent
@@ -31,8 +32,10 @@ from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.source import MetadataSource
 from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node.data_dir import tolerating_full_disk
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
+from app.runtime.durable_files import write_durably
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.pauses import end_pause, read_pause
@@ -268,9 +271,8 @@ class ServerBackups:
         with (
             self._source.workspace("backup") as (directory, offload),
             self._open(job, destination, offload, initialize) as repository,
+            lock_holder(self._settings.data_dir) as holder,
         ):
-            own = self._settings.data_dir.stat()
-            holder = f"{socket.gethostname()}:{self._settings.data_dir.absolute()} (inode {own.st_ino})"
             lock = DestinationLock(repository.files, holder, job.job_id, now_ms)
             is_scheduled = job.destination == self._settings.server_backup_to
             cache = self._settings.data_dir / _CACHE_FOLDER / ("scheduled.db" if is_scheduled else "other.db")
@@ -309,6 +311,23 @@ class ServerBackups:
             if not was_used:
                 self._record(name)
             yield repository
+
+
+@contextmanager
+def lock_holder(data_dir: Path) -> Iterator[str]:
+    """The name for a destination's lock. After a crash it is the previous one, even if a container has a new host name.
+    Raises OSError."""
+    place, file = f":{data_dir.absolute()} (inode {data_dir.stat().st_ino})", data_dir / _CACHE_FOLDER / "holder"
+    holder = file.read_text(errors="replace") if file.exists() else ""
+    if not holder.endswith(place):
+        holder = socket.gethostname() + place
+        with tolerating_full_disk():
+            file.parent.mkdir(mode=0o700, exist_ok=True)
+            write_durably(file, holder.encode(errors="replace"))
+    try:
+        yield holder
+    finally:
+        file.unlink(missing_ok=True)
 
 
 def _no_backups(name: str, *, was_used: bool) -> StoreError:

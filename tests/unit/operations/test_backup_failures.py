@@ -22,7 +22,7 @@ from app.core.health import codes
 from app.core.health.verdict import joined, judge
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
-from app.operations.backup.server_backups import ServerBackups
+from app.operations.backup.server_backups import ServerBackups, lock_holder
 from app.operations.clock import CLOCK_AND_IDS
 from app.services.backup.jobs import BackupJobs
 from app.services.cluster.disk_status import server_status
@@ -132,3 +132,12 @@ def test_destination_in_the_configured_data_directory_is_refused_after_a_failove
         DestinationAccess(machine.in_use, unused).open(destination, CallWatchdog("", 30), unused, create=True),
     ):
         pass
+
+
+def test_a_server_with_a_new_host_name_recognizes_the_lock_of_its_interrupted_backup(tmp_path, monkeypatch):
+    with lock_holder(tmp_path) as interrupted:
+        monkeypatch.setattr("socket.gethostname", lambda: "new")
+        with lock_holder(tmp_path) as holder:
+            assert holder == interrupted
+    with lock_holder(tmp_path) as holder:
+        assert holder.startswith("new:")

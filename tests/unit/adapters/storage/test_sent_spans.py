@@ -65,3 +65,12 @@ def test_a_hole_never_ends_within_a_folio_that_is_in_use(
 ) -> None:
     monkeypatch.setattr(page_cache, "_is_in_use", lambda _, offset: offset // FOLIO in in_use)
     assert page_cache.safe_hole(-1, *wanted) == hole
+
+
+def test_a_busy_page_evicts_little_cache_on_a_machine_with_large_pages(monkeypatch):
+    sizes = []
+    monkeypatch.setattr(page_cache, "FOLIO_BYTES_MAX", 512 << 20)
+    monkeypatch.setattr(page_cache, "_is_cached", lambda *_: True)
+    monkeypatch.setattr("os.posix_fadvise", lambda _fd, _offset, size, _advice: sizes.append(size))
+    assert page_cache.safe_hole(-1, 4096, 8 << 20) == (8 << 20, 8 << 20)
+    assert max(sizes) == 2 << 20
