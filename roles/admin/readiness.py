@@ -9,10 +9,10 @@ from time import monotonic
 
 from app.api.wsgi import PROBE_AGENT
 from app.core import limits
-from app.core.database_space import DatabaseSpace, sqlite_floor
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.health.database_space import DatabaseSpace, sqlite_floor
 from app.core.health.verdict import joined
 from app.operations.clock import now_ms
 from app.ports.metadata import MetadataStore

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from pymysql.converters import escape_string
 
-from app.core.database_space import MEMBER_DISK_TABLE
+from app.core.health.database_space import MEMBER_DISK_TABLE
 from app.core.limits import MEMBER_PORTS
 from app.core.memory_budgets import galera_cache, redo_log
 

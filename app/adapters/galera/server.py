@@ -26,8 +26,8 @@ from app.adapters.galera.configuration import (
 )
 from app.adapters.node_tls import TlsIdentity
 from app.core.database_members import MemberLineage
-from app.core.database_space import MEMBER_DISK_TABLE
 from app.core.errors import Corrupt, Unavailable
+from app.core.health.database_space import MEMBER_DISK_TABLE
 from app.runtime import service_manager
 from app.runtime.durable_files import write_shared
 from app.runtime.process import descendants, die_with_parent, reap_orphans

@@ -18,8 +18,8 @@ from app.adapters.metadata.mysql_connection import ReplicationKind, connect_erro
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
 from app.adapters.metadata.mysql_writer import lists_all_members
-from app.core.database_space import MEMBER_DISK_TABLE, DatabaseSpace, MemberDisks, member_floor
 from app.core.errors import Unavailable
+from app.core.health.database_space import MEMBER_DISK_TABLE, DatabaseSpace, MemberDisks, member_floor
 from app.core.limits import (
     DATABASE_MEMBERS_MAX,
     DATABASE_OBSERVATION_SECONDS_MAX,

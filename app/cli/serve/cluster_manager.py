@@ -18,8 +18,8 @@ from app.cli.serve.listeners import listen, local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
 from app.config.settings import Settings
 from app.config.values import Bind
-from app.core.database_space import ballast_size
 from app.core.errors import StoreError
+from app.core.health.database_space import ballast_size
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials, data_dir
 from app.operations.node.credentials import RootCredentials

@@ -22,8 +22,8 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import Settings
 from app.config.values import Bind
-from app.core.database_space import ballast_size
 from app.core.errors import StoreError
+from app.core.health.database_space import ballast_size
 from app.operations.node import data_dir
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.runtime import service_manager

@@ -29,8 +29,8 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
-from app.core.database_space import ballast_size
 from app.core.errors import StoreError, Unavailable
+from app.core.health.database_space import ballast_size
 from app.core.limits import READY_SECONDS_MAX
 from app.core.model import make_id
 from app.operations.database import database_run

@@ -14,7 +14,7 @@ from typing import Final
 from app.adapters.standby.inspection import Inspection, differs, inspect_database, only_contents_are_damaged
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.wal_index import read_index
-from app.core.database_space import sqlite_floor
+from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Lineage
 from app.operations.clock import now_ms

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Iterator
 
-from app.core.database_space import MemberDisks, member_conditions
 from app.core.health.conditions import Condition
+from app.core.health.database_space import MemberDisks, member_conditions
 from app.core.limits import DATABASE_OBSERVATION_SECONDS_MAX
 from app.operations.node.data_dir import DataDir
 

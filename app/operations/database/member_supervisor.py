@@ -31,8 +31,8 @@ from app.core.database_members import (
     preferred_donors,
     stop_reason,
 )
-from app.core.database_space import MEMBER_BALLAST_BYTES
 from app.core.errors import Corrupt, StoreError
+from app.core.health.database_space import MEMBER_BALLAST_BYTES
 from app.operations.node.data_dir import DataDir, free_space_for_start
 from app.runtime.ballast import holding_ballast
 
@@ -234,7 +234,7 @@ class MemberSupervisor:
         """Publish the server's state, and admit writes when it is first synced. Returns whether they are admitted."""
         status = self._server.status()
         if status is not None and status.is_caught_up:
-            own = {"bytes_free": self._server.publish_space(), "is_writer": self._server.is_writer()}
+            own: dict[str, Any] = {"bytes_free": self._server.publish_space(), "is_writer": self._server.is_writer()}
             if not is_admitted:
                 self._directory.complete(lineage)
                 self._server.admit_writes()

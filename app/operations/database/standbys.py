@@ -26,8 +26,8 @@ from app.adapters.standby.seeding import seed_standby
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.witness import read_evidence
 from app.core.cluster import ClusterState
-from app.core.database_space import sqlite_floor
 from app.core.errors import Corrupt, Full, Unavailable
+from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX, MIB, PLACE_SECONDS_MAX, STANDBYS_MAX
 from app.core.lineage import Lineage
 from app.core.placement.cluster_map import DRAINING, OUT

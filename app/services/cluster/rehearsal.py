@@ -23,6 +23,7 @@ from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
 )
+from app.core.placement.shared_disks import physical_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
 from app.services.cluster.admin import redundancy_text
@@ -119,9 +120,19 @@ class Rehearsal:
             "effects": effects,
             "risk_of_loss": risk,
             "harm": [one._replace(allowed=True).to_json() for one in harms],
-            "redundancy": _redundancy(before, after, stored & before.profiles.keys(), converted),
+            "redundancy": self._by_physical_disks(
+                _redundancy(before, after, stored & before.profiles.keys(), converted), before, after
+            ),
             "space": space,
         }
+
+    def _by_physical_disks(self, rows: list[JsonObject], before: Placement, after: Placement) -> list[JsonObject]:
+        """A device that no node has reported yet counts as a disk of its own."""
+        for row in rows:
+            for suffix, placement in (("", before), ("_after", after)):
+                margin = row[f"hosts_may_fail{suffix}"], row[f"disks_may_fail{suffix}"]
+                row[f"disks_may_fail{suffix}"] = physical_losses_survived(placement, self._heartbeats.health(), *margin)
+        return rows
 
 
 class _Copy:

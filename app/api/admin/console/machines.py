@@ -190,6 +190,8 @@ def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> He
     elif not text:
         count = {0: "none", 1: "one"}.get(may_fail, "many")
         text = say(f"machines.may_fail.{unit}_{count}", count=may_fail)
+        if may_fail and unit == "disks" and redundancy.get("unverified_disks"):
+            text += " " + say("machines.may_fail.unverified")
         if data > may_fail:
             text += " " + say("machines.may_fail.metadata", count=data)
     return Headline(kind, say(f"machines.verdict.{level}"), text, level, bool(verdict.problems))
