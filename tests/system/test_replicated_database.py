@@ -61,6 +61,11 @@ def test_gateways_accept_only_members_that_have_the_cluster_secret(galera, tmp_p
         connect_server(stores.database_address(stranger))
 
 
+def test_gateways_see_the_free_space_of_each_member(galera):
+    disks = observe_database(parse_mysql_url(galera.url)).disks
+    assert [0 < disks[name].free < disks[name].total for name in galera.names] == [True] * 3
+
+
 def test_the_writer_is_not_a_preferred_donor(galera):
     others = set(galera.names) - {galera.names[galera.writer()]}
     wait_until(lambda: set(preferred_donors(galera.reports())) == others, describe=galera.reports)

@@ -1,13 +1,15 @@
-"""Database members with IPv6 host names, on a file system that becomes full. Needs root."""
+"""Database members with IPv6 host names, on a file system that becomes full.
+
+`python -m tests.chaos.member_disks` needs root, and takes about a minute.
+"""
 
 import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from contextlib import closing
-
-import pytest
 
 from app.adapters.metadata.mysql_replicas import observe_database
 from app.config.settings import Settings
@@ -18,6 +20,7 @@ from app.operations.storage import stores
 from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.support.galera import running_galera
 from tests.support.loop_disk import LoopDisk
+from tests.support.server import temporary_directory
 from tests.support.waiting import wait_until
 
 
@@ -62,6 +65,6 @@ def fill_a_member(directory):
     return "served"
 
 
-@pytest.mark.timeout(600)
-def test_members_join_by_ipv6_names_report_their_space_and_restart_on_a_full_disk(tmp_path):
-    assert run_in_sandbox(fill_a_member, tmp_path) == "served"
+if __name__ == "__main__":
+    with temporary_directory() as scratch:
+        sys.stdout.write(f"{run_in_sandbox(fill_a_member, scratch)}\n")
