@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -17,6 +18,13 @@ def touch_durably(directory: Path) -> None:
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
+
+
+def is_slow(directory: Path, seconds: float) -> bool:
+    """Wait for `touch_durably`, and return whether it took longer than `seconds`. Raises OSError."""
+    began = time.monotonic()
+    touch_durably(directory)
+    return time.monotonic() - began > seconds
 
 
 class OtherDisks:

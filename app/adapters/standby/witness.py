@@ -8,7 +8,6 @@ Manual: docs/internals/standbys.md.
 """
 
 import os
-import time
 import zlib
 from contextlib import suppress
 from pathlib import Path
@@ -19,7 +18,7 @@ from app.core.lineage import Witness
 from app.runtime.cached_io import write_cached
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import SideCall
-from app.runtime.stalls import touch_durably
+from app.runtime.stalls import is_slow
 
 WITNESS_FILE: Final = "position"
 _LINE_BYTES: Final = 512
@@ -81,12 +80,9 @@ def await_standby(call: SideCall[T], directory: Path, seconds: float, elapsed: f
     try:
         return call.wait(max(0.0, seconds - elapsed))
     except TimeoutError:
-        began = time.monotonic()
-        touch_durably(directory)  # also gives the present time by the clock of that file system
-        if time.monotonic() - began > seconds / 10:
-            return call.wait(seconds)
-        with suppress(TimeoutError):  # a stall may have ended just now
-            return call.wait(seconds / 10)
+        has_stalled = is_slow(directory, seconds / 10)  # also sets its time by the clock of that file system
+        with suppress(TimeoutError):  # a stall may also have ended just before that test
+            return call.wait(seconds if has_stalled else seconds / 10)
         if directory.stat().st_mtime - (directory / WITNESS_FILE).stat().st_mtime < _SPIN_DOWN_SECONDS_MIN:
             raise
     return call.wait(max(0.0, SPIN_UP_SECONDS_MAX - max(seconds, elapsed)))

@@ -209,7 +209,7 @@ class IsolatedDevice:
         self._reading_batch = BoundedSemaphore(1)
         self._opener = StoreOpener(self._offload)
         self._bytes_free = 0
-        self.neighbours: Callable[[], Iterable[IsolatedDevice]] = tuple
+        self.neighbours: Callable[[], Iterable[IsolatedDevice]] = lambda: ()
         """The devices of the same server. A file host has none: while it stalls, other hosts serve."""
         self._other_disks = OtherDisks()
         self._others_respond = False
