@@ -90,7 +90,7 @@ def test_status_and_fsck_follow_the_fragments_that_exist(tmp_path):
             segment.unlink()
         server.start()
         assert eventually(lambda: summary() == ("lost", 0, None), 40)
-        assert "the redundancy of objects is lost" in server.admin_get("/ready")[1]
+        assert "unreadable object versions: 1" in server.admin_get("/ready")[1]
         with pytest.raises(ClientError, match=r"ServiceUnavailable.*the data is lost"):
             server.client(config=Config(retries={"total_max_attempts": 1})).get_object(Bucket="bucket", Key="key")
 

@@ -11,7 +11,7 @@ from app.cli.output import ProgressOf, parse_size
 
 _CLUSTER: Final = "/v1/cluster"
 _HELPS: Final = {
-    "force": "start even if the data would fill a device",
+    "force": "start even if the data would fill a device, or too few would remain for uploads",
     "convert": "also convert existing objects, in the background",
 }
 

@@ -42,11 +42,18 @@ def overflow_text(placement: Placement, fill: Fill, paths: DiskPaths) -> str:
 
 
 def require_space(state: ClusterState, health: Health, change: Command, paths: DiskPaths, converted: str = "") -> None:
-    """Raise CommandRefused if `change` would fill a device. `converted`: see Capacity.projected."""
+    """Raise CommandRefused if `change` would fill a device, or leave too few to store new objects.
+
+    `converted`: see Capacity.projected."""
     changed, outcome = apply(replace(state, outcomes={}), change)
     if outcome.error:
         raise CommandRefused(outcome.error, outcome.message)
     target = settled(changed.placement)
+    before, after = (sum(one.state == IN for one in each.devices.values()) for each in (state.placement, target))
+    for name, number in target.classes.items() if not paths else ():  # a server lowers its quorum instead
+        if after < target.profiles[number].quorum <= before:
+            text = f"uploads of {name} need {target.profiles[number].quorum} devices, and {after} would remain"
+            raise CommandRefused("InvalidInput", f"{text}. Add devices or change the profile first, or use --force")
     if fill := Capacity(state.placement, health).overflow(target, converted):
         advice = "Add devices or delete objects first, or use --force to start anyway"
         raise CommandRefused("InvalidInput", f"{overflow_text(target, fill, paths)}. {advice}")
@@ -92,7 +99,8 @@ def _remedy_if_space_is_needed(placement: Placement, health: Health, number: int
         return ""
     add = "disk add DIRECTORY" if is_server else "cluster add-devices --waiting"
     remedy = f"free space on it, or add capacity with `zapfs admin {add}`"
-    can_cancel = receives and any(one.undo for one in placement.devices.values())
+    # Cancelling an addition would take capacity away.
+    can_cancel = receives and {one.state for one in placement.devices.values() if one.undo} == {DRAINING}
     return f"run `zapfs admin cluster cancel-change`, {remedy}" if can_cancel else remedy
 
 

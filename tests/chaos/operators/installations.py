@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -207,8 +208,8 @@ class OperatedServer(Installation):
     def restore_database(self) -> bool:
         _shut_down(self._process)
         done = self.zapfs("checkpoint", "restore", *self._config)
-        if "--allow" in done.stderr:
-            done = self.zapfs("checkpoint", "restore", "--allow", "unreadable,deleted", *self._config)
+        if consent := re.search(r"--allow ([\w,]+)", done.stderr):
+            done = self.zapfs("checkpoint", "restore", "--allow", consent[1], *self._config)
         _start(self._process, self.control_at)
         return wait_until(partial(self.get, "/v1/gc"))["safety"]["lifecycle_paused"]
 

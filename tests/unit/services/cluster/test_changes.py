@@ -218,3 +218,15 @@ def test_cancellation_also_returns_completed_groups_to_their_devices(stuck):
     original = stuck.placement.previous.maps
     stuck.changes.cancel()
     assert stuck.placement.current.maps == original
+
+
+def test_drain_that_would_stop_uploads_is_refused(hosts):
+    hosts.changes.put_profile("STANDARD", {"copies": 3})
+    with pytest.raises(CommandRefused, match="uploads of STANDARD need 2 devices, and 1 would remain"):
+        hosts.changes.drain(DeviceSelection((2, 3, 4)))
+
+
+def test_remedy_does_not_cancel_the_addition_of_capacity(stuck):
+    stuck.add(1)
+    assert stuck.blocked()
+    assert not any("cancel-change" in remedy for remedy in stuck.blocked().values())
