@@ -155,7 +155,13 @@ def _start_database_backups(
 
     remembered = gateway_database.RememberedMark(settings)
     own = DatabaseBackupDeps(
-        deps.store, sealer, deps.remotes, running.offload.call, lambda: remembered.expected(state()), settings.node_id
+        deps.store,
+        sealer,
+        deps.remotes,
+        running.offload.call,
+        lambda: remembered.expected(state()),
+        settings.node_id,
+        lambda text: running.log.write("warning", "database backup needs attention", reason=text),
     )
     backups = DatabaseBackups(settings, own)
     heartbeat.watch_backups(backups.record)

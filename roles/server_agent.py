@@ -87,7 +87,7 @@ def build(config: InheritedConfig) -> Application:
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
         backup_schedules.start(running, MetadataSource(process, store, cluster, sealer), storage, reads, remotes),
         admin_api.start_backups(
-            running, submitter, sealer, lambda: not is_isolated(store), partial(_owns_buckets, store)
+            running, submitter, sealer, lambda: not is_isolated(store), partial(_owns_buckets, store), store
         ),
         *census.components(),
         Component("health", health_endpoints(health.verdict, Silences(submitter, CLOCK_AND_IDS.now_ms))),

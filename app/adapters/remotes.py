@@ -153,6 +153,7 @@ def _keep_document(http_response: Any, parsed: dict[str, Any], model: Any, **_: 
 @contextmanager
 def _translating_errors(remote: Remote) -> Iterator[None]:
     from botocore.exceptions import BotoCoreError, ClientError, ParamValidationError
+    from urllib3.exceptions import HTTPError
 
     try:
         yield
@@ -168,6 +169,8 @@ def _translating_errors(remote: Remote) -> Iterator[None]:
         raise RemoteRefusal("InvalidArgument", 400, str(error)) from error
     except (BotoCoreError, UnicodeError, OSError) as error:
         raise Unavailable(f"{remote.url} did not return a valid S3 response: {error}") from error
+    except HTTPError as error:
+        raise Unavailable(f"{remote.url} stopped sending: {error}") from error
 
 
 class _PacedBody:
@@ -192,13 +195,8 @@ class _ResponseBody:
         self._remote = remote
 
     def read(self, size: int = -1, /) -> bytes:
-        import urllib3
-
-        try:
-            with _translating_errors(self._remote):
-                data: bytes = self._body.read(None if size < 0 else size)
-        except urllib3.exceptions.HTTPError as error:
-            raise Unavailable(f"{self._remote.url} stopped sending: {error}") from error
+        with _translating_errors(self._remote):
+            data: bytes = self._body.read(None if size < 0 else size)
         self._throttle.spend(len(data))
         return data
 

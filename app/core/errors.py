@@ -287,6 +287,10 @@ class Overloaded(Unavailable):
     """A bounded queue of a working store is full. The only store error for which clients should slow down."""
 
 
+class DestinationOutage(Unavailable):
+    """A backup destination is unreachable or busy, or its response was cut off. It has not refused the request."""
+
+
 class WrongDatabase(Unavailable):
     """The metadata database is empty, older than it was, or another store's. The text names the next step."""
 

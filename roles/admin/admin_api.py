@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import gevent
 
-from app.adapters.cluster.backups import BucketAddress, BucketTarget, DirectoryTarget
+from app.adapters.backup.control_targets import BucketAddress, BucketTarget, DirectoryTarget
 from app.adapters.kms.local import Sealer, SessionTokens
 from app.api.admin import buckets, iam, live, system
 from app.api.admin.app import AdminAuthenticator, AdminCallRecord
@@ -33,6 +33,7 @@ from app.services.auth.authentication import BearerTokens, CredentialStore, Sess
 from app.services.auth.simulator import PolicySimulator, RequestTraces
 from app.services.background.lifecycle import LifecycleSweeper
 from app.services.background.lifecycle_preview import LifecyclePreviewer
+from app.services.backup.independence import require_other_installation
 from app.services.cluster.backups import BackupSchedule, ScheduledBackups
 from app.services.context import CommandSubmitter
 from app.services.iam.identity_import import IdentityImport, Sealing
@@ -98,20 +99,25 @@ def start_backups(
     sealer: Sealer,
     leads: Callable[[], bool] = lambda: True,
     owns: Callable[[str], bool] = lambda _: False,
+    store: MetadataStore | None = None,
 ) -> Component:
     """Start scheduled backups, and build the endpoints. `leads`: whether this process makes the scheduled backups.
-    `owns`: see Backups."""
+    `owns`: see Backups. `store`: None on a manager, which cannot recognize a bucket of its own cluster."""
     settings = running.config.settings
     key = control_plane.master_key_rotation(submitter, sealer)
     backups = control_plane.control_state_backups(submitter, sealer, key, owns)
 
-    def made() -> tuple[int, bytes]:
+    def made(target: BackupTarget) -> tuple[int, bytes]:
+        if store is not None and isinstance(target, BucketTarget):
+            require_other_installation(store, target.destination, target.put, target.remove, CLOCK_AND_IDS.new_id())
         version = submitter.cluster.state().version
         document: bytes = running.offload.call(backups.make)
         return version, document
 
     schedule = BackupSchedule(settings.backup_interval_s, settings.backup_keep, settings.backup_keep_days)
-    scheduled = [ScheduledBackups(target, made, schedule, now_ms, leads) for target in backup_targets(settings)]
+    scheduled = [
+        ScheduledBackups(target, partial(made, target), schedule, now_ms, leads) for target in backup_targets(settings)
+    ]
     for number, one in enumerate(scheduled):
         running.run_every(f"backup {number}", min(BACKUP_CHECK_SECONDS, settings.backup_interval_s), one.step).run_now()
 

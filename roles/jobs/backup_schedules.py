@@ -30,5 +30,9 @@ def start(
         "backups",
         [*checkpoint_endpoints(checkpoints, checkpoints.start), *server_backup_endpoints(backups)],
         lambda: {**checkpoints.gauges(), **backups.gauges()},
-        lambda: [*checkpoints.conditions(), *backups.conditions()],
+        lambda: [
+            *checkpoints.conditions(),
+            *backups.conditions(),
+            *(() if settings.metadata_url else backups.protection_conditions()),
+        ],
     )

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from app.adapters.backup import database_archive
+from app.adapters.backup.file_process import ProcessFiles
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata import mysql, mysql_restore
 from app.adapters.metadata.database import BUCKET_COLUMNS
@@ -23,7 +24,7 @@ from app.cli.command import main
 from app.config.settings import Settings
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.cluster.database import DatabaseMark
-from app.core.errors import Conflict, Unavailable, WrongDatabase
+from app.core.errors import Conflict, DestinationOutage, Unavailable, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
 from app.operations.database import gateway_database
@@ -337,6 +338,22 @@ def test_schedule_replaces_a_backup_that_is_missing_or_damaged(zapfs):
         assert zapfs.names() == [second, first]
         (zapfs.destination / "database" / f"{second}.json").unlink()
         assert zapfs("verify", step_after_restart()) == 0
+
+
+def test_backup_continues_after_an_outage_in_the_middle_of_a_table(zapfs):
+    write, records = ProcessFiles.write, []
+
+    def unsteady(files, path, data):
+        if path.endswith(".00000001"):
+            with connected("zapfs") as cursor:
+                records.append(query(cursor, "SELECT document FROM note WHERE name REGEXP '^database-backup/'"))
+            if len(records) == 1:
+                raise DestinationOutage("Host is down")
+        write(files, path, data)
+
+    zapfs.patch.setattr(ProcessFiles, "write", unsteady)
+    assert zapfs("backup") == 0, zapfs.output
+    assert all("waiting for the destination (Host is down)" in text for text in (zapfs.output, str(records[1])))
 
 
 def test_destination_that_fails_in_the_middle_of_a_table_gives_one_error_line(zapfs):

@@ -125,13 +125,13 @@ def test_damaged_database_is_reported_pauses_collection_and_displaces_no_checkpo
         wait_until(lambda: time.time() - metric(server, "zapfs_checkpoint_age_seconds") > stored)
         # As after a memory error: the wrong value is committed, so the checksums of the pages are right.
         with closing(sqlite3.connect(server.data_dir / "metadata" / "zapfs.db", timeout=30)) as db, db:
-            db.execute("UPDATE content SET inline = ?", (b"PAY 9000 to the bearer",))
+            db.execute("UPDATE obj_version SET attributes = ?", ('{"tier":',))
             advance_position(db)
         wait_until(lambda: metric(server, "zapfs_database_integrity_failed"))
         good = names()
         wait_until(lambda: metric(server, "zapfs_checkpoint_failures_total") >= 2)
         assert names() == good
-        assert "'order' in bucket photos is damaged" in server.admin_get("/ready")[1]
+        assert "the attributes of an object cannot be parsed" in server.admin_get("/ready")[1]
         assert metric(server, "zapfs_gc_paused") == 1
         assert "database integrity check failed" in server.log_path.read_text()
     zapfs(server, "checkpoint", "restore")

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from app.adapters.cluster.backups import BucketAddress, BucketTarget
+from app.adapters.backup.control_targets import BucketAddress, BucketTarget
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer, key_id_of, sealing_key_id
 from app.core.errors import Corrupt, Unavailable

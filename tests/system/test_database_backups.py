@@ -53,6 +53,8 @@ def test_running_gateways_resume_with_a_database_restored_from_their_own_backup(
         assert shown.count("(Galera): synced") == (DATABASES if DATABASES > 1 else 0)
         assert "risk        all gateways run on the host 127.0.0.1" in shown
         assert "backup failed" not in shown
+        kinds = json.loads(zapfs("backup", "status", "--json", "--endpoint", manager))["kinds"]
+        assert (kinds[1]["kind"], kinds[1]["destination"]) == ("database", settings["database_backup_to"])
 
         with mysql.cursor(mysql.parse_mysql_url(gateway.settings["metadata_url"])) as cursor:
             cursor.execute("DROP DATABASE zapfs")

@@ -52,6 +52,7 @@ class BlockStore:
         self.damaged: dict[str, set[bytes]] = {}
         self.unreadable_packs = 0
         self.written_bytes = 0
+        self.retained_bytes = 0
         self.before_write: Callable[[], object] = do_nothing
         self._files = files
         self._run = run
@@ -167,15 +168,17 @@ class BlockStore:
                 raise error
 
     def remove_pack(self, path: str) -> bool:
-        """Delete a pack and its record of damage, if its index confirms the catalog. False if that is unreadable."""
+        """Delete a pack and its record of damage, if its index confirms the catalog. Returns whether that freed its
+        space; `retained_bytes` counts the packs that the destination keeps as old versions."""
         try:
             self._load_pack(path, self.catalog.find_pack(path)[1])
         except (Corrupt, Missing):
             self.unreadable_packs += 1
             return False
-        self._files.remove(path)
+        if is_retained := self._files.remove(path):
+            self.retained_bytes += self.catalog.find_pack(path)[1]
         self._files.remove(f"{_DAMAGE_FOLDER}/{path}")
-        return True
+        return not is_retained
 
     def record_damage(self) -> None:
         """Record `damaged` at the destination, so that the next backup copies these blocks again."""

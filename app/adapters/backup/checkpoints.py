@@ -137,7 +137,15 @@ def remove_copy(directory: Path) -> None:
 def expired(own: Sequence[Checkpoint], retention: Retention) -> list[Checkpoint]:
     """Those checkpoints of one database, given newest first, that the retention does not keep."""
     kept = retained([checkpoint.manifest.created_ms for checkpoint in own], retention)
-    return [checkpoint for index, checkpoint in enumerate(own) if index not in kept]
+    spared = _last_complete(own)
+    return [each for index, each in enumerate(own) if index not in kept and each.manifest.name not in spared]
+
+
+def _last_complete(own: Sequence[Checkpoint]) -> list[str]:
+    """If the newest checkpoint has damaged objects, the name of the one that may have their only intact copy."""
+    if not own or not own[0].manifest.database.damaged_objects:
+        return []
+    return [each.manifest.name for each in own if not each.manifest.database.damaged_objects][:1]
 
 
 def thin_folder(root: Path, is_own: Callable[[CheckpointManifest], bool], percent: int, free_bytes_min: int) -> None:
@@ -145,7 +153,7 @@ def thin_folder(root: Path, is_own: Callable[[CheckpointManifest], bool], percen
     newest, the oldest and those of other databases stay, and so do those whose layers the newest needs anyway."""
     checkpoints = group_copies([read_folder(root)])
     own = [checkpoint for checkpoint in checkpoints if is_own(checkpoint.manifest)]
-    needed = {layer.name for newest in own[:1] for layer in newest.manifest.layers[:-1]}
+    needed = {layer.name for newest in own[:1] for layer in newest.manifest.layers[:-1]}.union(_last_complete(own))
     own = [checkpoint for checkpoint in own if checkpoint.manifest.name not in needed]
     while len(own) > KEPT_MIN:
         space, used = shutil.disk_usage(root), used_bytes(checkpoint.manifest for checkpoint in checkpoints)

@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from app.adapters.backup.snapshot import has_held_versions, open_work_database, read_only_uri
+from app.adapters.backup.snapshot import SqliteSnapshot, has_held_versions, open_work_database, read_only_uri
 from app.adapters.metadata.database import STATE_LIVE, pack_entries, unpack_entries
 from app.core.limits import SWEEP_ROWS
 from app.core.model import BlobId, ChunkEntry, ChunkId, VersionRef
@@ -113,10 +113,16 @@ class ChunkMap:
 
     # --- the restored database
 
-    def lost_objects(self, database: Path) -> Iterator[NamedObject]:
-        """The versions and uploads that need a lost chunk. `database`: not rewritten yet."""
+    def lost_objects(self, database: Path, damaged_inline: int = 0) -> Iterator[NamedObject]:
+        """The versions and uploads that need a lost chunk. `database`: not rewritten yet. `damaged_inline`: its
+        number of damaged inline objects, which are included."""
         with self._attached(restored=_immutable_uri(database)):
             self._db.executescript(_FIND_LOST)
+            if damaged_inline:
+                with closing(SqliteSnapshot(database)) as snapshot, self._db:
+                    self._db.execute("BEGIN")
+                    ids = ((ref_id,) for ref_id, _ in snapshot.damaged_inline_objects())
+                    self._db.executemany("INSERT OR IGNORE INTO lost VALUES (?)", ids)
             yield from _named(self._db.execute(_VERSIONS.format("restored") + " AND v.ref_id IN lost"))
             if has_held_versions(self._db, "restored"):
                 yield from map(NamedObject._make, self._db.execute(_HELD.format("restored") + "v.ref_id IN lost"))

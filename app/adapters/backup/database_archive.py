@@ -33,11 +33,12 @@ def list_database_backups(files: BackupFiles) -> BackupListing[DatabaseManifest]
 
 class DatabaseArchive:
     """Methods raise StoreError. `run(function, *arguments)`: calls it in a native thread. `on_part()`: called before
-    each part is written or read."""
+    each part is written or read. `is_retaining`: the destination has kept the data of a deleted part."""
 
     def __init__(
         self, files: BackupFiles, sealer: Sealer, run: Callable[..., Any], on_part: Callable[[], object] = do_nothing
     ) -> None:
+        self.is_retaining = False
         self._files = files
         self._sealer = sealer
         self._box = sealer.box(_PURPOSE)
@@ -94,10 +95,10 @@ class DatabaseArchive:
     def remove_unused_parts(self, confirm: Callable[[], object]) -> None:
         """Delete the parts of interrupted and deleted backups. Those of an unreadable manifest stay."""
         names = set(manifest_names(self._files, "database"))
-        for path, _ in self._files.scan("parts"):
+        for path, _ in list(self._files.scan("parts")):  # deletions would keep a listing from resuming
             if (match := _PART.fullmatch(path)) and match[1] not in names and not self.exists(match[1]):
                 confirm()
-                self._files.remove(path)
+                self.is_retaining = self._files.remove(path) or self.is_retaining
 
     def exists(self, name: str) -> bool:
         """Whether a backup has a manifest, even a damaged one."""

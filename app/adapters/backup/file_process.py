@@ -19,11 +19,11 @@ from gevent.lock import Semaphore
 
 from app.adapters.backup import file_worker
 from app.adapters.backup.files import translating_os_errors
-from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
+from app.core.errors import Conflict, Corrupt, DestinationOutage, Full, Missing, Unavailable
 
 _EXIT_SECONDS: Final = 5.0
 _POLL_SECONDS: Final = 0.1
-_ERRORS: Final = {kind.__name__: kind for kind in (Conflict, Corrupt, Full, Missing)}
+_ERRORS: Final = {kind.__name__: kind for kind in (Conflict, Corrupt, DestinationOutage, Full, Missing)}
 
 
 class FileProcesses:
@@ -65,6 +65,10 @@ class ProcessFiles:
         arguments = [self.name, list(map(str, own)), list(map(str, mount_points)), create, reserve_bytes]
         return bool(self._call("open", arguments)[0])
 
+    def on_same_disk(self, own: Iterable[Path]) -> str:
+        """See the function of this name."""
+        return str(self._call("on_same_disk", [list(map(str, own))])[0])
+
     def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
         """See BackupFiles."""
         return self._call("read", [path, start, length])[1]
@@ -73,9 +77,10 @@ class ProcessFiles:
         """See BackupFiles."""
         self._call("write", [path], data)
 
-    def remove(self, path: str) -> None:
+    def remove(self, path: str) -> bool:
         """See BackupFiles."""
         self._call("remove", [path])
+        return False
 
     def scan(self, folder: str) -> Iterator[tuple[str, int]]:
         """See BackupFiles."""

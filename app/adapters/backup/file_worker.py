@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import Path
 from typing import IO, Any, Final
 
-from app.adapters.backup.files import DirectoryFiles, prepare_directory
+from app.adapters.backup.files import DirectoryFiles, on_same_disk, prepare_directory
 from app.core.errors import StoreError
 from app.runtime.process import die_with_parent
 
@@ -47,6 +47,9 @@ class _Operations:
         if exists:
             self._files = DirectoryFiles(Path(root), lambda function, *arguments: function(*arguments), reserve_bytes)
         return exists
+
+    def on_same_disk(self, own: list[str]) -> str:
+        return on_same_disk(Path(self._files.name), map(Path, own))
 
     def read(self, path: str, start: int, length: int) -> bytes:
         return self._files.read(path, start, length)

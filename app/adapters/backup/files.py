@@ -11,13 +11,18 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from app.core.backup.destination import BackupDestination
-from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
+from app.core.errors import Conflict, Corrupt, DestinationOutage, Full, Missing, Unavailable
 from app.core.limits import MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.runtime.durable_files import sync_directory, write_durably
 from app.runtime.new_directories import is_litter
+from app.runtime.physical_disks import backing_of
 
 _PARTIAL: Final = ".partial"
+_NETWORK_ERRORS: Final = frozenset(
+    {errno.ETIMEDOUT, errno.ESTALE, errno.ENOTCONN, errno.ECONNRESET, errno.ECONNREFUSED, errno.ECONNABORTED}
+    | {errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ENETUNREACH}
+)
 
 
 class BackupFiles(Protocol):
@@ -31,8 +36,8 @@ class BackupFiles(Protocol):
     def write(self, path: str, data: bytes) -> None:
         """Create or replace a file atomically and durably."""
 
-    def remove(self, path: str) -> None:
-        """Delete a file if it exists."""
+    def remove(self, path: str) -> bool:
+        """Delete a file if it exists. Returns whether the destination retains its data, as a versioned bucket does."""
 
     def scan(self, folder: str) -> Iterator[tuple[str, int]]:
         """Path and size of the files below a folder; "" for all."""
@@ -50,7 +55,8 @@ def translating_os_errors(where: object) -> Iterator[None]:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise Full(f"{where} is full") from error
         hint = "; under systemd, add it to ReadWritePaths of the unit" if error.errno == errno.EROFS else ""
-        raise Unavailable(f"{where}: {error.strerror or error}{hint}") from error
+        kind = DestinationOutage if error.errno in _NETWORK_ERRORS else Unavailable
+        raise kind(f"{where}: {error.strerror or error}{hint}") from error
 
 
 def private_opener(path: str, flags: int) -> int:
@@ -80,6 +86,15 @@ def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Pa
     return True
 
 
+def on_same_disk(path: Path, own: Iterable[Path]) -> str:
+    """The first of the directories `own` that would be lost with the disk of `path`; "" for none. Blocks."""
+    for directory in own:
+        with suppress(OSError):  # a failed disk is reported as such
+            if directory.exists() and backing_of(directory).disks & backing_of(path).disks:
+                return str(directory.absolute())
+    return ""
+
+
 class DirectoryFiles:
     """BackupFiles in an existing directory. Large files leave `reserve_bytes` free: a disk may hold other data too."""
 
@@ -102,10 +117,11 @@ class DirectoryFiles:
         with translating_os_errors(self._root):
             self._run(self._write, self._root / path, data)
 
-    def remove(self, path: str) -> None:
+    def remove(self, path: str) -> bool:
         """See BackupFiles."""
         with translating_os_errors(self._root):
             self._run(self._remove, self._root / path)
+        return False
 
     def scan(self, folder: str) -> Iterator[tuple[str, int]]:
         """See BackupFiles."""
@@ -197,10 +213,12 @@ class BucketFiles:
         with self._translating_errors(path):
             self._remote.call("put_object", Bucket=self._bucket, Key=self._prefix + path, Body=data, ContentMD5=md5)
 
-    def remove(self, path: str) -> None:
+    def remove(self, path: str) -> bool:
         """See BackupFiles."""
         with suppress(Missing), self._translating_errors(path):
-            self._remote.call("delete_object", Bucket=self._bucket, Key=self._prefix + path)
+            response = self._remote.call("delete_object", Bucket=self._bucket, Key=self._prefix + path)
+            return bool(response.get("DeleteMarker"))
+        return False
 
     def scan(self, folder: str) -> Iterator[tuple[str, int]]:
         """See BackupFiles."""
@@ -222,6 +240,8 @@ class BucketFiles:
     def _translating_errors(self, path: str) -> Iterator[None]:
         try:
             yield
+        except Unavailable as error:
+            raise DestinationOutage(str(error)) from error
         except RemoteRefusal as refusal:
             if refusal.code == "NoSuchKey":
                 raise Missing(f"{self.name}/{path} does not exist") from refusal

@@ -20,8 +20,6 @@ from app.adapters.backup.snapshot import DatabaseRows, read_only_uri
 from app.adapters.standby.link import commits_stopped, read_link
 from app.adapters.standby.wal_frames import PAGE_BYTES, page_offset, read_frames
 from app.adapters.standby.wal_index import Committed, WalIndex, permanent_descriptor
-from app.core.backup.manifests import DatabaseSummary
-from app.core.callbacks import always_false
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import SQL_BUSY_SECONDS_MAX, WAL_BYTES_MAX
 from app.core.model import ChunkEntry
@@ -98,10 +96,10 @@ class LiveSnapshot(DatabaseRows):
                     return Path(standby.target)
         return None
 
-    def verify(self, should_stop: Callable[[], bool] = always_false) -> DatabaseSummary:
-        """See DatabaseRows.verify."""
-        with self._reading():
-            return super().verify(lambda: self.is_closed or should_stop())
+    @contextmanager
+    def _stoppable(self, should_stop: Callable[[], bool]) -> Iterator[None]:
+        with self._reading(), super()._stoppable(lambda: self.is_closed or should_stop()):
+            yield
 
     def _chunks_after(self, after: bytes) -> list[ChunkEntry]:
         with self._reading():

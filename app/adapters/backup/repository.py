@@ -7,6 +7,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from app.adapters.backup.files import BackupFiles
 from app.core.backup.database_backups import DatabaseManifest
+from app.core.backup.destination import PROBE_PREFIX
 from app.core.backup.manifests import BackupManifest, decode_document, encode_document, encode_manifest
 from app.core.errors import Conflict, Corrupt, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
@@ -53,9 +54,10 @@ def read_manifests(files: BackupFiles, folder: str, decode: Callable[[bytes], Ma
 
 
 class Repository:
-    """Methods raise StoreError."""
+    """Methods raise StoreError. `same_disk_as`: a directory of this node on the destination's disk, if one is known."""
 
-    def __init__(self, files: BackupFiles) -> None:
+    def __init__(self, files: BackupFiles, same_disk_as: str = "") -> None:
+        self.same_disk_as = same_disk_as
         self.files = files
         self.name = files.name
 
@@ -71,6 +73,8 @@ class Repository:
     def initialize(self, owner: str) -> None:
         """Begin to use an empty destination."""
         for path, _ in self.files.scan(""):
+            if path.startswith(PROBE_PREFIX):
+                continue
             raise Conflict(f"{self.name} is not empty and has no {MARKER} (it has {path}): use an empty destination")
         self.files.write(MARKER, encode_document({"owner": owner}))
 

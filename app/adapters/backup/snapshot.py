@@ -3,6 +3,8 @@
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +19,8 @@ from app.core.limits import MIB, SWEEP_ROWS
 from app.core.model import BlobId, Checksum, ChunkEntry
 
 DATABASE_NOTE: Final = "database"
+NAMED_MAX: Final = 10  # damaged objects in one report
+_NAME: Final = "(SELECT name FROM bucket WHERE bucket_id = v.bucket_id), CAST(v.key AS BLOB)"
 _STEP_INSTRUCTIONS: Final = 1_000_000  # of SQLite's virtual machine, between two checks for a stop
 _DAMAGE: Final = (0, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)  # the last: a missing table
 _CHUNKS: Final = f"SELECT chunk_id, blob_id, length FROM chunk WHERE state = '{STATE_LIVE}'"
@@ -52,6 +56,12 @@ def has_held_versions(db: sqlite3.Connection, schema: str = "main") -> bool:
     return bool(db.execute(f"SELECT 1 FROM {schema}.sqlite_master WHERE name = 'obj_held'").fetchall())
 
 
+def object_name(bucket: str, key: bytes) -> str:
+    """BUCKET/KEY for a line of text."""
+    text = key.decode(errors="backslashreplace")
+    return f"{bucket}/{text if text.isprintable() else ascii(text)}"
+
+
 def file_digest(path: Path) -> str:
     """BLAKE3 of a file, in hex. Raises OSError."""
     hashing = blake3()
@@ -71,34 +81,60 @@ class DatabaseRows:
         self._db.close()
 
     def verify(self, should_stop: Callable[[], bool] = always_false) -> DatabaseSummary:
-        """Check every table, index and inline object. The summary has no digest. Blocks. Raises StoreError, OSError."""
+        """Check every table, index and inline object. The summary counts damaged objects, and has no digest. Blocks.
+        Raises StoreError, OSError."""
+        with self._stoppable(should_stop):
+            findings = [" ".join(str(line).split()) for (line,) in self._db.execute("PRAGMA integrity_check(3)")]
+            if findings != ["ok"]:
+                raise Corrupt("; ".join(findings))
+            damaged = self.damaged_inline_objects()
+            names = [name for _, name in islice(damaged, NAMED_MAX)]
+            count = len(names) + sum(1 for _ in damaged)
+            return replace(self._summary(self._version_tables()), damaged_objects=count, damaged_names=", ".join(names))
+
+    @contextmanager
+    def _stoppable(self, should_stop: Callable[[], bool]) -> Iterator[None]:
         self._db.set_progress_handler(should_stop, _STEP_INSTRUCTIONS)
         try:
             with translating_sqlite_errors("the database"):
-                findings = [" ".join(str(line).split()) for (line,) in self._db.execute("PRAGMA integrity_check(3)")]
-                if findings != ["ok"]:
-                    raise Corrupt("; ".join(findings))
-                tables = ["obj_version", "obj_held"] if has_held_versions(self._db) else ["obj_version"]
-                for table in tables:
-                    self._verify_inline_objects(table)
-                return self._summary(tables)
+                yield
         finally:
             self._db.set_progress_handler(None, 0)
 
-    def _verify_inline_objects(self, table: str) -> None:
-        """SQLite's check does not cover values. Encrypted bytes cannot be verified without their keys."""
-        rows = self._db.execute(
-            "SELECT c.inline, v.size, v.checksum, v.etag, v.key, "
-            "(SELECT name FROM bucket WHERE bucket_id = v.bucket_id) "
-            f"FROM {table} v CROSS JOIN content c ON c.ref_id = v.ref_id AND c.page = 0 "
-            "WHERE c.inline IS NOT NULL AND NOT v.part_count "
-            """AND NOT instr(coalesce(v.attributes, ''), '"encryption":')"""
-        )
-        for data, size, checksum, etag, key, bucket in rows:
-            try:
-                verify_inline(data, size, Checksum.parse(checksum) if checksum else None, etag)
-            except (Corrupt, ValueError, TypeError) as error:
-                raise Corrupt(f"object {str(key)[1:]} in bucket {bucket} is damaged: {error}") from error
+    def _version_tables(self) -> list[str]:
+        return ["obj_version", "obj_held"] if has_held_versions(self._db) else ["obj_version"]
+
+    def damaged_inline_objects(self) -> Iterator[tuple[bytes, str]]:
+        """The reference id and name of each. SQLite's check does not cover values. Encrypted bytes cannot be verified
+        without their keys."""
+        for table in self._version_tables():
+            rows = self._db.execute(
+                f"SELECT c.inline, v.size, CAST(v.checksum AS BLOB), CAST(v.etag AS BLOB), v.ref_id, {_NAME} "
+                f"FROM {table} v CROSS JOIN content c ON c.ref_id = v.ref_id AND c.page = 0 "
+                "WHERE c.inline IS NOT NULL AND NOT v.part_count "
+                """AND NOT instr(coalesce(v.attributes, ''), '"encryption":')"""
+            )
+            for data, size, checksum, etag, ref_id, bucket, key in rows:
+                try:
+                    verify_inline(
+                        data, size, Checksum.parse(checksum.decode()) if checksum else None, str(etag, "utf-8")
+                    )
+                except (Corrupt, ValueError, TypeError):
+                    yield ref_id, object_name(bucket, key)
+
+    def objects_with(self, chunk_ids: Sequence[bytes], should_stop: Callable[[], bool]) -> list[str]:
+        """The names of the first objects that need one of these chunks. Scans all versions. Raises StoreError."""
+        with self._stoppable(should_stop):
+            owners = " UNION ALL ".join(
+                f"SELECT {_NAME} FROM {table} v WHERE v.ref_id IN owners" for table in self._version_tables()
+            )
+            rows = self._db.execute(
+                f"WITH refs AS (SELECT ref_id FROM chunk_ref WHERE chunk_id IN ({','.join('?' * len(chunk_ids))})), "
+                "owners AS (SELECT ref_id FROM refs UNION SELECT upload_id FROM part WHERE ref_id IN refs) "
+                f"{owners} LIMIT {NAMED_MAX}",
+                chunk_ids,
+            )
+            return [object_name(*row) for row in rows]
 
     def _summary(self, tables: Sequence[str]) -> DatabaseSummary:
         ((objects, object_bytes),) = self._db.execute(

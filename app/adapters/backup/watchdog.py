@@ -1,6 +1,9 @@
-"""Bounds the wait for a backup destination that hangs."""
+"""Bounds the wait for a backup destination that hangs or is unreachable."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
+from hashlib import sha256
+from itertools import islice
 from typing import Any, Final, TypeVar, cast
 
 import gevent
@@ -8,6 +11,7 @@ import gevent
 from app.adapters.backup.files import BackupFiles
 from app.core.callbacks import always_false
 from app.core.errors import Unavailable
+from app.runtime.outage_retries import OutageRetries
 
 T = TypeVar("T")
 _POLL_SECONDS: Final = 0.2
@@ -56,12 +60,17 @@ def _outcome(function: Callable[..., Any], arguments: tuple[Any, ...]) -> tuple[
 
 
 class WatchedFiles:
-    """BackupFiles whose every call is under a watchdog."""
+    """BackupFiles whose every call is retried during an outage, and each attempt is under the watchdog, if any."""
 
-    def __init__(self, files: BackupFiles, watchdog: CallWatchdog) -> None:
+    def __init__(self, files: BackupFiles, retries: OutageRetries, watchdog: CallWatchdog | None = None) -> None:
         self.name = files.name
         self._files = files
-        self._call = watchdog.call
+        self._retries = retries
+        self._watchdog = watchdog
+
+    def _call(self, function: Callable[..., T], *arguments: Any) -> T:
+        attempt = function if self._watchdog is None else partial(self._watchdog.call, function)
+        return self._retries.call(attempt, *arguments)
 
     def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
         """See BackupFiles."""
@@ -71,16 +80,43 @@ class WatchedFiles:
         """See BackupFiles."""
         self._call(self._files.write, path, data)
 
-    def remove(self, path: str) -> None:
+    def remove(self, path: str) -> bool:
         """See BackupFiles."""
-        self._call(self._files.remove, path)
+        return self._call(self._files.remove, path)
 
     def scan(self, folder: str) -> Iterator[tuple[str, int]]:
         """See BackupFiles."""
-        entries = self._files.scan(folder)
-        while (entry := self._call(lambda: next(entries, None))) is not None:
+        entries = _ResumedScan(self._files, folder)
+        while (entry := self._call(entries.next_entry)) is not None:
             yield entry
 
     def remove_partial_files(self) -> None:
         """See BackupFiles."""
         self._call(self._files.remove_partial_files)
+
+
+class _ResumedScan:
+    """After an error, lists again and skips the entries that were returned. It verifies that they are the same ones,
+    because a prune that missed a manifest would delete the data of that backup."""
+
+    def __init__(self, files: BackupFiles, folder: str) -> None:
+        self._files = files
+        self._folder = folder
+        self._entries: Iterator[tuple[str, int]] | None = None
+        self._count = 0
+        self._returned = sha256()
+
+    def next_entry(self) -> tuple[str, int] | None:
+        entries, self._entries = self._entries or self._resume(), None
+        entry = next(entries, None)
+        self._entries, self._count = entries, self._count + 1
+        self._returned.update(ascii(entry).encode())
+        return entry
+
+    def _resume(self) -> Iterator[tuple[str, int]]:
+        entries, skipped = self._files.scan(self._folder), sha256()
+        for entry in islice(entries, self._count):
+            skipped.update(ascii(entry).encode())
+        if skipped.digest() != self._returned.digest():
+            raise Unavailable(f"the files of {self._files.name} changed during an outage; repeat the command")
+        return entries

@@ -18,7 +18,8 @@ _CHECKPOINTS = "/checkpoints"
 
 class JobShape(Shape):
     """A checkpoint, backup or prune. `state`: running, done or failed. `done_bytes`, `total_bytes`: progress of the
-    current `phase`; the total is 0 if unknown. `result`: what was created or deleted."""
+    current `phase`; the total is 0 if unknown. `result`: what was created or deleted. `waiting`: the outage of the
+    destination that the job waits out, else an empty string."""
 
     job_id: str
     kind: str
@@ -30,6 +31,7 @@ class JobShape(Shape):
     started_ms: int
     finished_ms: int
     error: str
+    waiting: str
     result: dict[str, Any]
 
 
@@ -179,5 +181,6 @@ def _job_shape(job: BackupJob) -> JobShape:
         started_ms=job.started_ms,
         finished_ms=job.finished_ms,
         error=job.error,
+        waiting=job.waiting,
         result=dict(job.result),
     )

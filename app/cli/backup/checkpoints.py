@@ -24,7 +24,7 @@ from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 
 _THREADS = 2
-_COLUMNS = ("name", "created_ms", "objects", "bytes", "copies", "master_keys", "key_included")
+_COLUMNS = ("name", "created_ms", "objects", "bytes", "copies", "master_keys", "key_included", "complete")
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
@@ -59,6 +59,7 @@ def _list(found: Sequence[Checkpoint], *, as_json: bool) -> None:
             "directories": [str(directory) for directory in copies],
             "master_keys": list(manifest.master_keys),
             "key_included": MASTER_KEY in manifest.files,
+            "complete": not manifest.database.damaged_objects,
         }
         for manifest, copies in found
     ]
@@ -71,11 +72,11 @@ def _verify(chosen: Sequence[Checkpoint]) -> int:
     for checkpoint in chosen:
         problems, copies = stored_checkpoints.copy_problems(checkpoint), len(checkpoint.copies)
         print_line(f"{checkpoint.manifest.name}: {copies - len(problems)} of {copies} copies intact")
-        print_lines(f"  {line}" for line in problems)
+        print_lines(f"  {line}" for line in (*problems, checkpoint.manifest.database.damage) if line)
         damaged += len(problems)
     if damaged:
         print_error("damaged copies were found: check their disks, and run `zapfs checkpoint create`")
-    return int(bool(damaged))
+    return int(bool(damaged) or any(each.manifest.database.damaged_objects for each in chosen))
 
 
 def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Checkpoint]) -> int:

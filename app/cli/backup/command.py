@@ -20,6 +20,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     is_local = given.verb == "restore" or given.command == "checkpoint" or given.verb in ONLINE_VERBS
     if (
         is_local
+        and (given.command, given.verb) != ("backup", "status")
         and not getattr(given, "endpoint", None)
         and (settings.cluster_secret or data_dir.read_owner(settings.data_dir))
     ):

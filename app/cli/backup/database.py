@@ -75,7 +75,7 @@ def _back_up(given: argparse.Namespace, settings: Settings, destination: BackupD
     remotes = RemoteClients(lambda: state, sealer.unseal, CLOCKS)
     holder = f"{socket.gethostname()} (process {os.getpid()})"
     with closing(stores.open_metadata(settings)) as store:
-        deps = DatabaseBackupDeps(store, sealer, remotes, offload.call, lambda: expected, holder)
+        deps = DatabaseBackupDeps(store, sealer, remotes, offload.call, lambda: expected, holder, print_error)
         backups = DatabaseBackups(settings, deps)
         with backups.leased(BACKUP_LOCK_SECONDS, lambda: print_error("waiting for another backup to finish")):
             manifest = backups.back_up(destination)
@@ -162,7 +162,7 @@ def _open(
         return RemoteClients(lambda: state, _sealer(settings).unseal, CLOCKS)
 
     authorities = decode_text(Path(given.ca_file).read_bytes()) if given.ca_file else ""
-    repository = destinations.open_repository(destination, settings, remotes, offload.call, authorities)
+    repository = destinations.open_repository(destination, settings, remotes, offload.call, authorities, print_error)
     listing = list_database_backups(repository.files)
     if not listing.backups and not listing.unreadable and repository.owner() is None:
         raise Missing(f"{repository.name} has no database backups: check the name, and that its disk is mounted")

@@ -10,7 +10,8 @@ from typing import Any, Final
 from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.backup.reports import CLUSTER_REFUSAL, shown_progress, tier_lines
-from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, format_table, print_error, print_lines
+from app.cli.backup.status import attention_lines, backup_status, print_status
+from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup.destination import parse_destination
 
@@ -18,7 +19,6 @@ _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"
 _DONE: Final = {"cancel": "no backup or prune is running now", "promote": "backup promote: done"}
 _POLL_SECONDS_MIN: Final = 0.05
 _POLL_SECONDS_MAX: Final = 1.0
-_JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
 Job = Mapping[str, Any]
 
 
@@ -27,7 +27,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     client, path = admin.connect(given, settings), _PATHS[given.command]
     try:
         if given.verb == "status":
-            return _print_status(client.request("GET", path), as_json=given.json)
+            status = backup_status(client) if given.command == "backup" else client.request("GET", path)
+            print_status(status, as_json=given.json)
+            return 0
         if given.verb in ("cancel", "promote"):
             client.request("POST", f"{path}/{given.verb}")
             print_lines(["{}" if given.json else _DONE[given.verb]])
@@ -36,13 +38,6 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     except RequestRefused as error:
         print_error(CLUSTER_REFUSAL if str(error).startswith("NoSuchPath") else str(error))
         return 3 if isinstance(error, ServerUnavailable) else 1
-
-
-def _print_status(status: Mapping[str, Any], *, as_json: bool) -> int:
-    fields = {name: value for name, value in status.items() if name != "jobs"}
-    jobs = ["", *format_table(status["jobs"], _JOB_COLUMNS)] if status["jobs"] else []
-    print_lines([json.dumps(status, indent=1)] if as_json else [*format_fields(fields), *jobs])
-    return 0
 
 
 def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
@@ -71,6 +66,8 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
         )
         return 1
     print_lines([json.dumps(job, indent=1)] if given.json else _result_lines(job))
+    for line in attention_lines(job):
+        print_error(line)
     if job["error"]:
         print_error(job["error"])
     return 1 if job["error"] else 0
@@ -81,8 +78,8 @@ def _wait(client: AdminClient, path: str, job: Job) -> Job:
     pause_s, job_id, kind = _POLL_SECONDS_MIN, job["job_id"], job["kind"]
     with shown_progress(kind) as progress:
         while job["state"] == "running":
-            if job["phase"] != progress.phase:
-                progress.begin(job["phase"], job["total_bytes"])
+            if (phase := job.get("waiting") or job["phase"]) != progress.phase:
+                progress.begin(phase, job["total_bytes"])
             progress.advance(job["done_bytes"] - progress.done_bytes)
             time.sleep(pause_s)
             pause_s = min(pause_s * 1.5, _POLL_SECONDS_MAX)
@@ -108,4 +105,6 @@ def _result_lines(job: Job) -> list[str]:
         ]
     if "pruned_backups" in result:
         lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")
+    if result.get("retained_bytes"):
+        lines.append(f"{format_size(result['retained_bytes'])} remain in the bucket as old versions")
     return lines

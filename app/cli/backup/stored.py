@@ -44,7 +44,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     authorities = decode_text(Path(given.ca_file).read_bytes()) if given.ca_file else ""
     with closing(ThreadPool(_THREADS)) as offload:
         repository = destinations.open_repository(
-            destination, settings, lambda: _remotes(settings), offload.call, authorities
+            destination, settings, lambda: _remotes(settings), offload.call, authorities, print_error
         )
         if repository.owner() is None:
             raise Missing(f"{repository.name} has no backups: check the name, and that its disk is mounted")
@@ -110,10 +110,10 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadabl
             progress.begin("reading the destination")
             blocks.load(progress)
             problems = contents.verify_backups(blocks, backups, progress)
-    print_lines(f"{name}: {problem or 'intact'}" for name, problem in problems.items())
+    print_lines(f"{each.name}: {problems[each.name] or each.database.damage or 'intact'}" for each in backups)
     damaged = unreadable + sum(map(bool, problems.values()))
     if not damaged:
-        return 0
+        return int(any(each.database.damaged_objects for each in backups))
     try:
         blocks.record_damage()
         repository.report_damage(damaged, now_ms())

@@ -8,6 +8,14 @@ _BUCKET: Final = r"/(?P<bucket>[a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?P<prefix>/[A-Z
 _URL: Final = re.compile(r"(?P<url>https?://[^/?#@\s]+)" + _BUCKET)
 _REMOTE: Final = re.compile(r"remote:(?P<remote>[^/\s]+)" + _BUCKET)
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:")
+PROBE_PREFIX: Final = "zapfs-probe-"
+"""Of the empty files that test where a bucket is. One remains if the process is killed during the test."""
+RETAINED_ADVICE: Final = (
+    "the bucket is versioned, so it retains the data of deleted backups: add a lifecycle rule that expires "
+    "noncurrent versions and their delete markers"
+)
+WAITING: Final = "waiting for the destination"
+"""Begins the status of a backup during an outage."""
 FORMS: Final = "a directory, remote:NAME/BUCKET[/PREFIX] or http(s)://HOST[:PORT]/BUCKET[/PREFIX]"
 
 

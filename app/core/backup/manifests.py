@@ -23,7 +23,8 @@ T = TypeVar("T")
 @dataclass(frozen=True, slots=True)
 class DatabaseSummary:
     """A verified copy of the database. `digest`: BLAKE3 of the file. `objects`: versions, without delete markers.
-    `tiered_objects`: those of them whose data is stored at a tier only."""
+    `tiered_objects`: those of them whose data is stored at a tier only. `damaged_objects`: inline objects that
+    fail their checksums. `damaged_names`: the first of them."""
 
     database_id: str
     file_bytes: int
@@ -31,6 +32,14 @@ class DatabaseSummary:
     objects: int
     object_bytes: int
     tiered_objects: int
+    damaged_objects: int = 0
+    damaged_names: str = ""
+
+    @property
+    def damage(self) -> str:
+        """A line about the damaged objects, or an empty string."""
+        text = f"incomplete; objects that were already damaged: {self.damaged_objects} ({self.damaged_names})"
+        return text if self.damaged_objects else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +83,8 @@ class BackupManifest:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the server could read every chunk."""
-        return not self.counts.missing_chunks
+        """Whether the server could read every chunk and inline object."""
+        return not (self.counts.missing_chunks or self.database.damaged_objects)
 
     @classmethod
     def decode(cls, document: bytes) -> "BackupManifest":
@@ -128,7 +137,10 @@ def copy_name(created_ms: int, sequence: int) -> str:
 
 def encode_manifest(manifest: BackupManifest | CheckpointManifest) -> bytes:
     """The stored form of a manifest."""
-    return encode_document(asdict(manifest), CHECKPOINT_FORMAT if isinstance(manifest, CheckpointManifest) else FORMAT)
+    content = asdict(manifest)
+    if not manifest.database.damaged_objects:  # 0.3.0 rejects these fields
+        del content["database"]["damaged_objects"], content["database"]["damaged_names"]
+    return encode_document(content, CHECKPOINT_FORMAT if isinstance(manifest, CheckpointManifest) else FORMAT)
 
 
 def encode_document(content: Mapping[str, Any], version: int = FORMAT) -> bytes:

@@ -394,6 +394,12 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
     "add redundancy, or keep backups on another machine; see docs/layouts.md",
     has_field=True,
 )
+NO_BACKUP: Final = ConditionKind(
+    "no_backup",
+    INFO,
+    "this server has made no complete backup of its object data",
+    "run `zapfs backup create DESTINATION` with another disk or server, or set server_backup_to",
+)
 LOSS_ACKNOWLEDGED: Final = ConditionKind(
     "loss_acknowledged",
     INFO,

@@ -113,7 +113,8 @@ def restore_checkpoint(
                 offline.open_chunks(staged, state, offload) as chunks,
             ):
                 _assess(_Stored(snapshot, chunks, state), moved, report, request.progress)
-            report.lost = offline.write_object_list(moved.lost_objects(stage.database), stage.root / _LOST)
+            lost = moved.lost_objects(stage.database, checkpoint.manifest.database.damaged_objects)
+            report.lost = offline.write_object_list(lost, stage.root / _LOST)
             with suppress(sqlite3.Error):  # the usual reason for a recovery
                 replaced = newer_objects(DataDir(current).database, stage.database)
                 report.newer = offline.write_object_list(replaced, stage.root / _NEWER)

@@ -16,7 +16,7 @@ from app.adapters.standby.lineage_notes import POSITION_NOTE
 from app.core import limits
 from app.core.backup.manifests import CheckpointManifest, copy_name
 from app.core.backup.retention import Retention
-from app.core.errors import StoreError, Unavailable
+from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import IN, STANDARD
@@ -214,6 +214,11 @@ class Checkpoints:
             reasons = "; ".join([*copies.failures.values(), *problems]) or "no disk is up"
             raise Unavailable(f"{len(written)} of {wanted} copies were written: {reasons}")
         self._saved_state = state
+        if count := job.result.get("damaged_objects"):  # without names, because /ready is public
+            raise Corrupt(
+                f"checkpoint {name} was written, but is incomplete: {count} objects are damaged. "
+                "`zapfs checkpoint status` names them; restore or delete them"
+            )
 
     def _write(
         self, job: BackupJob, sequence: int, copies: CheckpointCopies, offload: ThreadPool
@@ -270,12 +275,14 @@ def _pause_ms(duration_ms: int) -> int:
 
 def _result(written: Mapping[Path, CheckpointManifest]) -> dict[str, Any]:
     manifest = next(iter(written.values()))
+    damage = {"damaged_objects": manifest.database.damaged_objects, "damaged_names": manifest.database.damaged_names}
     return {
         "name": manifest.name,
         "objects": manifest.database.objects,
         "bytes": manifest.stored_bytes,
         "copies": [str((root / checkpoints.FOLDER / manifest.name).absolute()) for root in written],
         "master_key": "included" if checkpoints.MASTER_KEY in manifest.files else "not included",
+        **(damage if manifest.database.damaged_objects else {}),
     }
 
 

@@ -9,6 +9,7 @@ from gevent.pool import Pool
 
 from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore, KeyTreeWriter
+from app.adapters.backup.snapshot import NAMED_MAX
 from app.core import limits
 from app.core.backup.manifests import KEY_BYTES, BackupManifest, CopyCounts, KeyTree, copy_name
 from app.core.backup.progress import Progress
@@ -22,7 +23,8 @@ from app.services.storage.reader import ChunkOpener
 
 
 class BackupWriter:
-    """One backup. `spend(bytes)` is called for each chunk read, and may wait. `first_error`: of a missing chunk."""
+    """One backup. `spend(bytes)` is called for each chunk read, and may wait. `first_error`: of a missing chunk.
+    `unreadable`: the ids of the first such chunks."""
 
     def __init__(
         self,
@@ -40,6 +42,7 @@ class BackupWriter:
         self._progress = progress
         self._spend = spend
         self.first_error = ""
+        self.unreadable: list[bytes] = []
 
     def write(self, created_ms: int, sequence: int) -> BackupManifest:
         """Make every block durable, and return the manifest to commit. Raises StoreError, OSError, sqlite3.Error."""
@@ -106,6 +109,7 @@ class BackupWriter:
             return entry, read_chunk(self._opener, entry, self._offload)
         except StoreError as error:
             self.first_error = self.first_error or f"chunk {entry.chunk_id.hex()}: {error}"
+            self.unreadable = [*self.unreadable, entry.chunk_id][:NAMED_MAX]
             return entry, b""
 
     def _store_chunk_list(self) -> KeyTree:

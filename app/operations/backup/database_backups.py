@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,7 +24,7 @@ from app.adapters.metadata.mysql_dump import MysqlSnapshot, existing_tables, que
 from app.adapters.metadata.mysql_restore import Restore
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord, DatabaseManifest, record_note
-from app.core.backup.destination import BackupDestination, parse_destination
+from app.core.backup.destination import RETAINED_ADVICE, WAITING, BackupDestination, parse_destination
 from app.core.backup.manifests import copy_name
 from app.core.backup.retention import Retention
 from app.core.callbacks import do_nothing
@@ -37,8 +38,10 @@ from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.runtime.mounts import may_be_shared
+from app.runtime.outage_retries import OutageRetries
 from app.runtime.telemetry.log import Log
 from app.services.background.pauses import read_pause
+from app.services.backup.independence import require_other_installation
 from app.services.leases import Lease
 from app.services.lookups import read_note
 from migrations import run as migrations
@@ -55,6 +58,7 @@ class DatabaseBackupDeps(NamedTuple):
     """The dependencies of database backups.
 
     `expected()`: the cluster's database and its highest known position. `holder`: names this process in locks.
+    `warn`: reports what needs attention although the backup continues.
     """
 
     store: MetadataStore
@@ -63,6 +67,7 @@ class DatabaseBackupDeps(NamedTuple):
     run: RunBlocking
     expected: Callable[[], DatabaseMark]
     holder: str
+    warn: Callable[[str], object] = do_nothing
 
 
 class DatabaseBackups:
@@ -121,6 +126,8 @@ class DatabaseBackups:
                 raise Unavailable(f"{destination} cannot be created")
             with self._snapshot() as (_, mark):  # a wrong database must not become the owner of the destination
                 pass
+            files = repository.files
+            require_other_installation(self._deps.store, destination, files.write, files.remove, os.urandom(16))
             _require_owner(repository, mark.database_id)
             lock = DestinationLock(repository.files, self._deps.holder, os.urandom(16).hex(), now_ms)
 
@@ -145,6 +152,8 @@ class DatabaseBackups:
                         self._settings.database_backup_keep, self._settings.database_backup_keep_days, 0
                     )
                     archive.prune(manifest, retention, lock.confirm)
+        if archive.is_retaining:
+            self._deps.warn(f"{destination}: {RETAINED_ADVICE}")
         return manifest
 
     def _write(self, repository: Repository, archive: DatabaseArchive, database_id: str) -> DatabaseManifest:
@@ -172,10 +181,21 @@ class DatabaseBackups:
 
     @contextmanager
     def _open(self, destination: BackupDestination, seconds: float, *, create: bool) -> Iterator[Repository | None]:
-        with self._access.open(
-            destination, CallWatchdog(str(destination), seconds), self._deps.run, create=create
-        ) as it:
-            yield it
+        before = self.record() if self._is_scheduled(destination) else BackupRecord()
+        # After a failure, a gateway that cannot reach the destination must not keep the lease from one that can.
+        is_known = create and bool(before.name) and not before.error
+        retries = OutageRetries(partial(self._report_wait, destination), is_known=is_known)
+        watchdog = CallWatchdog(str(destination), seconds)
+        with self._access.open(destination, watchdog, self._deps.run, create=create, retries=retries) as repository:
+            yield repository
+
+    def _report_wait(self, destination: BackupDestination, text: str) -> None:
+        if text:
+            self._deps.warn(text)
+        with suppress(StoreError):  # the result of the backup replaces it
+            record = self.record()
+            if not record.error or record.error.startswith(WAITING):  # an earlier failure stays reported
+                self._save(destination, record._replace(error=text))
 
     def _archive(self, repository: Repository, on_part: Callable[[], object] = do_nothing) -> DatabaseArchive:
         return DatabaseArchive(repository.files, self._deps.sealer, self._deps.run, on_part)

@@ -5,13 +5,14 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from app.adapters.backup.file_process import FileProcesses
-from app.adapters.backup.files import BucketFiles, DirectoryFiles
+from app.adapters.backup.files import BackupFiles, BucketFiles, DirectoryFiles
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.watchdog import CallWatchdog, WatchedFiles
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.remotes import RemoteClients
 from app.adapters.standby import records
 from app.core.backup.destination import BackupDestination
+from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote
 from app.core.errors import Conflict, Corrupt, Unavailable
@@ -20,6 +21,7 @@ from app.operations.remotes import CLOCKS
 from app.operations.storage.known_devices import KnownDevices
 from app.ports.remotes import Remotes, RemoteStore
 from app.runtime.mounts import mount_points
+from app.runtime.outage_retries import OutageRetries
 
 
 def open_repository(
@@ -28,18 +30,30 @@ def open_repository(
     remotes: Callable[[], Remotes],
     run: RunBlocking,
     authorities: str = "",
+    say: Callable[[str], object] = do_nothing,
 ) -> Repository:
     """Open the backup repository at a destination.
 
     `remotes` is called only for a destination that names one. `authorities`: certificates to trust for a URL, as
-    PEM. Raises StoreError.
+    PEM. `say` reports an outage. Raises StoreError.
     """
+    files = _open_files(destination, settings, remotes, run, authorities)
+    return Repository(WatchedFiles(files, OutageRetries(lambda text: text and say(text))))
+
+
+def _open_files(
+    destination: BackupDestination,
+    settings: DestinationOptions,
+    remotes: Callable[[], Remotes],
+    run: RunBlocking,
+    authorities: str = "",
+) -> BackupFiles:
     if destination.directory:
-        return Repository(DirectoryFiles(Path(destination.directory), run, settings.disk_reserve_bytes))
+        return DirectoryFiles(Path(destination.directory), run, settings.disk_reserve_bytes)
     store = (
         remotes().get(destination.remote) if destination.remote else _store_at(destination.url, settings, authorities)
     )
-    return Repository(BucketFiles(store, destination, run))
+    return BucketFiles(store, destination, run)
 
 
 def _store_at(url: str, settings: DestinationOptions, authorities: str) -> RemoteStore:
@@ -62,19 +76,26 @@ class DestinationAccess:
 
     @contextmanager
     def open(
-        self, destination: BackupDestination, watchdog: CallWatchdog, run: RunBlocking, *, create: bool
+        self,
+        destination: BackupDestination,
+        watchdog: CallWatchdog,
+        run: RunBlocking,
+        *,
+        create: bool,
+        retries: OutageRetries | None = None,
     ) -> Iterator[Repository | None]:
         """None for a directory that does not exist; `create` creates it. Raises StoreError."""
-        settings = self._settings
+        settings, retries = self._settings, retries or OutageRetries()
         if not destination.directory:
-            opened = watchdog.call(open_repository, destination, settings, lambda: self._remotes, run)
-            yield Repository(WatchedFiles(opened.files, watchdog))
+            opened = watchdog.call(_open_files, destination, settings, lambda: self._remotes, run)
+            yield Repository(WatchedFiles(opened, retries, watchdog))
             return
         _require_outside_places(Path(destination.directory), settings.data_dir)
         own = [settings.data_dir, *map(Path, KnownDevices(settings.data_dir).read())]
         with self._processes.started(destination.directory) as files:
-            exists = watchdog.call(files.open, own, mount_points(), create, settings.disk_reserve_bytes)
-            yield Repository(WatchedFiles(files, watchdog)) if exists else None
+            exists = retries.call(watchdog.call, files.open, own, mount_points(), create, settings.disk_reserve_bytes)
+            same_disk_as = watchdog.call(files.on_same_disk, own) if exists else ""
+            yield Repository(WatchedFiles(files, retries, watchdog), same_disk_as) if exists else None
 
 
 def _require_outside_places(path: Path, database_directory: Path) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from app.adapters.backup.chunk_map import NamedObject
 from app.adapters.backup.files import private_opener
+from app.adapters.backup.snapshot import object_name
 from app.adapters.cluster.state_journal import STATE_FILE, JournaledStateWriter
 from app.core.cluster import ClusterState
 from app.core.cluster.key_deletion import with_unconfirmed_deletions
@@ -38,7 +39,7 @@ def write_object_list(objects: Iterable[NamedObject], path: Path) -> ObjectList:
             file.write(json.dumps({"bucket": bucket, "key": key, "version": version, "size": size}) + "\n")
             found.count, found.size, found.file = found.count + 1, found.size + size, path
             if len(found.first) < OBJECTS_SHOWN_MAX:
-                name = f"{bucket}/{key if key.isprintable() else ascii(key)}"
+                name = object_name(bucket, raw_key)
                 found.first.append(name if version == "null" else f"{name} ({version})")
     if not found.count:
         path.unlink()

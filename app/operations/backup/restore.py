@@ -104,7 +104,8 @@ def restore_backup(settings: NodeOptions, request: RestoreRequest, offload: Thre
                 _ChunkRestore(snapshot, moved, chunks, original.placement, state.placement).run(blocks, request)
             request.progress.begin("updating the database")
             lost = offline.write_object_list(
-                moved.lost_objects(work / "zapfs.db"), directory.root / "lost-objects.jsonl"
+                moved.lost_objects(work / "zapfs.db", request.manifest.database.damaged_objects),
+                directory.root / "lost-objects.jsonl",
             )
             moved.rewrite(work / "zapfs.db")
         _install_database(settings, request, work / "zapfs.db")

@@ -53,8 +53,8 @@ class ScheduleState:
         self._error, self._failed_ms = error, now_ms
         self.save()
 
-    def record_prune_failure(self, error: str) -> None:
-        """The backup is complete. An early retry would only add backups that cannot be pruned."""
+    def record_lasting_failure(self, error: str) -> None:
+        """The prune failed, or inline objects are damaged. An early retry would only add backups."""
         self._error, self._failed_ms, self.is_damaged = error, 0, False
         self.save()
 

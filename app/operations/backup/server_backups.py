@@ -20,7 +20,7 @@ from app.adapters.backup.catalog import cached_catalog
 from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
-from app.core.backup.destination import BackupDestination, parse_destination
+from app.core.backup.destination import RETAINED_ADVICE, BackupDestination, parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
@@ -36,10 +36,12 @@ from app.operations.node.data_dir import tolerating_full_disk
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
 from app.runtime.durable_files import write_durably
+from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
+from app.services.backup.independence import require_other_installation
 from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
 from app.services.backup.jobs import BackupJob, BackupJobs
 from app.services.storage.reader import ChunkOpener
@@ -47,7 +49,9 @@ from app.services.storage.reader import ChunkOpener
 OWNER_NOTE: Final = "backup/owner"
 """Of a restored server, whose database has a new id: the id that owns the destination of the original."""
 _HISTORY_NOTE: Final = "backup/to/"
-"""Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began."""
+"""Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began;
+`copied_ms`, the same for the newest one with all chunks; `same_disk`, 1 if it shared a disk with the server."""
+_DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 _BACKUP: Final = "backup"
 _CACHE_FOLDER: Final = "backup-cache"  # of the data directory
 
@@ -111,11 +115,15 @@ class ServerBackups:
         if self.jobs.running is not None or is_isolated(self._source.store):
             return
         self._state.save()
-        _, interval_s, complete_ms = self.status()
-        if not self._state.is_due(now_ms(), interval_s, complete_ms):
+        if not self._is_due():
             self._check_for_damage()
-        if self.jobs.running is None and self._state.is_due(now_ms(), interval_s, self.status()[2]):
+        if self.jobs.running is None and self._is_due():
             self.start_backup(self.destination(""))
+
+    def _is_due(self) -> bool:
+        """A disk with missing chunks may return soon. An early retry would not repair a damaged inline object."""
+        name, interval_s, complete_ms = self.status()
+        return self._state.is_due(now_ms(), interval_s, self._history(name).get("copied_ms", complete_ms))
 
     def _check_for_damage(self) -> None:
         """Check the destination for a damage report.
@@ -151,10 +159,22 @@ class ServerBackups:
         yield from self._state.conditions()
         job = self.jobs.running
         if job is not None and job.idle_s >= limits.BACKUP_STALL_SECONDS:
+            cause = job.waiting and f", and is {job.waiting}"
             yield codes.SERVER_BACKUP_FAILED(
-                f"the server {job.kind} to {job.destination} has made no progress for {job.idle_s:.0f} s",
+                f"the server {job.kind} to {job.destination} has made no progress for {job.idle_s:.0f} s{cause}",
                 remedy="check the destination, or run `zapfs backup cancel`",
             )
+
+    def protection_conditions(self) -> Iterator[Condition]:
+        """Report if no backup would survive the loss of a disk."""
+        with suppress(StoreError):  # readiness reports a database that cannot be read
+            notes = self._source.store.notes_scan(_HISTORY_NOTE, "", _DESTINATIONS_MAX)
+            known = [_decode_history(document) for _, document in notes]
+            used = [each for each in known if each.get("complete_ms") or each.get("copied_ms")]
+            if not used:
+                yield codes.NO_BACKUP()
+            elif all(each.get("same_disk") for each in used):
+                yield codes.NO_BACKUP("every backup of the object data is on one of the server's own disks")
 
     def gauges(self) -> Readings:
         """Name -> (help, value). Raises StoreError."""
@@ -178,13 +198,10 @@ class ServerBackups:
         }
 
     def _history(self, name: str) -> dict[str, int]:
-        try:
-            return dict(json.loads(self._source.note(_HISTORY_NOTE + name) or b"{}"))
-        except (ValueError, TypeError):
-            return {}
+        return _decode_history(self._source.note(_HISTORY_NOTE + name))
 
-    def _record(self, name: str, **times_ms: int) -> None:
-        self._source.store.note_put(_HISTORY_NOTE + name, json.dumps(self._history(name) | times_ms).encode())
+    def _record(self, name: str, **fields: int) -> None:
+        self._source.store.note_put(_HISTORY_NOTE + name, json.dumps(self._history(name) | fields).encode())
 
     def _report(self, job: BackupJob) -> None:
         if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
@@ -194,7 +211,7 @@ class ServerBackups:
                 elif self.jobs.is_closed:
                     pass  # a backup that the server's stop interrupts is still due after the start
                 elif job.result.get("missing_chunks") == 0:
-                    self._state.record_prune_failure(job.error)
+                    self._state.record_lasting_failure(job.error)
                 else:
                     self._state.record_failure(job.error, job.finished_ms)
         if job.error:
@@ -215,16 +232,35 @@ class ServerBackups:
             session.lock.confirm()
             session.repository.commit(manifest)
             job.result = self._result(manifest)
-            if manifest.is_complete:
-                self._record(job.destination, complete_ms=job.started_ms)
-                session.repository.clear_damage(session.damage_report)
+            self._record_backup(job, session, manifest)
+            if manifest.counts.missing_chunks:
+                job.progress.begin("finding the damaged objects")
+                names = self._source.objects_with(writer.unreadable, job, session.offload)
+                job.result = {
+                    **job.result,
+                    "damaged_names": ", ".join(filter(None, [manifest.database.damaged_names, *names])),
+                }
             if job.destination == self._settings.server_backup_to:
                 self._prune(job, session)
-        if not manifest.is_complete:
-            raise Corrupt(
-                f"backup {manifest.name} is incomplete: {manifest.counts.missing_chunks} chunks could not be read "
-                f"({writer.first_error}). `zapfs fsck` lists the affected objects"
-            )
+        if not manifest.is_complete:  # without names, because /ready is public
+            causes = {
+                f"chunks could not be read ({writer.first_error})": manifest.counts.missing_chunks,
+                "inline objects are damaged": manifest.database.damaged_objects,
+            }
+            listed = ", and ".join(f"{count} {cause}" for cause, count in causes.items() if count)
+            raise Corrupt(f"backup {manifest.name} is incomplete: {listed}. `zapfs fsck` lists the affected objects")
+
+    def _record_backup(self, job: BackupJob, session: _Session, manifest: BackupManifest) -> None:
+        if shared := session.repository.same_disk_as:
+            self._warn(job, f"the destination is on the same disk as {shared}, so one failure can destroy both")
+        if not manifest.counts.missing_chunks:
+            complete = {"complete_ms": job.started_ms} if manifest.is_complete else {}
+            self._record(job.destination, copied_ms=job.started_ms, same_disk=int(bool(shared)), **complete)
+            session.repository.clear_damage(session.damage_report)
+
+    def _warn(self, job: BackupJob, text: str) -> None:
+        job.result = {**job.result, "warnings": [*job.result.get("warnings", ()), text]}
+        self._log.write("warning", "server backup needs attention", reason=f"{job.destination}: {text}")
 
     def _pace(self, job: BackupJob, lock: DestinationLock) -> Throttle:
         def pause(seconds: float) -> None:
@@ -239,6 +275,7 @@ class ServerBackups:
             "name": manifest.name,
             "objects": manifest.database.objects,
             "tiered_objects": manifest.database.tiered_objects,
+            "damaged_names": manifest.database.damaged_names,
             "database_bytes": manifest.database.file_bytes,
             **asdict(manifest.counts),
             "master_keys": list(manifest.master_keys),
@@ -256,7 +293,14 @@ class ServerBackups:
             settings.server_backup_keep, settings.server_backup_keep_days, settings.server_backup_keep_weeks
         )
         pruned = contents.prune_backups(session.repository, session.blocks, session.lock, retention, job.progress)
-        job.result = {**job.result, "pruned_backups": pruned.backups, "freed_bytes": pruned.freed_bytes}
+        job.result = {
+            **job.result,
+            "pruned_backups": pruned.backups,
+            "freed_bytes": pruned.freed_bytes,
+            "retained_bytes": session.blocks.retained_bytes,
+        }
+        if session.blocks.retained_bytes:
+            self._warn(job, RETAINED_ADVICE)
 
     @contextmanager
     def _session(
@@ -298,9 +342,13 @@ class ServerBackups:
         was_used = bool(self._source.note(_HISTORY_NOTE + name))
         may_begin = bool(initialize) or (initialize is not None and not was_used)
         watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
-        with self._access.open(destination, watchdog, offload.call, create=may_begin) as repository:
+        retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=was_used)
+        with self._access.open(destination, watchdog, offload.call, create=may_begin, retries=retries) as repository:
             if repository is None:
                 raise _no_backups(name, was_used=was_used)
+            if job.kind == _BACKUP:
+                files = repository.files
+                require_other_installation(self._source.store, destination, files.write, files.remove, os.urandom(16))
             owner, found = self._source.note(OWNER_NOTE).decode() or self._source.database_id, repository.owner()
             if found is None and may_begin:
                 repository.initialize(owner)
@@ -328,6 +376,13 @@ def lock_holder(data_dir: Path) -> Iterator[str]:
         yield holder
     finally:
         file.unlink(missing_ok=True)
+
+
+def _decode_history(document: bytes) -> dict[str, int]:
+    try:
+        return dict(json.loads(document))
+    except (ValueError, TypeError):
+        return {}
 
 
 def _no_backups(name: str, *, was_used: bool) -> StoreError:

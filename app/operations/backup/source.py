@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -113,7 +113,17 @@ class MetadataSource:
                 if summary.database_id != self.database_id:
                     raise Corrupt(f"its id changed from {self.database_id} to {summary.database_id or 'none'}")
             self.damage = ""
+            if summary.damaged_objects:
+                self.running.log.write(
+                    "error", "inline objects damaged", count=summary.damaged_objects, reason=summary.damaged_names
+                )
             yield MetadataCopy(snapshot, summary, state, control, keys)
+
+    def objects_with(self, chunk_ids: Sequence[bytes], job: BackupJob, offload: ThreadPool) -> list[str]:
+        """The names of the first objects that now need one of these chunks. Raises as LiveSnapshot."""
+        snapshot = offload.call(LiveSnapshot, self._directory.database, self.settings.disk_reserve_bytes)
+        with self._watching(snapshot):
+            return offload.call(snapshot.objects_with, chunk_ids, job.should_stop)
 
     @contextmanager
     def _watching(self, snapshot: LiveSnapshot) -> Iterator[None]:

@@ -21,7 +21,8 @@ FAILED: Final = "failed"
 class BackupJob:
     """One run of a backup or checkpoint operation.
 
-    `result`: JSON values; a failed job may have a partial one. `error`: why it failed.
+    `result`: JSON values; a failed job may have a partial one. `error`: why it failed. `waiting`: the outage that
+    it waits out.
     """
 
     job_id: str
@@ -34,6 +35,7 @@ class BackupJob:
     finished_ms: int = 0
     error: str = ""
     result: Mapping[str, Any] = field(default_factory=dict)
+    waiting: str = ""
     is_cancelled: bool = False
     _progressed_ms: int = 0
 
@@ -44,6 +46,10 @@ class BackupJob:
     def idle_s(self) -> float:
         """Seconds since the last progress."""
         return (self.now_ms() - (self._progressed_ms or self.started_ms)) / 1000
+
+    def report_wait(self, text: str) -> None:
+        """See OutageRetries."""
+        self.waiting = text
 
     def should_stop(self) -> bool:
         """For work in a native thread to call between its steps. Counts as progress."""

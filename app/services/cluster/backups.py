@@ -30,6 +30,7 @@ from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX, RESTORE_PIECE_BYTES
 from app.core.placement.cluster_map import Layout, Placement
 from app.ports.cluster import BackupTarget
+from app.runtime.outage_retries import OutageRetries
 from app.services.context import CommandSubmitter
 
 _SINGLE: Final = "a single server"
@@ -309,21 +310,25 @@ class ScheduledBackups:
         self._is_responsible = self._leads()
         if not self._is_responsible:
             return
+        call = OutageRetries(self._report_wait).call
         try:
-            self._known = self._list_backups()
+            self._known = call(self._list_backups)
             self._is_listed = True
             if self._now_ms() - self._last_ms() >= self._schedule.interval_s * 1000:
                 version, document = self._make()
-                self._target.put(backup_name(version, self._now_ms()), document)
-                self._known = self._list_backups()
+                call(self._target.put, backup_name(version, self._now_ms()), document)
+                self._known = call(self._list_backups)
             for backup in expired_backups(self._known, self._schedule, self._now_ms()):
-                self._target.remove(backup.name)
-            self._known = self._list_backups()
+                call(self._target.remove, backup.name)
+            self._known = call(self._list_backups)
             self._reason = ""
         except (StoreError, Corrupt) as error:
             self._failures += 1
             self._reason = str(error)
             raise
+
+    def _report_wait(self, text: str) -> None:
+        self._reason = text or self._reason
 
     def status(self) -> TargetStatus:
         """The status as of the last step. A process that makes no backups lists the target once."""

@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from app.core.backup.destination import WAITING
 from app.core.cluster import ClusterState
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -204,7 +205,9 @@ def _database_conditions(
                 f": {member.detail}" if member.detail else ""
             )
             yield codes.DATABASE_MEMBER_DOWN(f"database member {member.address} is {state}", subject=member.address)
-    if backup is not None and backup.error:
+    if backup is not None and backup.error.startswith(WAITING):
+        yield codes.DATABASE_BACKUP_FAILED(f"the database backup is {backup.error}", remedy="check the destination")
+    elif backup is not None and backup.error:
         yield codes.DATABASE_BACKUP_FAILED(f"the last database backup failed: {backup.error}")
     if backup is not None and backup.last_ms and now_ms - backup.last_ms > 2_000 * backup.interval_s + _OVERDUE_MS_MIN:
         minutes = (now_ms - backup.last_ms) // 60_000

@@ -50,7 +50,7 @@ def test_failure_is_retried_and_damage_is_repaired_before_the_next_interval_afte
     assert not ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
     state.record_damage()
     assert ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
-    state.record_prune_failure("nothing was pruned")
+    state.record_lasting_failure("nothing was pruned")
     assert any(state.conditions())
     assert not state.is_due(retry_ms, DAY_S, 500)
 

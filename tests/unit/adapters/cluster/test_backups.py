@@ -12,8 +12,9 @@ from urllib.parse import parse_qsl
 import pytest
 from urllib3 import HTTPResponse
 
+from app.adapters.backup.control_targets import BucketAddress, BucketTarget, DirectoryTarget
 from app.adapters.cluster import backups
-from app.adapters.cluster.backups import BackupFormat, BucketAddress, BucketTarget, DirectoryTarget
+from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer, key_id_of
 from app.adapters.node_http import KeptConnections
 from app.core.errors import Corrupt, Unavailable
@@ -218,7 +219,7 @@ def test_backups_beyond_the_first_page_of_a_bucket_are_listed_too(monkeypatch: p
 
     target = mock_bucket(monkeypatch, respond)
     assert [one.name for one in target.list_backups()] == ["000", "001", "002", "003", "004"]
-    monkeypatch.setattr("app.adapters.cluster.backups.BACKUPS_LISTED_MAX", 4)
+    monkeypatch.setattr("app.adapters.backup.control_targets.BACKUPS_LISTED_MAX", 4)
     with pytest.raises(Unavailable, match="dedicated prefix"):
         target.list_backups()
 

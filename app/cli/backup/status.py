@@ -1,0 +1,88 @@
+"""`zapfs backup status`, which shows all kinds of backup of a server or cluster, and `zapfs checkpoint status`."""
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from app.cli.admin.client import AdminClient, RequestRefused
+from app.cli.output import format_fields, format_table, print_lines
+
+_JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
+_UNSCHEDULED: Final = "not scheduled"
+Json = Mapping[str, Any]
+
+
+class _Schedule(NamedTuple):
+    """An element of the JSON field `kinds`."""
+
+    kind: str
+    destination: str = ""
+    interval_s: int = 0
+    last_ms: int | None = None
+    note: str = ""
+
+
+def backup_status(client: AdminClient) -> Json:
+    """The status of server backups, if there are any, and the field `kinds`. Raises RequestRefused."""
+    try:
+        status = client.request("GET", "/v1/server-backups")
+    except RequestRefused as error:
+        if not str(error).startswith("NoSuchPath"):
+            raise
+        status, kinds = {}, [_Schedule("objects", note="not available in a cluster"), _database(client)]
+    else:
+        kinds = [_of_server("objects", status), _checkpoints(client)]
+    return {**status, "kinds": [each._asdict() for each in (*kinds, *_control_state(client))]}
+
+
+def print_status(status: Json, *, as_json: bool) -> None:
+    """The fields, the tables, and what needs attention in the newest job."""
+    if as_json:
+        print_lines([json.dumps(status, indent=1)])
+        return
+    fields = {name: value for name, value in status.items() if name not in ("jobs", "kinds")}
+    print_lines(format_fields(fields) if fields else [])
+    if jobs := status.get("jobs"):
+        print_lines(["", *format_table(jobs, _JOB_COLUMNS), *attention_lines(jobs[0])])
+    if "kinds" in status:
+        print_lines([*([""] if fields else []), *format_table(status["kinds"])])
+
+
+def attention_lines(job: Json) -> Iterator[str]:
+    """A job's outage, warnings and damaged objects. Servers of 0.3.0 send none of these fields."""
+    if job.get("waiting"):
+        yield f"the {job['kind']} is {job['waiting']}"
+    yield from (f"warning: {text}" for text in job["result"].get("warnings", ()))
+    if names := job["result"].get("damaged_names"):
+        yield f"the damaged objects include {names}"
+
+
+def _of_server(kind: str, status: Json) -> _Schedule:
+    note = status["warning"] or ("" if status["interval_s"] else _UNSCHEDULED)
+    return _Schedule(kind, status["destination"], status["interval_s"], status["last_ms"], note)
+
+
+def _checkpoints(client: AdminClient) -> _Schedule:
+    try:
+        return _of_server("checkpoint", client.request("GET", "/v1/checkpoints"))
+    except RequestRefused as error:  # each kind has its own permission
+        return _Schedule("checkpoint", note=f"unknown: {error}")
+
+
+def _control_state(client: AdminClient) -> list[_Schedule]:
+    try:
+        found = client.request("GET", "/v1/backups")
+    except RequestRefused as error:
+        return [_Schedule("control state", note=f"unknown: {error}")]
+    return [
+        _Schedule("control state", each["target"], found["interval_s"], each["last_ms"], each["reason"])
+        for each in found["targets"]
+    ] or [_Schedule("control state", note=_UNSCHEDULED)]
+
+
+def _database(client: AdminClient) -> _Schedule:
+    found = client.request("GET", "/v1/cluster").get("metadata", {}).get("backup")
+    if found is None:
+        return _Schedule("database", note="unknown: no gateway reports on it")
+    note = found["error"] or ("" if found["destination"] else _UNSCHEDULED)
+    return _Schedule("database", found["destination"], found["interval_s"], found["last_ms"], note)

@@ -1,0 +1,59 @@
+"""Retries during an outage of a backup destination, with a simulated clock."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from app.adapters.backup.watchdog import WatchedFiles
+from app.core.errors import DestinationOutage, Full, Unavailable
+from app.runtime import outage_retries
+from app.runtime.outage_retries import OUTAGE_SECONDS_MAX, OutageRetries
+from app.services.cluster.backups import BackupSchedule, ScheduledBackups
+
+OUTAGE = DestinationOutage("503")
+
+
+@pytest.fixture(autouse=True)
+def pauses(monkeypatch):
+    made: list[float] = []
+    monkeypatch.setattr(outage_retries, "sleep", made.append)
+    monkeypatch.setattr(outage_retries, "monotonic", lambda: sum(made))
+    return made
+
+
+def test_retries_end_after_minutes_and_the_cleanup_does_not_wait_again(pauses):
+    said: list[str] = []
+    retries = OutageRetries(said.append, is_known=True)
+    for message in ("503; gave up after", "503$"):
+        with pytest.raises(Unavailable, match=message):
+            retries.call(Mock(side_effect=OUTAGE))
+        assert OUTAGE_SECONDS_MAX <= sum(pauses) <= OUTAGE_SECONDS_MAX + 15
+    assert said[-2:] == ["waiting for the destination (503)", ""]
+
+
+@pytest.mark.parametrize(("error", "is_known"), [(OUTAGE, False), (Unavailable("AccessDenied"), True), (Full(), True)])
+def test_refusals_and_unknown_addresses_fail_at_once(pauses, error, is_known):
+    with pytest.raises(type(error)):
+        OutageRetries(is_known=is_known).call(Mock(side_effect=error))
+    assert not pauses
+
+
+def test_an_interrupted_listing_resumes_only_if_it_skips_no_file():
+    def interrupted():
+        yield "a", 1
+        raise OUTAGE
+
+    def scan(names):
+        files = Mock(scan=Mock(side_effect=[interrupted(), OUTAGE, ((name, 1) for name in names)]))
+        return "".join(name for name, _ in WatchedFiles(files, OutageRetries()).scan(""))
+
+    assert scan("abc") == "abc"
+    with pytest.raises(Unavailable, match="changed during an outage"):
+        scan("bc")
+
+
+def test_a_control_state_backup_waits_out_an_outage():
+    target = Mock(list_backups=list, put=Mock(side_effect=[*[OUTAGE] * 10, None]))
+    backups = ScheduledBackups(target, lambda: (1, b"state"), BackupSchedule(1, 1, 0), lambda: 10_000)
+    backups.step()
+    assert (target.put.call_count, backups.status().failures, backups.status().reason) == (11, 0, "")
