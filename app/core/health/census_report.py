@@ -47,7 +47,10 @@ class CensusReport:
         elif self.running:
             yield codes.CENSUS_RUNNING(f"{codes.CENSUS_RUNNING.summary}: {self.running}")
         if self.acknowledged:
-            yield codes.LOSS_ACKNOWLEDGED(f"object versions whose loss was acknowledged: {_count(self.acknowledged)}")
+            yield codes.LOSS_ACKNOWLEDGED(
+                f"object versions whose loss was acknowledged: {_count(self.acknowledged)}",
+                remedy=codes.LOSS_ACKNOWLEDGED.remedy.replace("acknowledged`", f"acknowledged{option}`"),
+            )
 
 
 def _count(count: int) -> str:

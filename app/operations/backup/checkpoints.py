@@ -217,7 +217,7 @@ class Checkpoints:
         if count := job.result.get("damaged_objects"):  # without names, because /ready is public
             raise Corrupt(
                 f"checkpoint {name} was written, but is incomplete: {count} objects are damaged. "
-                "`zapfs checkpoint status` names them; restore or delete them"
+                "run `zapfs fsck` to find their versions, and restore or delete those"
             )
 
     def _write(

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from app.core import limits
 from app.core.model import BlobId, ChunkId, ReferencedBlob, Version
 from app.ports.metadata import MetadataStore
-from app.services.census.chunk_probe import DAMAGED, ChunkProbe
+from app.services.census.chunk_probe import DAMAGED, NO_PROFILE, ChunkProbe
 from app.services.census.object_probe import ObjectProbe
 from app.services.census.register import LossRegister, LostChunk, LostVersion
 from app.services.census.suspects import SUSPECTS, Suspect, VersionAddress
@@ -88,7 +88,7 @@ class LossRecorder:
         kept = [one for one in page if live.get(one.chunk_id) == one.blob_id]  # uploading it again replaces the blob
         if looks_up:
             short = self.chunks.look_up([one.blob_id for one in kept if one.cause != DAMAGED]).causes
-            kept = [one for one in kept if one.cause == DAMAGED or one.blob_id in short]
+            kept = [one for one in kept if one.cause == DAMAGED or one.blob_id in short or self._has_wrong_profile(one)]
         if reads:
             kept = [one for one in kept if one.cause != DAMAGED or not self._is_intact(one.chunk_id)]
         self.register.remove_chunks([one.chunk_id for one in page if one not in kept])
@@ -104,6 +104,10 @@ class LossRecorder:
                 resolved.append(lost)
         self.register.remove_versions(queue, resolved)
         return page[-1].position if len(page) == limits.SWEEP_ROWS else b"", bool(resolved)
+
+    def _has_wrong_profile(self, lost: LostChunk) -> bool:
+        """The next profile gets the number of a lost one, and only a read shows whether it is the same."""
+        return lost.cause == NO_PROFILE and not self._is_intact(lost.chunk_id)
 
     def _is_intact(self, chunk_id: ChunkId) -> bool:
         row = live_chunk(self.store, chunk_id)

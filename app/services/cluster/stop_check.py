@@ -110,14 +110,12 @@ class StopCheck:
         reports = [one.report for name, one in self.health.items() if one.up and one.report and name in hosts.values()]
         if placement.previous is not None:
             yield StopObstacle("data", "data is being moved; `zapfs admin cluster status` shows the progress")
-        for profile in placement.profiles_in_use():
+        for profile in placement.profiles_in_use():  # a count of zero may be older than the profile's objects
             name, ledgers = profile.storage_class, [one.ledger.get(str(profile.number)) for one in reports]
             counts = sum_ledgers(placement, profile, [one for one in ledgers if one])
             is_in_force = profile.number in placement.classes.values()
             if None in ledgers or counts.unswept or any(one.epoch != placement.current.epoch for one in reports):
                 yield StopObstacle("data", "the fragments are still being compared")
-            elif not (is_in_force or counts.full or counts.reduced or counts.critical):
-                continue
             if has_unreachable_group(placement, profile, placement.devices.keys() - remaining):
                 is_inherent = has_unreachable_group(placement, profile, leaving)
                 yield StopObstacle("data", f"objects of {name} would be unreadable", is_inherent)

@@ -167,7 +167,11 @@ class Scenario:
     def _install(self) -> None:
         self.site.install()
         assert self.site.admin("cluster", "profile", "STANDARD", self.plan.profile)
-        wait_until(lambda: self._claims().state == "healthy", _RECOVERY_SECONDS, describe=self._claims, interval_s=1)
+
+        def is_settled() -> bool:  # the reports that follow the change of the profile arrive a moment later
+            return not self._wait_for(lambda claims: claims.state != "healthy", _QUIET_SECONDS)
+
+        wait_until(is_settled, _RECOVERY_SECONDS, describe=self._claims, interval_s=1)
         assert self.site.s3().call("PUT", f"/{BUCKET}").status == 200
         assert self.ledger.write(30) == 30
 

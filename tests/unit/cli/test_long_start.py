@@ -61,7 +61,7 @@ def test_a_host_without_working_devices_sends_heartbeats_while_it_recovers(recov
     cluster = Mock()
     cluster.state().placement = Mock(nodes={"one": None}, devices={1: Mock(device_id="disk")})
     host = FileHost(Mock(config=Mock(settings=Settings(node_id="one", advertise="one:1"))), cluster)
-    host._opened["disk"] = Mock(health=lambda: DeviceHealth(DEVICE_DOWN, 0, "40 %", recovering))
+    host._opened["disk"] = Mock(health=lambda: DeviceHealth(DEVICE_DOWN, 0, "40 %", recovering), backing=None)
     host._beat()
     assert [call.args[0].devices[0].recovery for call in cluster.send_heartbeat.call_args_list] == ["40 %"] * recovering
 

@@ -19,10 +19,10 @@ PASSED_THROUGH = {
         outbox_step intents_expire_step blobs_due blobs_withdraw_step blobs_classify blobs_removed blobs_queue_orphans
         quarantine_put quarantine_remove quarantine_extend quarantine_expired quarantine_totals""",
     "only background jobs call it, on the store itself": """delete_many references_scrub_step gc_counts count_step
-        chunk_totals totals_count_step totals_reset chunks_sample
+        chunk_totals totals_count_step totals_reset chunks_sample chunk_references
         shrink_step versions_walk chunks_walk buckets_configured has_tasks change_stamp""",
     "does not concern objects": """tasks_put tasks_add tasks_due tasks_get tasks_scan tasks_done tasks_finish
-        task_amend tasks_count note_get note_put notes_scan lease_take close""",
+        task_amend tasks_count note_get note_put notes_scan lease_take is_disk_full close""",
 }
 """Why the source is not consulted -> the methods."""
 

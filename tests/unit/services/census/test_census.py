@@ -33,7 +33,7 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.fsck import ConsistencyCheck
 from app.services.storage.reader import ObjectReader
 from tests.support.in_process_server import OWNER, BytesBody, InProcessServer
-from tests.support.memory_cluster import placed
+from tests.support.memory_cluster import placed, placement_of
 from tests.support.metadata_values import BUCKET, bucket, chunked, part, upload, version
 
 DAY_S = 86_400
@@ -235,8 +235,15 @@ def test_object_is_unreadable_without_its_key(store, change):
 
 
 def test_objects_are_unreadable_after_a_restore_without_their_profile(store):
+    original = store.cluster.placement
     store.cluster.placement, store.restored = replace(store.cluster.placement, profiles={}, classes={}), "restore"
     assert (store.run(), list(store.lost().values())) == ("critical", [NO_PROFILE] * 20)
+    wrong = placement_of(erasure_coded_profile(1, "STANDARD", 2, 2), 6)
+    for placement, count in (wrong, 20), (original, 0):
+        store.cluster.placement = placement
+        store.set_devices(IN)
+        store.run(2)
+        assert len(store.lost()) == count
 
 
 def test_database_restore_starts_a_pass_even_if_collection_was_resumed_at_once(store):

@@ -102,3 +102,11 @@ def test_single_copies_full_disks_and_moves_are_obstacles(cluster):
     assert obstacles(cluster, "file-1") == {("data", True)}
     cluster.writer.submit(SetDeviceState("drain", (6,), DRAINING))
     assert ("data", False) in obstacles(cluster, "file-1")
+
+
+def test_former_profile_counts_although_no_sweep_has_seen_its_objects(cluster):
+    for copies in (1, 3):
+        cluster.changes.put_profile("ONEZONE_IA", {"copies": copies})
+    for name in ("file-1", "file-2", "file-3"):
+        cluster.beat(name, RedundancyCounts())
+    assert obstacles(cluster, "file-1") == {("data", True)}
