@@ -26,7 +26,7 @@ from app.core.placement.group_assignment import (
 from app.core.placement.shared_disks import physical_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
-from app.services.cluster.admin import redundancy_text
+from app.services.cluster.admin import n_hosts, redundancy_text
 from app.services.cluster.changes import ClusterChanges, change_effects
 from app.services.cluster.disks import DiskChanges, ReadCopies
 from app.services.cluster.last_copies import harm_of_loss, is_given_up, risk_of_loss
@@ -115,6 +115,10 @@ class Rehearsal:
         elif risk:
             effects.append(risk)
         stored = {number for one in self._heartbeats.health().values() for number in _stored_profiles(one.report)}
+        if converted:  # sweeps may not have counted recent objects yet
+            former = {n for n, one in before.profiles.items() if one.storage_class == converted} - set(before.retired)
+            stored |= former
+            effects += _conversion_effects(before, after, former, converted)
         return {
             "dry_run": True,
             "effects": effects,
@@ -191,6 +195,20 @@ def _stored_profiles(report: Any) -> set[int]:
     """Numbers of the profiles that chunks on this node have."""
     ledger = {} if report is None else report.ledger
     return {int(number) for number, one in ledger.items() if one.full or one.reduced or one.critical}
+
+
+def _conversion_effects(before: Placement, after: Placement, former: set[int], converted: str) -> list[str]:
+    target, lines = after.profiles[after.classes[converted]], []
+    for now in (before.profiles[number] for number in sorted(former - {target.number})):
+        line = f"existing objects of {converted}, including locked ones, are converted from {redundancy_text(now)}"
+        line += f" to {redundancy_text(target)}"
+        if (hosts := host_losses_survived(after, target)) < (hosts_before := host_losses_survived(before, now)):
+            line += f", and survive the loss of {n_hosts(hosts)} instead of {hosts_before}"
+        elif disk_losses_survived(after, target) < disk_losses_survived(before, now):
+            line += ", and survive the loss of fewer disks"
+        lines.append(line)
+    advice = "back up the control state as soon as the conversion has started"
+    return [*lines, f"{advice}: converted objects are unreadable with a backup that lacks their profile"]
 
 
 def _redundancy(before: Placement, after: Placement, stored: set[int], converted: str) -> list[JsonObject]:

@@ -183,6 +183,15 @@ def test_conversion_must_fit_and_fails_the_wait_when_it_is_stopped(hosts):
             outcome()
 
 
+def test_preview_of_a_conversion_shows_existing_objects_that_no_sweep_has_counted(hosts):
+    hosts.changes.put_profile("STANDARD", {"copies": 2})
+    preview = hosts.rehearsal.profile("STANDARD", {"copies": 1, "convert": True})
+    stored = [one for one in preview["redundancy"] if one["objects"] == "stored"]
+    assert [(one["hosts_may_fail"], one["hosts_may_fail_after"]) for one in stored] == [(2, 0), (1, 0)]
+    assert any(one.startswith("existing objects") and one.endswith("instead of 2") for one in preview["effects"])
+    assert "back up the control state" in preview["effects"][-1]
+
+
 def test_guard_and_preview_show_the_same_harm_until_the_profile_is_retired(hosts):
     for copies in (1, 3):
         hosts.changes.put_profile("STANDARD", {"copies": copies})
