@@ -83,6 +83,7 @@ def build(config: InheritedConfig) -> Application:
     components = [
         _control_state(cluster),
         *_start_census(running, deps, cluster, heartbeat),
+        conversion.start_relinking(running, store, opened.chunks),
         Component("database disks", conditions=heartbeat.space.conditions),
         agent_components.start_collection(running, deps, _track_reads(running, store), database),
         *agent_components.start(running, deps, sealer, meter, is_muted=lambda: False),

@@ -1,6 +1,7 @@
 """Starts the conversion of objects between profiles, on a gateway or a server with several disks."""
 
 from collections.abc import Callable
+from functools import partial
 from time import monotonic
 from typing import Final
 
@@ -14,11 +15,15 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import Throttle
 from app.services.background.conversion import ConversionDeps, ProfileConverter, ProfileRetirer
-from app.services.background.rewriting import ChunkRewriter
+from app.services.background.rewriting import CompleteChunkRewriter
+from app.services.census.relinking import ChunkRelinker
 from app.services.context import CommandSubmitter
 from app.services.healing.redundancy import ClusterView
 from app.services.leases import Lease
+from app.services.placement.former_disk import placed_store
+from app.services.placement.store import stats_of_devices
 from app.services.storage.storage_classes import ProfileSelector
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 REWRITE_BYTES_PER_S: Final = 64 * limits.MIB  # chunks are written as by a client, outside the budget of the disks
@@ -34,8 +39,11 @@ def start(
 ) -> None:
     """Neither task uses the database while it has nothing to do."""
     settings, state = running.config.settings, commands.cluster.state
-    deps, profiles = ConversionDeps(store, commands, view, monotonic), ProfileSelector(lambda: state().placement)
-    rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000)
+    deps = ConversionDeps(store, commands, view, monotonic, partial(stats_of_devices, placed_store(chunks).deps))
+    profiles = ProfileSelector(lambda: state().placement)
+    rewriter = CompleteChunkRewriter(
+        store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000
+    )
     lease = Lease(store, "conversion", settings.node_id or "manager", now_ms, _LEASE_MS)
     retirer = ProfileRetirer(deps)
 
@@ -53,3 +61,11 @@ def start(
     converter = ProfileConverter(deps, rewriter, lease, Throttle(rate, monotonic, gevent.sleep))
     running.run_every_until_idle("conversion", limits.HEARTBEAT_SECONDS, converter.step)
     running.run_every_until_idle("former profiles", limits.HEARTBEAT_SECONDS_MAX, retire)
+
+
+def start_relinking(running: WorkerProcess, store: MetadataStore, chunks: ChunkStore) -> Component:
+    """For gateways. On a server, `zapfs checkpoint restore` finds the converted chunks."""
+    lease = Lease(store, "relinking", running.config.settings.node_id, now_ms, _LEASE_MS)
+    relinker = ChunkRelinker(store, chunks, lease, monotonic)
+    running.run_every_until_idle("relinking", limits.HEARTBEAT_SECONDS, relinker.step)
+    return Component("relinking", conditions=relinker.conditions)

@@ -5,7 +5,7 @@ any gateway can resume. See docs/internals/cluster.md.
 """
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -14,10 +14,12 @@ from app.core import limits
 from app.core.cluster.commands import PutConversion, RetireProfiles
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.model import BlobId, Bucket, BucketId, Upload, Version
-from app.core.placement.cluster_map import REBALANCE, Conversion, Placement, profile_number_of
+from app.core.placement.capacity import Capacity
+from app.core.placement.cluster_map import IN, REBALANCE, Conversion, Placement, profile_number_of
 from app.ports.metadata import MetadataStore
+from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
-from app.services.background.rewriting import ChunkRewriter
+from app.services.background.rewriting import CompleteChunkRewriter, IncompleteChunk
 from app.services.context import CommandSubmitter
 from app.services.healing.redundancy import ClusterView
 from app.services.leases import Lease
@@ -29,6 +31,7 @@ _PAGE_ROWS: Final = 256
 _ATTEMPTS_MAX: Final = 3  # for one object, which may be replaced or appended to meanwhile
 _PASSES_MAX: Final = 8
 _STEP_SECONDS: Final = 10.0  # a step ends after this long, even within an object; also the interval of progress reports
+_SPACE_CHECK_BYTES: Final = limits.CHUNK_BYTES_MAX  # converted between two checks of the free space
 _PROBLEM_CHARS_MAX: Final = 300
 _RESCAN_SECONDS: Final = 86_400  # after the database had chunks that no device has
 EMPTY_SECONDS: Final = max(limits.ATTEMPT_SECONDS_MAX, limits.HEAL_SWEEP_SECONDS) + 60
@@ -36,18 +39,20 @@ EMPTY_SECONDS: Final = max(limits.ATTEMPT_SECONDS_MAX, limits.HEAL_SWEEP_SECONDS
 
 
 class ConversionDeps(NamedTuple):
-    """What both kinds of work need. `monotonic`: seconds."""
+    """What both kinds of work need. `monotonic`: seconds. `device_stats`: asks the devices with these numbers."""
 
     store: MetadataStore
     commands: CommandSubmitter
     view: Callable[[], ClusterView]
     monotonic: Callable[[], float]
+    device_stats: Callable[[Sequence[int]], Mapping[int, ChunkStoreStats]]
 
 
 @dataclass(slots=True)
 class _Position:
     """The state of the conversion `number`. A pass handles open uploads first, so one that is completed meanwhile
-    is found among the versions. `after`: the cursor, with bytes in hex. `bytes_before`: converted by earlier passes."""
+    is found among the versions. `after`: the cursor, with bytes in hex. `bytes_before`: converted by earlier passes.
+    `free_before`: the free bytes of each device before the chunks that await collection were converted."""
 
     number: int
     passes: int = 1
@@ -58,10 +63,15 @@ class _Position:
     checked: int = 0
     failed: int = 0
     problem: str = ""
+    free_before: dict[str, int] = field(default_factory=dict)
 
 
 class _StepEnded(Exception):
     """The time of a step is over. The next one skips the chunks that are already converted."""
+
+
+class _SpaceIsShort(Exception):
+    """The conversion waits for garbage collection."""
 
 
 _Row = tuple[Upload | Version, tuple[bytes, bytes, int | bytes]]
@@ -71,7 +81,7 @@ class ProfileConverter:
     """Runs one conversion at a time. Passes repeat until one converts nothing, because renames and running uploads can
     put chunks behind the cursor."""
 
-    def __init__(self, deps: ConversionDeps, rewriter: ChunkRewriter, lease: Lease, throttle: Throttle) -> None:
+    def __init__(self, deps: ConversionDeps, rewriter: CompleteChunkRewriter, lease: Lease, throttle: Throttle) -> None:
         self._deps = deps
         self._rewriter = rewriter
         self._lease = lease
@@ -80,6 +90,8 @@ class ProfileConverter:
         self._buckets_s = self._reported_s = float("-inf")
         self._attempts = 0
         self._until_s = 0.0
+        self._unchecked_bytes = _SPACE_CHECK_BYTES
+        self._measured: dict[int, ChunkStoreStats] = {}
 
     def step(self) -> bool:
         """Handle up to a page of objects; True if more can be done at once. Raises StoreError."""
@@ -97,15 +109,21 @@ class ProfileConverter:
         if not page:
             return self._end_phase(job, position)
         self._until_s = self._deps.monotonic() + _STEP_SECONDS
+        before = replace(position)
         try:
+            self._require_headroom(position)
             has_more = all(self._handle(view.placement, job, position, row) for row in page)
         except _StepEnded:
             has_more = True
+        except (_SpaceIsShort, IncompleteChunk) as reason:
+            self._report(job, position, str(reason))
+            return False
         except Full:
             self._report(job, position, "the devices are full")
             raise
         finally:
-            self._save(position)
+            if position != before:
+                self._save(position)
         self._report(job, position)
         return has_more
 
@@ -114,7 +132,7 @@ class ProfileConverter:
         if position.in_uploads:
             self._save(replace(position, in_uploads=False, after=[]))
         elif total > position.bytes_before and position.passes < _PASSES_MAX:
-            self._save(_Position(job.number, position.passes + 1, total, total))
+            self._save(_Position(job.number, position.passes + 1, total, total, free_before=position.free_before))
         else:
             unsettled = "objects with a former profile kept appearing" if total > position.bytes_before else ""
             self._report(job, position, unsettled, finished=True)
@@ -146,11 +164,11 @@ class ProfileConverter:
         self._buckets_s = self._deps.monotonic()
 
     def _handle(self, placement: Placement, job: Conversion, position: _Position, row: _Row) -> bool:
-        """False if the object is to be tried again after a pause. Raises _StepEnded and Full."""
+        """False if the object is to be tried again after a pause. Raises what ends a step."""
         stored, cursor = row
         try:
             self._convert(placement, job.storage_class, stored, partial(self._count, position))
-        except Full:
+        except (Full, IncompleteChunk):
             raise
         except StoreError as error:
             self._attempts += 1
@@ -186,8 +204,36 @@ class ProfileConverter:
         position.converted_bytes += length
         self._attempts = 0
         self._throttle.spend(length)
+        self._unchecked_bytes += length
+        self._require_headroom(position)
         if self._deps.monotonic() >= self._until_s:
             raise _StepEnded
+
+    def _require_headroom(self, position: _Position) -> None:
+        """Raise _SpaceIsShort while a device is nearly full and freed chunks await collection. Half of the free space
+        may always be used, or a conversion could not relieve devices that are nearly full already."""
+        if position.free_before and self._unchecked_bytes < _SPACE_CHECK_BYTES:
+            return
+        view = self._deps.view()
+        fills = Capacity(view.placement, view.health).measured(IN)
+        stats = self._deps.device_stats(list(fills))  # reports are seconds old, but only they know of shared pools
+        free = {str(n): min(self._bytes_free(n, one), fills[n].size - fills[n].used) for n, one in stats.items()}
+        is_collected = not self._deps.store.gc_counts(1).blobs_waiting
+        position.free_before = free if is_collected else free | position.free_before
+        for number in sorted(stats):
+            headroom = fills[number].size * (100 - limits.DISK_NEARLY_FULL_PERCENT) // 100
+            if free[str(number)] < min(headroom, position.free_before[str(number)] // 2):
+                raise _SpaceIsShort(
+                    f"device {number} is nearly full; waiting for garbage collection to free old chunks (gc_grace_s)"
+                )
+        self._unchecked_bytes = 0
+
+    def _bytes_free(self, number: int, stats: ChunkStoreStats) -> int:
+        """A device measures its free space only periodically, so subtract what it has stored since."""
+        measured = self._measured.get(number)
+        if measured is None or measured.bytes_free != stats.bytes_free:
+            measured = self._measured[number] = stats
+        return max(0, stats.bytes_free - max(0, stats.bytes_live - measured.bytes_live))
 
     def _save(self, position: _Position) -> None:
         self._deps.store.note_put(_NOTE, json.dumps(asdict(position)).encode())

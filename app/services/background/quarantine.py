@@ -5,13 +5,13 @@ reports them. Manual: docs/garbage-collection.md.
 """
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import Missing
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, are_too_many_orphans
-from app.core.model import FoundBlob
+from app.core.model import BlobId, ChunkId, FoundBlob
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 
@@ -115,10 +115,17 @@ class Quarantine:
         self._store.note_put(_RESTARTED_NOTE, b"%d" % now_ms)
 
     def _may_be_needed(self, blob: ExpiredBlob) -> bool:
-        if blob.current is None:
-            return blob.referenced
-        (other,) = self._chunks.footprints([blob.current])
-        return other.incomplete or not other.stored_bytes
+        if blob.current is None and blob.referenced:
+            return True
+        others = [*([blob.current] if blob.current else []), *self._under_other_profiles(blob.found.chunk_id)]
+        return bool(others) and any(one.incomplete or not one.stored_bytes for one in self._chunks.footprints(others))
+
+    def _under_other_profiles(self, chunk_id: ChunkId) -> Iterator[BlobId]:
+        """The blobs of live chunks with the same bytes. A restored database may name those that a conversion freed."""
+        after = digest = chunk_id[:-1]
+        while (rows := self._store.chunks_walk(after, 1)) and (after := rows[0].chunk_id).startswith(digest):
+            if after != chunk_id:
+                yield rows[0].blob_id
 
     def _first_bucket_ms(self) -> int:
         """When the oldest bucket was created: never without buckets, 0 with more than a page of them."""

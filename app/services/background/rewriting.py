@@ -18,6 +18,7 @@ from app.ports.storage import BlobName, ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
 from app.services.context import ClockAndIds
 from app.services.lookups import all_buckets
+from app.services.placement.former_disk import placed_store
 from app.services.storage.reader import ChunkOpener
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import CHUNK_ID_ALGORITHM
@@ -109,10 +110,7 @@ class ChunkRewriter:
         new = ChunkEntry(chunk_id, blob_id, old.length)
         del data
         try:
-            try:
-                self._read(new)
-            except Missing as error:
-                raise Conflict("the new blob was deleted as an orphan before it was verified") from error
+            self._verify(new)
             now_ms = self._sources.now_ms()
             if uploaded and not 0 <= now_ms - begun_ms <= limits.ATTEMPT_SECONDS_MAX * 1000:
                 raise Conflict("the write took so long that its blob may have been deleted as an orphan")
@@ -121,6 +119,12 @@ class ChunkRewriter:
             if uploaded:
                 self._chunks.delete(blob_id)
             raise
+
+    def _verify(self, new: ChunkEntry) -> None:
+        try:
+            self._read(new)
+        except Missing as error:
+            raise Conflict("the new blob was deleted as an orphan before it was verified") from error
 
     def _read(self, entry: ChunkEntry) -> tuple[bytearray, bytes]:
         """The bytes of a chunk, and their digest. Raises Corrupt when it is not that of the chunk's id, whose last
@@ -136,6 +140,20 @@ class ChunkRewriter:
         if digest[:31] != entry.chunk_id[:31]:
             raise Corrupt(f"checksum mismatch in chunk {entry.chunk_id.hex()}")
         return data, digest
+
+
+class IncompleteChunk(Conflict):
+    """A new chunk lacks fragments, so the old one was kept."""
+
+
+class CompleteChunkRewriter(ChunkRewriter):
+    """Does not settle for the write quorum: moves raise IncompleteChunk unless every fragment is stored."""
+
+    def _verify(self, new: ChunkEntry) -> None:
+        is_complete = placed_store(self._chunks).is_complete(new.blob_id)
+        super()._verify(new)
+        if not is_complete:
+            raise IncompleteChunk("a device is full or failing, so new chunks would lack fragments")
 
 
 class FormerDisk(Protocol):

@@ -37,6 +37,20 @@ def footprints_on_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> li
     return list(pool.map(measure, blob_ids))
 
 
+def has_all_fragments(deps: PlacementDeps, blob_id: BlobId) -> bool:
+    """Whether every fragment is on a device that responds. Other devices are asked only if the homes lack one."""
+    placement = deps.placement()
+    fragments = [fragment_id(blob_id, index) for index in range(_width(placement, blob_id))]
+    members, pool = set(member_devices(placement)), Pool(limits.LOCATE_DEVICES_AT_ONCE)
+    homes, found = members.intersection(placement.homes(blob_id)), set[int]()
+    for numbers in (homes, members - homes):
+        for held in pool.map(lambda number: _held_on(deps, number, fragments), numbers):
+            found.update(held or ())
+        if len(found) == len(fragments):
+            return bool(found)
+    return False
+
+
 def _width(placement: Placement, blob_id: BlobId) -> int:
     profile = placement.profile(blob_id)
     return 0 if profile is None else profile.width

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from app.core.model import BlobId
 from app.ports.storage import BlobFootprint, BlobName, ChunkReader, ChunkStore, ChunkStoreStats
+from app.services.placement.store import ClusterChunkStore
 
 
 class FormerChunks(ChunkStore, Protocol):
@@ -86,3 +87,11 @@ class GrownChunkStore:
 
     def _store_of(self, blob_id: BlobId) -> ChunkStore:
         return self.former if self.former.has_many([blob_id])[0] else self.placed
+
+
+def placed_store(chunks: ChunkStore) -> ClusterChunkStore:
+    """The part of a store that is on the devices of a layout. Raises TypeError for a single disk."""
+    placed = chunks.placed if isinstance(chunks, GrownChunkStore) else chunks
+    if not isinstance(placed, ClusterChunkStore):
+        raise TypeError("the chunk store has no layout")
+    return placed

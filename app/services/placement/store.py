@@ -25,7 +25,7 @@ from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
-from app.services.placement.footprints import footprints_on_devices
+from app.services.placement.footprints import footprints_on_devices, has_all_fragments
 from app.services.placement.fragments import (
     PlacementDeps,
     SlowDevices,
@@ -63,6 +63,11 @@ class ClusterChunkStore:
         Raises Full when every device tried is full, Unavailable below the quorum, and Conflict for an id used before.
         Nothing of a put that failed stays."""
         self._writer.put(name, data)
+
+    def is_complete(self, blob_id: BlobId) -> bool:
+        """Whether every fragment of a blob is stored. Waits for the writes that `put` has left in the background."""
+        self._writer.close()
+        return has_all_fragments(self.deps, blob_id)
 
     def open(self, blob_id: BlobId, length: int = 0) -> ClusterChunkReader:
         """See ChunkStore. `length` is required. No device is asked before the first read, which raises Missing when
@@ -134,13 +139,14 @@ def delete_from_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> list
     return deleted
 
 
-def names_on_devices(deps: PlacementDeps, after: BlobId = b"") -> Iterator[BlobName]:
+def names_on_devices(deps: PlacementDeps, after: BlobId = b"", *, skips_failed: bool = True) -> Iterator[BlobName]:
     """See ChunkStore.names: one name per blob, in the order of ids. Memory holds at most a page of names per device.
 
     A device that fails is skipped: other devices hold fragments of the same blobs, and a later call lists the rest.
+    Without `skips_failed`, it raises DataUnavailable.
     """
     last = after
-    pages = [_names_on(deps, number, after) for number in member_devices(deps.placement())]
+    pages = [_names_on(deps, number, after, skips_failed) for number in member_devices(deps.placement())]
     for name in merge(*pages, key=lambda each: each.blob_id):
         blob_id = blob_id_of(name.blob_id)
         if blob_id != last:
@@ -221,12 +227,14 @@ def _delete_on(deps: PlacementDeps, number: int, fragments: Sequence[BlobId]) ->
         return [False] * len(fragments)
 
 
-def _names_on(deps: PlacementDeps, number: int, after: BlobId) -> Iterator[BlobName]:
+def _names_on(deps: PlacementDeps, number: int, after: BlobId, skips_failed: bool) -> Iterator[BlobName]:
     while True:
         try:
             page = deps.device(number).list_fragments(b"", None, after, limits.INDEX_PAGE_NAMES)
-        except StoreError:
-            return
+        except StoreError as error:
+            if skips_failed:
+                return
+            raise DataUnavailable(f"device {number}: {error}") from error
         yield from page
         if len(page) < limits.INDEX_PAGE_NAMES:
             return

@@ -1,6 +1,8 @@
 """The conversion of STANDARD from three copies (profile 1) to 4+2 (profile 4), and the retirement of profile 1."""
 
 import itertools
+import sqlite3
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -8,18 +10,31 @@ import pytest
 
 from app.core.cluster import ClusterState, apply
 from app.core.cluster.commands import PutConversion, PutProfile
-from app.core.errors import Full
-from app.core.placement.cluster_map import Conversion, NodeHealth, NodeReport, RedundancyCounts, fragment_id
+from app.core.errors import Full, Unavailable
+from app.core.garbage_collection import Pause
+from app.core.model import FoundBlob
+from app.core.placement.cluster_map import (
+    Conversion,
+    DeviceReport,
+    NodeHealth,
+    NodeReport,
+    RedundancyCounts,
+    fragment_id,
+)
 from app.operations.node.credentials import command_submitter
+from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
 from app.services.background.conversion import EMPTY_SECONDS, ConversionDeps, ProfileConverter, ProfileRetirer
-from app.services.background.rewriting import ChunkRewriter
+from app.services.background.pauses import add_pause
+from app.services.background.quarantine import Quarantine
+from app.services.background.rewriting import CompleteChunkRewriter
+from app.services.census.relinking import ChunkRelinker
 from app.services.cluster.moves import conversion_conditions
 from app.services.healing.redundancy import ClusterView
 from app.services.leases import Lease
 from tests.support.chunk_stores import payload_of
 from tests.support.memory_cluster import FaultyDevice, placed
-from tests.support.profiles import COLD, LENGTH, Cluster
+from tests.support.profiles import COLD, LENGTH, STANDARD, Cluster
 
 BODIES = {b"k%d" % number: payload_of(number, LENGTH) for number in range(3)}
 
@@ -33,7 +48,9 @@ class Converting(Cluster):
         for key, body in BODIES.items():
             self.put(key, body)
         commands = command_submitter(self, self.zapfs.sources)
-        self.deps = ConversionDeps(self.zapfs.store, commands, self.view, itertools.count(0, EMPTY_SECONDS).__next__)
+        self.free = 300
+        clock = itertools.count(0, EMPTY_SECONDS).__next__
+        self.deps = ConversionDeps(self.zapfs.store, commands, self.view, clock, self.stats)
         commands.submit(partial(PutProfile, profile=replace(COLD, storage_class="STANDARD")))
         commands.submit(partial(PutConversion, conversion=Conversion("STANDARD", 1)))
 
@@ -48,18 +65,32 @@ class Converting(Cluster):
     def view(self):
         placement = self.env.placement
         report = NodeReport("", "file", 0, placement.current.epoch, ledger={"1": self.counts})
+        report = replace(report, devices=(DeviceReport(1, "up", 1000, 300, 0),))
         health = {name: NodeHealth(name, name not in self.down, 0, report) for name in placement.nodes}
         return ClusterView(placement, frozenset(), health)
 
     def run(self, steps=60):
         """As a new process."""
         zapfs = self.zapfs
-        rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, self.profiles, zapfs.offload, zapfs.sources, 0)
+        rewriter = CompleteChunkRewriter(zapfs.store, zapfs.chunks, self.profiles, zapfs.offload, zapfs.sources, 0)
         lease = Lease(zapfs.store, "conversion", "test", zapfs.sources.now_ms, 60_000)
         converter = ProfileConverter(self.deps, rewriter, lease, Throttle(lambda: 0, float, bool))
         for _ in range(steps):
             converter.step()
         return self.env.placement.conversions[0]
+
+    def stats(self, numbers):
+        return dict.fromkeys(numbers, ChunkStoreStats(0, 0, 0, self.free, 0))
+
+    def collect(self):
+        due = self.zapfs.store.blobs_due(2**62, 100)
+        assert all(self.zapfs.chunks.delete_many(due))
+        self.zapfs.store.blobs_removed(due)
+
+    def relinker(self):
+        zapfs = self.zapfs
+        lease = Lease(zapfs.store, "relinking", "test", zapfs.sources.now_ms, 60_000)
+        return ChunkRelinker(zapfs.store, zapfs.chunks, lease, self.deps.monotonic)
 
     def retired(self):
         retirer = ProfileRetirer(self.deps)
@@ -127,3 +158,71 @@ def test_profile_is_retired_only_while_all_devices_are_known_to_have_none_of_it(
     ):
         rig.down, rig.counts = down, counts
         assert rig.retired() == retired
+
+
+@pytest.mark.parametrize(("free", "short"), [(300, 99), (80, 39)])
+def test_conversion_waits_for_collection_before_it_fills_a_device(rig, free, short):
+    rig.free = free
+    assert [rig.run(1).converted_bytes for _ in range(3)] == [0, LENGTH, 2 * LENGTH]
+    rig.free = short
+    assert rig.run().converted_bytes == 2 * LENGTH
+    assert "device 1 is nearly full" in next(conversion_conditions(rig.env.placement)).message
+    rig.collect()
+    assert rig.run() == Conversion("STANDARD", 1, True, 3, 3 * LENGTH)
+
+
+def test_write_quorum_does_not_replace_a_complete_chunk(rig):
+    full = list(rig.env.devices.values())[:3]
+    for device in full:
+        device.refuses_puts = Full("full")
+    assert "would lack fragments" in rig.run(6).problem
+    assert (rig.profiles_of_objects(), len(list(rig.zapfs.chunks.names()))) == ([1, 1, 1], 3)
+    full[0].refuses_puts = None
+    assert rig.run() == Conversion("STANDARD", 1, True, 3, 3 * LENGTH)
+
+
+@contextmanager
+def restored_afterwards(rig, root):
+    (path,) = root.rglob("*.db")
+    with closing(sqlite3.connect(path)) as database, closing(sqlite3.connect(":memory:")) as backup:
+        database.backup(backup)
+        yield
+        rig.collect()
+        backup.backup(database)
+    add_pause(rig.zapfs.store, Pause("restored", rig.zapfs.now_ms, lifecycle=True))
+
+
+@pytest.mark.parametrize("profile", [4, 1], ids=["converted", "converted back"])
+def test_restored_database_finds_converted_chunks(rig, tmp_path, profile):
+    with restored_afterwards(rig, tmp_path):
+        rig.run()
+        if profile == 1:
+            rig.deps.commands.submit(partial(PutProfile, profile=STANDARD))
+            rig.deps.commands.submit(partial(PutConversion, conversion=Conversion("STANDARD", 2)))
+            rig.run()
+    quarantine = Quarantine(rig.zapfs.store, rig.zapfs.chunks, int, lambda *_: None)
+    found = [FoundBlob(one.blob_id, one.chunk_id, one.ref_id) for one in rig.zapfs.chunks.names()]
+    assert (quarantine.admit(found, 1), quarantine.expired(2, 0)) == ((3, []), [])
+
+    relinker = rig.relinker()
+    assert relinker.step()
+    assert "3 chunks" in next(relinker.conditions()).message
+    assert (relinker.step(), list(relinker.conditions())) == (False, [])
+    rig.collect()
+    assert {key: rig.zapfs.get(key) for key in BODIES} == BODIES
+    assert (rig.profiles_of_objects(), quarantine.assess().blobs) == ([profile] * 3, 0)
+
+
+def test_relinking_waits_for_devices_and_leaves_intact_chunks(rig, tmp_path, monkeypatch):
+    def refuse(*_):
+        raise Unavailable("down")
+
+    rig.put(b"tiny", BODIES[b"k0"], "TINY")
+    with restored_afterwards(rig, tmp_path):
+        rig.run()
+    for method in ("list_fragments", "has_many"):
+        with monkeypatch.context() as patch:
+            patch.setattr(FaultyDevice, method, refuse)
+            assert (rig.relinker().step(), rig.profiles_of_objects()) == (False, [1, 1, 1])
+    rig.relinker().step()
+    assert (rig.profiles_of_objects(), rig.kept(b"tiny")) == ([4, 4, 4], {3})
