@@ -142,7 +142,10 @@ class FileHost:
         """A host registers with its first working device. Until then, a recovery keeps it from being marked out."""
         is_recovering = any(one.health().recovering for one in self._opened.values())
         if self._has_joined or (is_recovering and self._settings.node_id in self._placement().nodes):
+            reopened = self.devices.reopened()
             self._cluster.send_heartbeat(self._report())
+            if self.devices.reopened() != reopened:  # the response shows that the reported counts are out of date
+                self._cluster.send_heartbeat(self._report())
 
     def _report(self) -> NodeReport:
         conditions = (*self.devices.conditions(self._settings.node_id), *self._foreign_conditions())

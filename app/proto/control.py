@@ -69,6 +69,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
                 device.recovery,
                 device.disk,
                 device.is_disk_certain,
+                device.start_id,
             )
             for device in message.devices
         ),

@@ -23,7 +23,7 @@ class Header(_message.Message):
     def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., release: _Optional[str] = ..., formats: _Optional[int] = ..., restored: _Optional[str] = ...) -> None: ...
 
 class DeviceReport(_message.Message):
-    __slots__ = ("number", "status", "bytes_total", "bytes_free", "fragments", "errors", "recovery", "disk", "is_disk_certain")
+    __slots__ = ("number", "status", "bytes_total", "bytes_free", "fragments", "errors", "recovery", "disk", "is_disk_certain", "start_id")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     BYTES_TOTAL_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +33,7 @@ class DeviceReport(_message.Message):
     RECOVERY_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
     IS_DISK_CERTAIN_FIELD_NUMBER: _ClassVar[int]
+    START_ID_FIELD_NUMBER: _ClassVar[int]
     number: int
     status: str
     bytes_total: int
@@ -42,7 +43,8 @@ class DeviceReport(_message.Message):
     recovery: str
     disk: str
     is_disk_certain: bool
-    def __init__(self, number: _Optional[int] = ..., status: _Optional[str] = ..., bytes_total: _Optional[int] = ..., bytes_free: _Optional[int] = ..., fragments: _Optional[int] = ..., errors: _Optional[int] = ..., recovery: _Optional[str] = ..., disk: _Optional[str] = ..., is_disk_certain: _Optional[bool] = ...) -> None: ...
+    start_id: int
+    def __init__(self, number: _Optional[int] = ..., status: _Optional[str] = ..., bytes_total: _Optional[int] = ..., bytes_free: _Optional[int] = ..., fragments: _Optional[int] = ..., errors: _Optional[int] = ..., recovery: _Optional[str] = ..., disk: _Optional[str] = ..., is_disk_certain: _Optional[bool] = ..., start_id: _Optional[int] = ...) -> None: ...
 
 class LedgerReport(_message.Message):
     __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms", "unreadable", "hosts_survived", "disks_survived")

@@ -76,6 +76,10 @@ class NodeDevices:
         known = self._numbers_by_id()
         return frozenset(known[device_id] for device_id in self._opened if device_id in known)
 
+    def reopened(self) -> Mapping[int, int]:
+        """See ClusterView."""
+        return {} if self._healing is None else self._healing.reopened()
+
     def is_any_up(self) -> bool:
         return any(map(is_up, self._opened.values()))
 
@@ -126,9 +130,8 @@ class NodeDevices:
             stats = device.stats()
         except StoreError:
             return DeviceReport(number, status, 0, 0, 0, errors)
-        return DeviceReport(
-            number, status, stats.bytes_allocated + stats.bytes_free, stats.bytes_free, stats.blobs, errors
-        )
+        size = stats.bytes_allocated + stats.bytes_free
+        return DeviceReport(number, status, size, stats.bytes_free, stats.blobs, errors, start_id=device.start_id)
 
     def _maintain(self) -> None:
         """Maintain all devices at the same time: one that hangs does not delay the others."""

@@ -43,7 +43,7 @@ def test_every_request_and_reply_has_a_header():
 def test_a_report_comes_through_the_wire_with_every_field(up):
     report = NodeReport(
         "file-1", "file", 2**41, 7, "10.0.0.1:8081",
-        (DeviceReport(3, "failing", 2**50, 2**49, 12, 4, "40 %"), DeviceReport(255, "up", 1, 0, 0)),
+        (DeviceReport(3, "failing", 2**50, 2**49, 12, 4, "40 %"), DeviceReport(255, "up", 1, 0, 0, start_id=2**63)),
         {"1": RedundancyCounts(1, 2, 3, 4, 5, 6, 7, 0, 1), "2": RedundancyCounts()},
         (HealingProgress("repair", 1, 2, 3, 4),),
         "https://10.0.0.1:8082", "https://10.0.0.1:8085", "-----BEGIN CERTIFICATE-----", True,

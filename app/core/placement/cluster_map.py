@@ -326,6 +326,7 @@ class DeviceReport:
     `status`: up, failing (too many errors, not used for a while) or down. `errors`: since the process started.
     `recovery`: the progress, while the device is down because its index is being rebuilt. 0.3.0 ignores it.
     `disk`, `is_disk_certain`: see shared_disks.py; 0.3.0 sends neither. `bytes_free`: its share of a shared pool.
+    `start_id`: changes whenever the device is opened; 0 while it refuses calls, and from 0.3.0.
     """
 
     number: int
@@ -337,6 +338,7 @@ class DeviceReport:
     recovery: str = ""
     disk: str = ""
     is_disk_certain: bool = False
+    start_id: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,11 +45,13 @@ FragmentPlace = tuple[int, int]
 @dataclass(frozen=True)
 class ClusterView:
     """The cluster as this node sees it at one moment. `own`: numbers of this node's devices. `health`: by node id, from
-    the managers' last response."""
+    the managers' last response. `reopened`: the `start_id` of each device that was opened again since this process
+    first heard of it."""
 
     placement: Placement
     own: frozenset[int]
     health: Mapping[str, NodeHealth]
+    reopened: Mapping[int, int] = field(default_factory=dict)
 
     @cached_property
     def up(self) -> frozenset[int]:
@@ -341,10 +343,18 @@ class ClusterDeps:
     is_placement_confirmed: Callable[[], bool]
     submit: Callable[[Command], Outcome]
     repair_queue: RepairQueueReader
+    _first_starts: dict[int, int] = field(default_factory=dict, init=False)
 
     def view(self) -> ClusterView:
         """The cluster as this node sees it now."""
-        return ClusterView(self.placement(), self.own(), self.health())
+        health = self.health()
+        reopened = {
+            one.number: one.start_id
+            for node in health.values()
+            for one in (node.report.devices if node.report is not None else ())
+            if self._first_starts.setdefault(one.number, one.start_id) != one.start_id
+        }
+        return ClusterView(self.placement(), self.own(), health, reopened)
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,6 +148,10 @@ class HealingScheduler:
         known = {**self._incomplete.levels(self._clocks.sources.now_ms()), **self._repairer.damaged}
         return self._sweeps.ledger.reports(view, known, self._scrubber.verified_ms())
 
+    def reopened(self) -> Mapping[int, int]:
+        """See ClusterView."""
+        return self._cluster.view().reopened
+
     def irreparable(self) -> tuple[str, ...]:
         """For heartbeats: blobs that are lost to damage. Many take turns, each for several heartbeats."""
         lost = sorted(blob_id for blob_id, level in self._repairer.damaged.items() if level == LOST)

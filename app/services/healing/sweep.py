@@ -67,8 +67,9 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
     asked = frozenset((*homes, *former))
     if former:  # a group completes a new epoch only after every device was asked
         asked = view.serving
-    # A host at a new address may be an outdated copy of the one that was compared.
-    return view.placement.current.epoch, homes, former, asked & view.up, asked & view.serving, view.addresses
+    # A reopened device, or a host at a new address, may be an outdated copy of the one that was compared.
+    up = {number: view.reopened.get(number) for number in asked & view.up}
+    return view.placement.current.epoch, homes, former, up, asked & view.serving, view.addresses
 
 
 @dataclass(slots=True)
@@ -129,12 +130,13 @@ class RedundancyReport:
     def __init__(self) -> None:
         self.groups: dict[GroupKey, GroupState] = {}
         self._signatures: dict[GroupKey, GroupSignature] = {}
-        self._signed: tuple[Placement, frozenset[int]] | None = None  # what those depend on
+        self._signed: tuple[Placement, frozenset[int], Mapping[int, int]] | None = None  # what those depend on
 
     def is_current(self, view: ClusterView, key: GroupKey) -> bool:
         """Whether nothing has changed since the group was compared, besides its blobs."""
-        if self._signed is None or self._signed[0] is not view.placement or self._signed[1] != view.up:
-            self._signed, self._signatures = (view.placement, view.up), {}
+        inputs = view.placement, view.up, view.reopened
+        if self._signed is None or self._signed[0] is not inputs[0] or self._signed[1:] != inputs[1:]:
+            self._signed, self._signatures = inputs, {}
         signature = self._signatures.get(key)
         if signature is None:
             signature = self._signatures[key] = group_signature(view, key)

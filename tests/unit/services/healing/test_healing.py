@@ -485,6 +485,31 @@ def test_empty_cluster_is_fully_redundant_without_scan(fragments):
     assert (asked == [], unswept(world)) == (fragments == 0, 0)
 
 
+def report_start(world, number, start_id):
+    node_id = world.truth.devices[number].node_id
+    report = NodeReport(node_id, "file", 0, devices=(DeviceReport(number, "up", 1, 1, 1, start_id=start_id),))
+    for member in world.members.values():
+        member.health = {**member.health, node_id: replace(member.health[node_id], report=report)}
+
+
+@pytest.mark.parametrize("first_start", [0, 7])
+def test_groups_of_a_reopened_device_are_compared_again_by_other_hosts(first_start):
+    world = calm_world()
+    blob = written(world)
+    place = homes(world, blob)[-1]
+    heal(world)
+    report_start(world, place[1], first_start)
+    assert unswept(world) == 0
+    for start_id in (8, 9):
+        lose(world, blob, place)
+        report_start(world, place[1], start_id)
+        maps = [world.truth.current.maps[profile.width] for profile in world.truth.profiles.values()]
+        assert unswept(world) == sum(place[1] in group for groups in maps for group in groups)
+        heal(world)
+        assert holds(world, blob, place)
+        assert unswept(world) == 0
+
+
 def empty_devices(world, node_id, fragments):
     numbers = [number for number, device in world.truth.devices.items() if device.node_id == node_id]
     return tuple(DeviceReport(number, "up", 1, 1, fragments if number == 1 else 0) for number in numbers)
