@@ -201,7 +201,8 @@ def damage_notice(start: Start) -> str:
         return ""
     return (
         f"the database {start.chosen.database} {start.chosen.problem}, and no standby is intact. All object names are "
-        f"intact; objects with damaged contents return errors. `zapfs fsck` lists them. See {RECOVERY_PAGE}"
+        f"intact; objects with damaged contents return errors. `zapfs fsck` lists them. Restore or delete them, then "
+        f"restart the server to clear this condition. See {RECOVERY_PAGE}"
     )
 
 
