@@ -15,7 +15,7 @@ from app.core.daily_window import parse_window
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.core.placement.cluster_map import DeviceReport, HealingProgress, NodeReport, Placement
+from app.core.placement.cluster_map import DRAINING, DeviceReport, HealingProgress, NodeReport, Placement
 from app.core.placement.shared_disks import with_disks
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.storage.local_devices import index_conditions
@@ -130,6 +130,8 @@ class NodeDevices:
             stats = device.stats()
         except StoreError:
             return DeviceReport(number, status, 0, 0, 0, errors)
+        if not stats.blobs and self._placement().devices[number].state == DRAINING:
+            status = health.status  # earlier damage must not keep an empty disk from being removed
         size = stats.bytes_allocated + stats.bytes_free
         return DeviceReport(number, status, size, stats.bytes_free, stats.blobs, errors, start_id=device.start_id)
 

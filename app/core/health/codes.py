@@ -325,7 +325,7 @@ SCRUB_LATE: Final = ConditionKind(
 MOVE_BLOCKED: Final = ConditionKind(
     "move_blocked",
     WARNING,
-    "a move of data cannot finish, because a device is full or unreachable",
+    "a move of data cannot finish, because a device is full, is unreachable or has irreparable data",
     "bring the device back online, add capacity, or run `zapfs admin cluster cancel-change`",
 )
 CONVERSION_INCOMPLETE: Final = ConditionKind(

@@ -12,7 +12,7 @@ from functools import partial
 from app.core import limits
 from app.core.errors import Conflict, Corrupt, Missing, StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import group_range
+from app.core.placement.cluster_map import DRAINING, group_range
 from app.ports.storage import BlobName, DiskPosition, StoredFragment, in_portions
 from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing import bulk
@@ -75,7 +75,14 @@ class Rebalancer:
         self._everywhere_ms = 0
         self._left = 0
         self._capable: dict[int, bool] = {}
+        self._damaged: dict[BlobId, int] = {}  # fragment -> device, found by the running walk
+        self._stuck: dict[BlobId, int] = {}  # the same, of the last complete walk
         self.counters = HealingCounters()
+
+    def blocking_drains(self) -> dict[BlobId, int]:
+        """The fragments that can be neither moved nor rebuilt, each with the draining device that keeps it."""
+        draining = {n for n, device in self._cluster.placement().devices.items() if device.state == DRAINING}
+        return {fragment: number for fragment, number in self._stuck.items() if number in draining}
 
     def step(self) -> bool:
         """Handle one page, of the running walk or of a new one that is due; False when none is."""
@@ -104,11 +111,11 @@ class Rebalancer:
         if everywhere:
             self._everywhere_ms = at_ms + limits.HEAL_STRAY_SCAN_SECONDS * 1000
         self._due_ms = at_ms + limits.HEAL_SWEEP_SECONDS * 1000
-        self._left, self._capable = 0, {}
+        self._left, self._capable, self._damaged = 0, {}, {}
         return self._walk(everywhere=everywhere)
 
     def _end_walk(self, at_ms: int) -> None:
-        self._steps = None
+        self._steps, self._stuck = None, self._damaged
         self.counters.waiting = self._left
         if self._left:  # home devices are down or full, or the epoch is too new
             self._due_ms = min(self._due_ms, at_ms + limits.HEAL_RETRY_SECONDS * 1000)
@@ -309,13 +316,13 @@ class Rebalancer:
             else:
                 self._left += 1
         except Corrupt:
-            self._replace_damaged_copy(name, way)
+            self._replace_damaged_copy(view, name, way)
         except Missing:
             self._left += 1  # deleted meanwhile; the next walk checks again
         except StoreError as error:
-            self._failed(home, error, 1)
+            self._failed(home, error, 1, name.blob_id)
 
-    def _replace_damaged_copy(self, name: BlobName, way: tuple[int, int]) -> None:
+    def _replace_damaged_copy(self, view: ClusterView, name: BlobName, way: tuple[int, int]) -> None:
         """Handle a damaged copy: one at home is replaced by that of this device; one here is left to the group's
         leader, which rebuilds the fragment. The next walk verifies it again before it deletes the copy here."""
         number, home = way
@@ -325,7 +332,11 @@ class Rebalancer:
             if all(there.delete_many([name.blob_id])):
                 put_fragment(there, name, data)
         except StoreError as error:
-            self._failed(number, error, 1)
+            self._failed(number, error, 1, name.blob_id)
+            key = view.group_key_of(name.blob_id)
+            is_given_up = key is not None and not view.is_pending(key)  # the leader has rebuilt all that it can
+            if isinstance(error, Corrupt) and is_given_up and len(self._damaged) < limits.HEAL_DAMAGED_KEPT_MAX:
+                self._damaged[name.blob_id] = number
         else:
             self._left += 1
 
@@ -341,8 +352,8 @@ class Rebalancer:
             and self._cluster.is_placement_confirmed()
         )
 
-    def _failed(self, number: int, error: StoreError, left: int) -> None:
-        self._errors.note(number, error)
+    def _failed(self, number: int, error: StoreError, left: int, fragment: BlobId | None = None) -> None:
+        self._errors.note(number, error, fragment)
         self.counters.errors += 1
         self._left += left
 

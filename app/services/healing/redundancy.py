@@ -403,15 +403,23 @@ class DeviceErrors:
     """The number of fragments found damaged or unreadable, by device. Each new scrub pass starts from zero."""
 
     counts: dict[int, int] = field(default_factory=dict)
+    _counted: dict[int, set[BlobId]] = field(default_factory=dict)
 
-    def note(self, number: int, error: StoreError) -> None:
+    def note(self, number: int, error: StoreError, fragment: BlobId | None = None) -> None:
         """Count an error of a device. Missing and Full are normal responses, and one that is unreachable or busy has
-        lost nothing."""
-        if isinstance(error, Corrupt | DiskError):
-            self.counts[number] = self.counts.get(number, 0) + 1
+        lost nothing. A `fragment` counts once, however often it is read."""
+        if not isinstance(error, Corrupt | DiskError):
+            return
+        if fragment is not None:
+            counted = self._counted.setdefault(number, set())
+            if fragment in counted or len(counted) >= limits.HEAL_DAMAGED_KEPT_MAX:
+                return
+            counted.add(fragment)
+        self.counts[number] = self.counts.get(number, 0) + 1
 
     def forgive(self, number: int) -> None:
         self.counts.pop(number, None)
+        self._counted.pop(number, None)
 
 
 _UNKNOWN: Final = b""

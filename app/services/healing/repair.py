@@ -124,7 +124,7 @@ class FragmentRepairer:
                 reachable = sum(bool(numbers & view.up) for numbers in blob.where.values())
                 is_unreadable = isinstance(error, Corrupt) or reachable < profile.needed
                 self._note_damaged(blob.blob_id, LOST if is_unreadable else CRITICAL)
-            self._failed(number, error)
+            self._failed(number, error, blob.fragment(index).blob_id)
             return False
         finally:
             self._replacing.discard((number, name.blob_id))
@@ -134,13 +134,13 @@ class FragmentRepairer:
         try:
             self._throttle.spend(self._data.device(number).verify(blob.fragment(index).blob_id))
         except Corrupt as error:
-            self.errors.note(number, error)
+            self.errors.note(number, error, blob.fragment(index).blob_id)
             return self.replace_damaged(view, profile, blob, place)
         except Missing:
             blob.remove_location(index, number)
             return bool(self.restore_missing(view, profile, blob, [place]))
         except StoreError as error:
-            self._failed(number, error)
+            self._failed(number, error, blob.fragment(index).blob_id)
             return False
         return True
 
@@ -155,7 +155,7 @@ class FragmentRepairer:
             self._hand_off(view, blob, index, data)
             return False
         except StoreError as error:
-            self._failed(number, error)
+            self._failed(number, error, blob.fragment(index).blob_id)
             return False
         blob.add_location(index, number)
         self._counters.done += 1
@@ -190,7 +190,7 @@ class FragmentRepairer:
             try:
                 self._store(number, blob.fragment(index), data)
             except StoreError as error:
-                self._failed(number, error)
+                self._failed(number, error, blob.fragment(index).blob_id)
             else:
                 blob.add_location(index, number)
                 return
@@ -230,26 +230,26 @@ class FragmentRepairer:
                 try:
                     self._throttle.spend(self._data.device(number).verify(blob.fragment(index).blob_id))
                 except Corrupt as error:
-                    self.errors.note(number, error)
+                    self.errors.note(number, error, blob.fragment(index).blob_id)
                     blob.remove_location(index, number)
                 except Missing:
                     blob.remove_location(index, number)
                     blob.moved = True
                 except StoreError as error:
-                    self._failed(number, error)
+                    self._failed(number, error, blob.fragment(index).blob_id)
 
     def _copied(self, view: ClusterView, blob: FragmentLocations, index: int) -> memoryview | None:
         for number in self._nearest(view, blob, index):
             try:
                 data = self._data.device(number).read_fragment(blob.fragment(index).blob_id)
             except Corrupt as error:
-                self.errors.note(number, error)
+                self.errors.note(number, error, blob.fragment(index).blob_id)
                 blob.remove_location(index, number)
             except Missing:
                 blob.remove_location(index, number)
                 blob.moved = True
             except StoreError as error:
-                self.errors.note(number, error)
+                self.errors.note(number, error, blob.fragment(index).blob_id)
             else:
                 self._throttle.spend(len(data))
                 return data
@@ -265,9 +265,9 @@ class FragmentRepairer:
         if len(self._damaged) < limits.HEAL_DAMAGED_KEPT_MAX:
             self._damaged[blob_id] = now
 
-    def _failed(self, number: int, error: StoreError) -> None:
+    def _failed(self, number: int, error: StoreError, fragment: BlobId) -> None:
         self._counters.errors += 1
-        self.errors.note(number, error)
+        self.errors.note(number, error, fragment)
 
 
 def _load_damage(document: bytes) -> dict[BlobId, str]:

@@ -10,9 +10,10 @@ from functools import partial
 from itertools import islice
 
 from app.core import limits
+from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import BlobId
-from app.core.placement.cluster_map import REBALANCE, REPAIR, SCRUB, HealingProgress, RedundancyCounts
+from app.core.placement.cluster_map import REBALANCE, REPAIR, SCRUB, HealingProgress, RedundancyCounts, blob_id_of
 from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing.incomplete import IncompleteBlobs
 from app.services.healing.rebalance import Rebalancer
@@ -154,7 +155,8 @@ class HealingScheduler:
 
     def irreparable(self) -> tuple[str, ...]:
         """For heartbeats: blobs that are lost to damage. Many take turns, each for several heartbeats."""
-        lost = sorted(blob_id for blob_id, level in self._repairer.damaged.items() if level == LOST)
+        damaged = {blob_id for blob_id, level in self._repairer.damaged.items() if level == LOST}
+        lost = sorted(damaged.union(map(blob_id_of, self._rebalancer.blocking_drains())))
         turns = max(1, -(-len(lost) // limits.DAMAGED_REPORTED_MAX))
         turn = int(self._clocks.monotonic() // limits.CENSUS_SECONDS) % turns
         return tuple(blob_id.hex() for blob_id in lost[turn::turns])
@@ -178,8 +180,18 @@ class HealingScheduler:
         )
 
     def conditions(self, node: str) -> list[Condition]:
-        """See Scrubber.conditions."""
-        return self._scrubber.conditions(node)
+        """Those of the scrub, and drains that damage holds up. `node`: "" on a single server."""
+        found = self._scrubber.conditions(node)
+        if count := len(self._rebalancer.blocking_drains()):
+            drain = f"the drain of {node}" if node else "the removal of a disk"
+            message = f"{drain} cannot finish, because {count} damaged fragment{'s' * (count > 1)} cannot be rebuilt"
+            give_up = "cluster remove-devices NUMBER" if node else "disk remove PATH"
+            remedy = (
+                "delete the object versions that `zapfs admin loss list` shows (also with --acknowledged) and wait for "
+                f"garbage collection, or give up the device with `zapfs admin {give_up} --lost`"
+            )
+            found.append(codes.MOVE_BLOCKED(message, subject=f"{node} devices".strip(), remedy=remedy))
+        return found
 
     def device_errors(self, number: int) -> int:
         """The number of fragments found damaged or unreadable on a device since its scrub pass began."""

@@ -55,7 +55,7 @@ class RedundantDevice:
         except Missing:
             pass  # deleted meanwhile
         except StoreError as error:
-            self._repairer.errors.note(self._number, error)
+            self._repairer.errors.note(self._number, error, name.blob_id)
             return isinstance(error, Corrupt) and self._replace(name)
         return True
 

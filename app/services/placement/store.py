@@ -19,7 +19,7 @@ from gevent.queue import Queue
 from app.core import limits
 from app.core.errors import Conflict, DataUnavailable, Full, StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import ZSTD, Placement, Profile, blob_id_of, fragment_id
+from app.core.placement.cluster_map import DRAINING, ZSTD, Placement, Profile, blob_id_of, fragment_id
 from app.core.placement.group_assignment import handoffs
 from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
@@ -117,8 +117,10 @@ class ClusterChunkStore:
 def delete_from_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> list[bool]:
     """See ChunkStore.delete_many: True only for blobs deleted from every device that may hold a fragment.
 
-    These are the home devices of all epochs and the first `width` handoff devices; the orphan sweep deletes fragments
-    elsewhere. The response is False when a device does not respond: the blob stays queued, and deletion is tried again.
+    These are the home devices of all epochs, the first `width` handoff devices, and draining devices, which keep the
+    damaged fragments that cannot be moved. The orphan sweep deletes fragments elsewhere.
+
+    The response is False when a device does not respond: the blob stays queued, and deletion is tried again.
     """
     placement = deps.placement()
     by_device: dict[int, list[tuple[int, BlobId]]] = defaultdict(list)
@@ -216,6 +218,8 @@ def _fragments_and_devices(placement: Placement, blob_id: BlobId) -> tuple[list[
         *(number for _, number in placement.interim_places(blob_id)),
         *handoffs(placement, blob_id)[: profile.width],
     ]
+    if placement.previous is None:  # until then they are former homes
+        numbers += [number for number, device in placement.devices.items() if device.state == DRAINING]
     in_service = [number for number in dict.fromkeys(numbers) if is_in_service(placement, number)]
     return [fragment_id(blob_id, index) for index in range(profile.width)], in_service
 

@@ -1,6 +1,7 @@
 """Healing on devices in memory, one rule at a time; tests/model/healing.py is everything at once."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,7 +19,9 @@ from app.core.placement.cluster_map import (
     fragment_id,
     replicated_profile,
 )
+from app.ports.storage import ChunkStoreStats, DeviceHealth
 from app.services.healing.redundancy import CRITICAL, FULL, LOST, REDUCED
+from roles.storage.node_devices import NodeDevices
 from tests.model.healing import problems
 from tests.support.healing import SETTLED_S, calm_world, heal, holds, homes, lose, written
 
@@ -222,6 +225,31 @@ def test_a_drained_device_ends_up_empty_and_can_be_removed():
     assert not world.command(RemoveDevices("", (3,))).error
 
 
+@pytest.mark.parametrize(("copies", "damaged"), [(1, 1), (2, 2), (2, 1)])
+def test_a_drain_reports_irreparable_fragments_and_counts_each_once(copies, damaged):
+    world = calm_world(replicated_profile(0, "COPIES", copies), devices=4)
+    blob = written(world)
+    world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
+    places = homes(world, blob)
+    for index, number in places[:damaged]:
+        world.devices[number].rot(fragment_id(blob.name.blob_id, index))
+    drained, is_lost = places[0][1], damaged == copies
+    if is_lost:
+        world.live.clear()  # the model requires that live blobs reach their homes
+    healing = world.node_of(drained).healing
+    world.set_state(DRAINING, drained)
+    for _ in range(14):
+        settle(world, 1)
+        assert is_lost or not healing.conditions("node")
+    assert healing.device_errors(drained) == 1
+    assert [one.code for one in healing.conditions("node")] == ["move_blocked"] * is_lost
+    assert healing.irreparable() == (blob.name.blob_id.hex(),) * is_lost
+    assert len(world.devices[drained].held_by_id) == is_lost
+    world.erase(blob)
+    settle(world, 1)
+    assert not healing.conditions("node")
+
+
 def test_an_epoch_does_not_end_while_a_device_that_may_hold_something_is_down():
     world = calm_world()
     written(world)
@@ -395,6 +423,17 @@ def test_a_device_with_more_damage_than_its_budget_counts_as_failing():
         world.devices[1].rot(fragment)
     heal(world, ("scrub",))
     assert world.members["node-1"].healing.is_failing(1)
+
+
+@pytest.mark.parametrize(("fragments", "status"), [(1, "failing"), (0, "up")])
+def test_a_drained_device_is_no_longer_reported_as_failing(fragments, status):
+    world = calm_world()
+    world.set_state(DRAINING, 1)
+    stats = ChunkStoreStats(fragments, 0, 0, 0, 0)
+    device = Mock(health=lambda: DeviceHealth("up"), stats=lambda: stats, backing=None, start_id=7)
+    node = NodeDevices(Mock(), "node-1", {world.truth.devices[1].device_id: device}, lambda: world.truth)
+    node._healing = Mock(is_failing=lambda _: True, device_errors=lambda _: 100)
+    assert [(one.status, one.start_id) for one in node.report("").devices] == [(status, 7)]
 
 
 def test_reads_of_unreachable_device_do_not_count_as_its_errors():

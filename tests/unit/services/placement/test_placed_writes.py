@@ -183,6 +183,15 @@ def test_names_lists_each_blob_once_when_any_device_fails(
     assert list(coded.store.names()) == expected
 
 
+def test_deletion_reaches_every_draining_device() -> None:
+    with placed(COPIES, 9) as env:
+        for number, device in env.devices.items():
+            device.put(env.name(1), memoryview(b"left behind"))
+            set_state(env, number, DRAINING)
+        assert env.store.delete(env.name(1).blob_id)
+        assert not env.holding(1)
+
+
 def test_draining_devices_still_serve(copied: MemoryCluster) -> None:
     data = copied.put(1)
     for number in copied.homes(1):
