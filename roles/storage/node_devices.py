@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from random import getrandbits
 from time import localtime, monotonic
 from typing import Final
 
@@ -48,6 +49,7 @@ class NodeDevices:
         self._running = running
         self._node_id = node_id
         self._opened = opened
+        self._start_id = getrandbits(63)
         self._placement = placement
         self._healing: HealingScheduler | None = None
 
@@ -132,8 +134,8 @@ class NodeDevices:
             return DeviceReport(number, status, 0, 0, 0, errors)
         if not stats.blobs and self._placement().devices[number].state == DRAINING:
             status = health.status  # earlier damage must not keep an empty disk from being removed
-        size = stats.bytes_allocated + stats.bytes_free
-        return DeviceReport(number, status, size, stats.bytes_free, stats.blobs, errors, start_id=device.start_id)
+        size, start_id = stats.bytes_allocated + stats.bytes_free, self._start_id + device.times_opened
+        return DeviceReport(number, status, size, stats.bytes_free, stats.blobs, errors, start_id=start_id)
 
     def _maintain(self) -> None:
         """Maintain all devices at the same time: one that hangs does not delay the others."""

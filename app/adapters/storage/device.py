@@ -193,7 +193,7 @@ class IsolatedDevice:
         self.device_id = device_id
         self.root = device.root
         self.found_id = ""
-        self.start_id = 0  # see DeviceReport
+        self.times_opened = 0
         self.backing: Backing | None = None
         self.checked = Event()
         self._device = device
@@ -458,7 +458,7 @@ class IsolatedDevice:
         self.backing = self._offload.call(physical_disks.backing_of, self._device.root)
         self._offload.call(recovery.claim_device, self._device, *self._owner)
         self._opened = SegmentDevice(self.device_id, self._opener.open(self._device), self.clock)
-        self.start_id = int.from_bytes(os.urandom(8), "big")
+        self.times_opened += 1
         self._identity = self._offload.call(_directory_identity, self._device)
 
     def _watch_index(self, opened: SegmentDevice) -> None:

@@ -430,10 +430,10 @@ def test_a_drained_device_is_no_longer_reported_as_failing(fragments, status):
     world = calm_world()
     world.set_state(DRAINING, 1)
     stats = ChunkStoreStats(fragments, 0, 0, 0, 0)
-    device = Mock(health=lambda: DeviceHealth("up"), stats=lambda: stats, backing=None, start_id=7)
+    device = Mock(health=lambda: DeviceHealth("up"), stats=lambda: stats, backing=None, times_opened=1)
     node = NodeDevices(Mock(), "node-1", {world.truth.devices[1].device_id: device}, lambda: world.truth)
     node._healing = Mock(is_failing=lambda _: True, device_errors=lambda _: 100)
-    assert [(one.status, one.start_id) for one in node.report("").devices] == [(status, 7)]
+    assert [one.status for one in node.report("").devices] == [status]
 
 
 def test_reads_of_unreachable_device_do_not_count_as_its_errors():
