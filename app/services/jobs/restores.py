@@ -228,9 +228,7 @@ class Restoration:
         if not self._request.delete_newer or item.expected is None:
             harms = require_allowed_harm(self._job, [_OUTDATED] if item.history is KeyHistory.INCOMPLETE else [])
             return KeyOutcome(UNCHANGED if item.expected is None else KEPT, harms)
-        # Every new key of a replicated bucket is uncertain, and the undo snapshot keeps it.
-        doubt = _MAY_HAVE_EXISTED._replace(allowed=item.history is KeyHistory.UNCERTAIN)
-        harms = require_allowed_harm(self._job, [] if item.history is KeyHistory.COMPLETE else [doubt])
+        harms = require_allowed_harm(self._job, [] if item.history is KeyHistory.COMPLETE else [_MAY_HAVE_EXISTED])
         if self._request.dry_run:
             self._services.guard.authorize(call, self._request.bucket, "s3:DeleteObject", item.key)
         else:

@@ -153,7 +153,7 @@ def test_an_earlier_version_does_not_silently_stand_in_for_a_removed_one(zapfs):
 
 
 @pytest.mark.parametrize("cause", ["rule", "replication"])
-def test_a_deleted_key_is_reported_if_its_history_could_have_vanished_without_a_gap(zapfs, cause):
+def test_a_key_is_not_deleted_if_its_history_could_have_vanished_without_a_gap(zapfs, cause):
     zapfs.enable_versioning()
     if cause == "rule":
         set_rule(zapfs, NoncurrentVersionExpiration={"NoncurrentDays": 1})
@@ -163,8 +163,8 @@ def test_a_deleted_key_is_reported_if_its_history_could_have_vanished_without_a_
     zapfs.zapfs.now_ms += 3 * DAY_MS
     zapfs.put("k")
     assert zapfs.run("restore", at_ms=at_ms).counts == {"kept": 1}
-    status = zapfs.run("restore", at_ms=at_ms, delete_newer=True)
-    assert (status.counts, status.harm[0].kind, status.harm[0].examples) == ({"deleted": 1}, "deleted", ("k",))
+    assert refused(zapfs, at_ms=at_ms, delete_newer=True) == {"deleted": ("k",)}
+    assert zapfs.run("restore", at_ms=at_ms, delete_newer=True, allow=("deleted",)).counts == {"deleted": 1}
 
 
 def test_the_undo_snapshot_of_a_user_without_create_snapshot_is_temporary(zapfs):
