@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from app.adapters import node_tls
+from app.adapters.backup.control_targets import BucketAddress
 from app.adapters.cluster import client
-from app.adapters.cluster.backups import BucketAddress
 from app.adapters.kms.local import Sealer
 from app.adapters.raft import RaftConfig
 from app.adapters.storage.file_host_client import NodeIdentity
