@@ -13,7 +13,7 @@ from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.sqlite import ReadOnlyDatabase
 from app.adapters.metadata.store import SqlStore
 from app.core.checksums import NOTHING_DECLARED
-from app.core.errors import CommandRefused, Corrupt, S3Error
+from app.core.errors import CommandRefused, S3Error
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.services.context import CommandSubmitter, CredentialGenerator, ObjectRef, UploadBody
@@ -120,8 +120,9 @@ def test_backup_has_held_chunks_and_restore_lists_snapshot_losses(zapfs, tmp_pat
     older = copy_of(tmp_path, "older.db", "DELETE FROM obj_held WHERE size = 5")
     assert list(newer_objects(path, older)) == [NamedObject("bucket", b"inline", "snapshot", 5)]
     damaged = copy_of(tmp_path, "damaged.db", "UPDATE content SET inline = x'536d616c6c' WHERE inline IS NOT NULL")
-    with closing(SqliteSnapshot(damaged)) as copy, pytest.raises(Corrupt, match="inline"):
-        copy.verify()
+    with closing(SqliteSnapshot(damaged)) as copy:
+        summary = copy.verify()
+    assert (summary.damaged_objects, summary.damaged_names) == (1, "bucket/inline")
 
 
 def test_neither_a_bucket_with_snapshots_nor_its_account_can_be_deleted(zapfs):
