@@ -5,17 +5,21 @@ as a server does.
 """
 
 import json
+from collections.abc import Sequence
 from contextlib import closing, suppress
+from time import monotonic
 from typing import Final
 
+import gevent
 from flask import Flask, Response, request
 
 from app.adapters.kms.local import Sealer
 from app.adapters.node_http import KeptConnections
 from app.core.errors import Corrupt, Unavailable
 from app.core.harm import Harm
+from app.core.limits import HEARTBEAT_SECONDS
 from app.operations.clock import now_ms
-from app.ports.nodes import ConsoleNodes
+from app.ports.nodes import ConsoleNodes, NodeAddress
 from app.services.key_harm import SCAN_MS, KeyHarm, unknown_key_harm
 
 _PATH: Final = "/internal/key-scan"
@@ -23,6 +27,7 @@ _HEADER: Final = "x-zapfs-key-scan"
 _PURPOSE: Final = "key scan"
 _VALID_MS: Final = 900_000  # of a request; the clock skew that signatures tolerate
 _GATEWAYS_ASKED: Final = 2
+_DISCOVERY_SECONDS: Final = 4 * HEARTBEAT_SECONDS
 
 
 def serve(flask: Flask, sealer: Sealer, harm_of: KeyHarm) -> None:
@@ -52,7 +57,7 @@ def through_gateways(nodes: ConsoleNodes, sealer: Sealer) -> KeyHarm:
 
         token = box.seal(json.dumps([now_ms(), arn]).encode())
         with suppress(Unavailable):
-            for address in nodes.admin()[:_GATEWAYS_ASKED]:
+            for address in _gateways(nodes)[:_GATEWAYS_ASKED]:
                 with (
                     suppress(Unavailable, Corrupt, HTTPError),
                     closing(http.send(address, "GET", _PATH, {_HEADER: token.hex()})) as response,
@@ -61,3 +66,13 @@ def through_gateways(nodes: ConsoleNodes, sealer: Sealer) -> KeyHarm:
         return unknown_key_harm(arn)
 
     return harm_of
+
+
+def _gateways(nodes: ConsoleNodes) -> Sequence[NodeAddress]:
+    """After a start or an election, a manager knows a serving gateway only two heartbeats later. Raises Unavailable."""
+    deadline_s = monotonic() + _DISCOVERY_SECONDS
+    while monotonic() < deadline_s:
+        with suppress(Unavailable):
+            return nodes.admin()
+        gevent.sleep(HEARTBEAT_SECONDS / 4)
+    return nodes.admin()
