@@ -52,7 +52,7 @@ class ObjectProbe:
             return problem
         try:
             if self._has_local_key(version):
-                self._sealing.stored_data_key(version)
+                self._sealing.require_key(version)
         except Corrupt:
             return "its KMS key does not decrypt its data key"
         return ""

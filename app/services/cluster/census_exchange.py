@@ -1,6 +1,6 @@
 """The exchange between the census and the heartbeats: evidence from file hosts, and results for the status."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import sha256
 from typing import NamedTuple
@@ -11,9 +11,8 @@ from app.core.health.census_report import CensusReport
 from app.core.model import BlobId
 from app.core.placement.cluster_map import OUT, NodeHealth, NodeReport, Placement
 from app.ports.storage import DEVICE_DOWN
+from app.services.cluster.last_copies import Health
 from app.services.placement.fragments import member_devices
-
-Health = Mapping[str, NodeHealth]
 
 
 def basis_of(state: ClusterState) -> str:
