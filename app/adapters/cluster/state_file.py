@@ -150,6 +150,8 @@ class StateCodec:
         }
         if state.database_position:
             head["database_position"] = state.database_position
+        if state.imported:
+            head["imported"] = state.imported
         if state.silences:
             head["silences"] = to_json(state.silences)
         if state.staged is not None:
@@ -213,6 +215,7 @@ class StateCodec:
             placement=placement,
             limits=limits,
             restored=head.get("restored", ""),
+            imported=head.get("imported", ""),
             formats=int(head.get("formats", 0)),
             remotes={name: _remote(value) for name, value in head.get("remotes", {}).items()},
             tiers={name: _tier(value) for name, value in head.get("tiers", {}).items()},

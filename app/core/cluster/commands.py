@@ -248,7 +248,8 @@ class RestoredMap:
 class BeginRestore:
     """Starts a restore of the control state.
 
-    `restore_id`: 32 hex digits, new for each restore. `version`: of the backup.
+    `restore_id`: 32 hex digits, new for each restore. `version`: of the backup. `is_import`: the cluster keeps its
+    identity and layout; see merging.py. It and `silences` need the formats INCARNATIONS.
     """
 
     command_id: str
@@ -257,6 +258,8 @@ class BeginRestore:
     cluster_id: str
     database_id: str
     layout: RestoredLayout
+    is_import: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    silences: tuple[Silence, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)

@@ -431,6 +431,8 @@ LAYOUT_CHANGES: Final = 7
 """Level of formats: transitions are superseded and cancelled, devices change hosts, and profiles are converted."""
 CHECKED_KEY_DELETION: Final = 7
 """Level of formats: the destruction of a KMS key may depend on its being unused."""
+INCARNATIONS: Final = 7
+"""Level of formats: states are imported and merged, and every node states its incarnation to file hosts."""
 FORMATS: Final = LAYOUT_CHANGES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
@@ -448,7 +450,7 @@ class ClusterState:
     until the first gateway sets it. `placement`: which devices hold which data. `managers`: node id -> gRPC address.
 
     `restored`: id of the restore that this state began with, "" without one. `staged`: the contents received by a
-    restore under way, not in force.
+    restore under way, not in force. `imported`: id of the last restore that replaced only identities and keys.
 
     `formats`: the newest level that every node of a cluster reads; see `written_formats`.
 
@@ -477,6 +479,7 @@ class ClusterState:
     tiers: Mapping[str, Tier] = field(default_factory=dict)
     database_position: int = 0
     silences: tuple[Silence, ...] = ()
+    imported: str = ""
 
     @property
     def written_formats(self) -> int:

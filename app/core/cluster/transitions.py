@@ -26,6 +26,7 @@ from app.core.cluster.commands import (
 )
 from app.core.cluster.key_deletion import KEY_DELETION_TRANSITIONS, destroyed_key_count, existing_kms_key
 from app.core.cluster.layout_transitions import with_staged_epoch_begun
+from app.core.cluster.merging import with_imported
 from app.core.cluster.remotes import SEALED_AS
 from app.core.cluster.state import (
     BUILT_IN_POLICIES,
@@ -111,13 +112,18 @@ RESTORED_VERSION_STEP: Final = 1 << 32
 
 def why_in_use(state: ClusterState) -> str:
     """The reason why this control state is in use; "" when it has nothing but the root account."""
+    return why_has_identities(state) or ("a backup was restored into it" if state.restored or state.imported else "")
+
+
+def why_has_identities(state: ClusterState) -> str:
+    """Names the identities that exist besides the root account; "" without any."""
     if any(not account.root for account in state.accounts.values()):
         return "it has accounts"
     for account in state.accounts.values():
         for kind, field_name in ENTITY_FIELDS.items():
             if getattr(account, field_name):
                 return f"its root account has entities of kind {kind}"
-    return "a backup was restored into it" if state.restored else ""
+    return ""
 
 
 def why_not_empty(state: ClusterState) -> str:
@@ -140,8 +146,8 @@ def why_not_empty(state: ClusterState) -> str:
 
 
 def _begin_restore(state: ClusterState, command: BeginRestore) -> ClusterState:
-    _check_empty(state)
-    if bool(state.cluster_id) != bool(command.cluster_id):
+    _check_empty(state, command.is_import)
+    if not command.is_import and bool(state.cluster_id) != bool(command.cluster_id):
         text = (
             "A cluster backup can only be restored into a cluster, and a single-server backup only into a single "
             "server."
@@ -152,12 +158,14 @@ def _begin_restore(state: ClusterState, command: BeginRestore) -> ClusterState:
         cluster_id=command.cluster_id,
         database_id=command.database_id,
         placement=_restored_placement(command.layout),
+        silences=command.silences,
+        imported=command.restore_id if command.is_import else "",
     )
     return replace(state, staged=Staged(command.restore_id, 0, contents))
 
 
-def _check_empty(state: ClusterState) -> None:
-    reason = why_not_empty(state)
+def _check_empty(state: ClusterState, is_import: bool) -> None:
+    reason = why_has_identities(state) if is_import else why_not_empty(state)
     if reason:
         raise Refused("NotEmpty", f"A backup can only be restored into an empty control state: {reason}.")
 
@@ -240,8 +248,11 @@ def _end_restore(state: ClusterState, command: EndRestore) -> ClusterState:
     staged = _staged_restore(state, command.restore_id)
     if staged.pieces != command.pieces:
         raise Refused("RestoreIncomplete", f"{staged.pieces} of {command.pieces} pieces were received.")
-    _check_empty(state)
     contents = staged.contents
+    _check_empty(state, bool(contents.imported))
+    if contents.imported:
+        silences = contents.silences or state.silences
+        return replace(with_imported(state, contents), staged=None, imported=contents.imported, silences=silences)
     version = (max(state.version, contents.version) // RESTORED_VERSION_STEP + 1) * RESTORED_VERSION_STEP
     whole = build_state(version - 1, contents.accounts.values(), contents.kms_keys.values(), state.outcomes)
     return replace(
@@ -255,6 +266,7 @@ def _end_restore(state: ClusterState, command: EndRestore) -> ClusterState:
         restored=command.restore_id,
         remotes=contents.remotes,
         tiers=contents.tiers,
+        silences=contents.silences,
     )
 
 

@@ -16,13 +16,14 @@ from app.core.cluster.commands import (
     BeginRestore,
     EndRestore,
     RecordDatabase,
+    RestoreCommand,
     RestoredLayout,
     RestoredMap,
     RestorePiece,
     RestoreRemotes,
 )
 from app.core.cluster.key_deletion import with_unconfirmed_deletions
-from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS
+from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS, INCARNATIONS
 from app.core.cluster.transitions import why_not_empty
 from app.core.errors import CommandRefused, Corrupt, StoreError
 from app.core.health import codes
@@ -100,26 +101,11 @@ class Backups:
             raise CommandRefused(
                 "InvalidInput", f"The configured master keys cannot decrypt the backup's secrets: {problem}"
             )
-        restore_id = self._commands.identities.random(16).hex()
-        # A single machine writes its whole state with each command, so there one piece is fastest; it has no size
-        # limit.
-        piece_bytes = RESTORE_PIECE_BYTES if state.cluster_id else BACKUP_BYTES_MAX
-        pieces: list[RestorePiece | RestoreRemotes] = [
-            *split_into_pieces(contents, self._codec.size_of, piece_bytes),
-            *remote_pieces(contents),
-        ]
-        begin = begin_restore_command(contents, restore_id)
-        self._commands.submit(lambda command_id: replace(begin, command_id=command_id))
-        for piece in pieces:
-            self._submit_piece(piece, restore_id)
-        self._commands.submit(lambda command_id: EndRestore(command_id, restore_id, len(pieces)))
+        submit_restore(self._commands, contents, self._codec.size_of, self._commands.identities.random(16).hex())
         if contents.database_position and state.written_formats >= DATABASE_POSITIONS:
             mark = contents.database_id, contents.database_position
             self._commands.submit(lambda command_id: RecordDatabase(command_id, *mark))
         return self._restore_result(contents)
-
-    def _submit_piece(self, piece: RestorePiece | RestoreRemotes, restore_id: str) -> None:
-        self._commands.submit(lambda command_id: replace(piece, command_id=command_id, restore_id=restore_id))
 
     @staticmethod
     def _require_empty(reason: str) -> None:
@@ -143,6 +129,30 @@ class Backups:
             len(contents.kms_keys),
             len(contents.placement.devices),
         )
+
+
+def submit_restore(
+    commands: CommandSubmitter,
+    contents: ClusterState,
+    size_of: Callable[[Any], int],
+    restore_id: str,
+    *,
+    is_import: bool = False,
+) -> None:
+    """Submit all commands of a restore. Raises CommandRefused, Unavailable, Full."""
+    state = commands.cluster.state()
+
+    def submit(command: RestoreCommand) -> None:
+        commands.submit(lambda command_id: replace(command, command_id=command_id, restore_id=restore_id))
+
+    # A single machine writes its whole state with each command, so there one piece is fastest; it has no size limit.
+    piece_bytes = RESTORE_PIECE_BYTES if state.cluster_id else BACKUP_BYTES_MAX
+    pieces: list[RestoreCommand] = [*split_into_pieces(contents, size_of, piece_bytes), *remote_pieces(contents)]
+    silences = contents.silences if state.written_formats >= INCARNATIONS else ()
+    submit(replace(begin_restore_command(contents, restore_id), is_import=is_import, silences=silences))
+    for piece in pieces:
+        submit(piece)
+    submit(EndRestore("", restore_id, len(pieces)))
 
 
 def begin_restore_command(contents: ClusterState, restore_id: str) -> BeginRestore:
