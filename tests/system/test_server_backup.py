@@ -109,7 +109,7 @@ def test_backup_is_restored_from_one_disk_to_four_and_through_s3_back_to_one(ori
 def test_backup_omits_master_key_and_advises_keeping_it(original):
     text = key_of(original.server).read_bytes().strip()
     for path in original.backup.rglob("*"):
-        for secret in (text, base64.b64decode(text), DEVELOPMENT.secret_key.encode()):
+        for secret in (text, base64.b64decode(text), DEVELOPMENT.secret_key.encode(), b"two chunks", BUCKET.encode()):
             assert path.is_dir() or secret not in path.read_bytes()
         assert path.stat().st_mode & 0o077 == 0
     assert str(key_of(original.server)) in original.output
@@ -118,7 +118,7 @@ def test_backup_omits_master_key_and_advises_keeping_it(original):
 def test_restore_without_the_master_key_or_into_a_server_changes_nothing(original, tmp_path):
     target = server_at(tmp_path, "new", 2)
     assert "--master-key-file" in zapfs(target, "backup", "restore", original.backup, code=1).stderr
-    assert [path.name for path in tmp_path.rglob("*")] == ["new", "lock"]
+    assert list(tmp_path.iterdir()) == []
     (tmp_path / "new-disk1").mkdir()
     (tmp_path / "new-disk1" / "device.json").write_text("{}")
     assert "new-disk1 is not empty" in restore(target, original.backup, original.server, code=1).stderr
@@ -163,9 +163,10 @@ def test_policy_can_limit_the_destinations_of_a_user(original, tmp_path):
 def test_damage_is_found_listed_by_a_restore_and_repaired_by_the_next_backup(original, tmp_path):
     server, destination = original.server, tmp_path / "backup"
     first = zapfs_json(server, "backup", "create", destination)["result"]["name"]
-    large = next(data for (key, _), data in original.objects.items() if key == "two chunks")
-    pack = next(path for path in packs_of(destination) if large[:64] in path.read_bytes())
-    flip_bit(pack, pack.read_bytes().index(large[:64]))
+    keyless = server_at(tmp_path, "keyless")
+    assert "Not checked: whether the data can be decrypted" in zapfs(keyless, "backup", "verify", destination).stderr
+    flip_bit(packs_of(destination)[0], 4 * MIB)  # only "two chunks" is that large
+    assert "packs damaged: 1" in zapfs(keyless, "backup", "verify", destination, code=1).stdout
     assert "chunks missing or damaged: 1" in zapfs(server, "backup", "verify", destination, code=1).stdout
     partial = restore(server_at(tmp_path, "partial"), destination, server, code=1)
     assert "missing from the backup: 1\n  photos/two chunks" in partial.stdout

@@ -15,7 +15,7 @@ import zstandard
 from blake3 import blake3
 
 from app.adapters.backup.catalog import Block, Catalog, NumberSet
-from app.adapters.backup.files import BackupFiles
+from app.adapters.backup.encryption import PackEncoding, RepositoryFiles
 from app.adapters.cluster.local import RunBlocking
 from app.core import limits
 from app.core.backup.manifests import KEY_BYTES, KeyTree
@@ -23,10 +23,10 @@ from app.core.backup.progress import Progress
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, StoreError
 
-_PACK: Final = re.compile(r"packs/[0-9a-f]{2}/([0-9a-f]{32})-([1-9]\d{0,8})\.pack")
+PACK_PATH: Final = re.compile(r"packs/[0-9a-f]{2}/([0-9a-f]{32})-([1-9]\d{0,8})\.pack")
 _ENTRY: Final = struct.Struct(f">{KEY_BYTES}sII")  # key, stored length, length
 _SALT_BYTES: Final = 16  # two packs with the same blocks get different names
-_DAMAGE_FOLDER: Final = "damaged"
+DAMAGE_FOLDER: Final = "damaged"
 _REREAD_PACKS: Final = 256  # cached indexes that a run reads again, at random, to notice a failing destination
 
 
@@ -45,16 +45,20 @@ class BlockStore:
     """The blocks of one destination, for one run. Methods raise StoreError and sqlite3.Error.
 
     `damaged`: keys of blocks that failed verification in this run, by pack. `unreadable_packs`: those without a valid
-    index. `before_write` is called before each pack is written."""
+    index. `before_write` is called before each pack is written. `removed`: the numbers of the deleted packs."""
 
-    def __init__(self, files: BackupFiles, catalog: Catalog, run: RunBlocking, random: Callable[[int], bytes]) -> None:
+    def __init__(
+        self, files: RepositoryFiles, catalog: Catalog, run: RunBlocking, random: Callable[[int], bytes]
+    ) -> None:
         self.catalog = catalog
         self.damaged: dict[str, set[bytes]] = {}
         self.unreadable_packs = 0
         self.written_bytes = 0
         self.retained_bytes = 0
         self.before_write: Callable[[], object] = do_nothing
+        self.removed = NumberSet()
         self._files = files
+        self._encoding = files.encoding()
         self._run = run
         self._random = random
         self._blocks: dict[bytes, Block] = {}
@@ -68,7 +72,7 @@ class BlockStore:
         catalog, present = self.catalog, NumberSet()
         cached = catalog.count_packs()
         for path, size in self._files.scan("packs"):
-            if _PACK.fullmatch(path):
+            if PACK_PATH.fullmatch(path):
                 number, known_size = catalog.find_pack(path)
                 is_cached = number and size == known_size and not rereads_all
                 try:
@@ -83,9 +87,23 @@ class BlockStore:
                 catalog.forget_pack(number)
                 progress.advance(0)
         self._run(catalog.commit)
-        for path, _ in self._files.scan(_DAMAGE_FOLDER):
-            with suppress(Missing):
-                self.catalog.mark_damaged(path.removeprefix(f"{_DAMAGE_FOLDER}/"), _split(self._files.read(path)))
+        for path, _ in self._files.scan(DAMAGE_FOLDER):
+            self._load_damage(path.removeprefix(f"{DAMAGE_FOLDER}/"))
+            progress.advance(0)
+
+    def _load_damage(self, path: str) -> None:
+        try:
+            self.catalog.mark_damaged(path, self._recorded_damage(path))
+        except Missing:
+            return
+        except Corrupt:  # also after a verification without the key, which cannot name the blocks
+            if blocks := self.catalog.blocks_in(self.catalog.find_pack(path)[0]):
+                self.read_from(path, blocks)
+                self.catalog.mark_damaged(path, self.damaged.setdefault(path, set()))
+
+    def _recorded_damage(self, path: str) -> list[bytes]:
+        record = f"{DAMAGE_FOLDER}/{path}"
+        return _split(self._encoding.decode_file(record, self._files.read(record)))
 
     def _load_pack(self, path: str, size: int) -> int:
         blocks, number = self._read_index(path, size), self.catalog.find_pack(path)[0]
@@ -95,16 +113,17 @@ class BlockStore:
         return number
 
     def _read_index(self, path: str, size: int) -> list[Block]:
-        match = _PACK.fullmatch(path)
+        match = PACK_PATH.fullmatch(path)
         assert match is not None
-        digest, length = match[1], int(match[2])
-        index = self._files.read(path, size - length, length) if length <= size else b""
+        digest, length = match[1], int(match[2]) + self._encoding.index_overhead
+        tail = self._files.read(path, size - length, length) if length <= size else b""
+        index = self._encoding.decode_index(path, size - length, tail)
         if blake3(index).hexdigest(16) != digest:
             raise Corrupt(f"the index of {path} is damaged")
         blocks, start = [], 0
         for key, stored, block_length in _ENTRY.iter_unpack(index[_SALT_BYTES:]):
             blocks.append(Block(key, start, stored, block_length))
-            start += stored
+            start += stored + self._encoding.block_overhead
         if start + length != size:
             raise Corrupt(f"{path} has the wrong size")
         return blocks
@@ -126,7 +145,7 @@ class BlockStore:
             return
         self._blocks[key] = Block(key, self._size, len(stored), length)
         self._pieces.append(stored)
-        self._size += len(stored)
+        self._size += len(stored) + self._encoding.block_overhead
         if self._size >= limits.PACK_BYTES or len(self._blocks) >= limits.PACK_BLOCKS_MAX:
             self._seal()
 
@@ -149,13 +168,16 @@ class BlockStore:
         index = self._random(_SALT_BYTES) + b"".join(entries)
         digest = blake3(index).hexdigest(16)
         path = f"packs/{digest[:2]}/{digest}-{len(index)}.pack"
-        self.catalog.add_pack(path, self._size + len(index), self._blocks.values())
-        self._upload = gevent.spawn(self._write, path, b"".join([*self._pieces, index]))
-        self.written_bytes += self._size + len(index)
+        size = self._size + len(index) + self._encoding.index_overhead
+        self.catalog.add_pack(path, size, self._blocks.values())
+        self._upload = gevent.spawn(self._write, path, self._pieces, index)
+        self.written_bytes += size
         self._blocks, self._pieces, self._size = {}, [], 0
 
-    def _write(self, path: str, pack: bytes) -> StoreError | None:
+    def _write(self, path: str, pieces: list[bytes], index: bytes) -> StoreError | None:
         try:
+            pack = self._run(self._encoding.encode_pack, path, pieces, index)
+            pieces.clear()
             self._files.write(path, pack)
         except StoreError as error:
             return error
@@ -177,15 +199,18 @@ class BlockStore:
             return False
         if is_retained := self._files.remove(path):
             self.retained_bytes += self.catalog.find_pack(path)[1]
-        self._files.remove(f"{_DAMAGE_FOLDER}/{path}")
+        self.removed.add(self.catalog.find_pack(path)[0])
+        self.damaged.pop(path, None)
+        self._files.remove(f"{DAMAGE_FOLDER}/{path}")
         return not is_retained
 
     def record_damage(self) -> None:
         """Record `damaged` at the destination, so that the next backup copies these blocks again."""
         for path, keys in self.damaged.items():
-            with suppress(Missing):
-                keys.update(_split(self._files.read(f"{_DAMAGE_FOLDER}/{path}")))
-            self._files.write(f"{_DAMAGE_FOLDER}/{path}", b"".join(sorted(keys)))
+            with suppress(Missing, Corrupt):
+                keys.update(self._recorded_damage(path))
+            record = f"{DAMAGE_FOLDER}/{path}"
+            self._files.write(record, self._encoding.encode_file(record, b"".join(sorted(keys))))
 
     # --- reading
 
@@ -208,14 +233,14 @@ class BlockStore:
 
     def read_from(self, path: str, blocks: Sequence[Block]) -> list[tuple[bytes, bytes]]:
         """Key and bytes of those blocks that are intact, by one request. `blocks`: of one pack, in their order."""
-        start = blocks[0].start
+        start, end = blocks[0].start, blocks[-1].start + blocks[-1].stored + self._encoding.block_overhead
         try:
-            span = self._files.read(path, start, blocks[-1].start + blocks[-1].stored - start)
+            span = self._files.read(path, start, end - start)
         except Missing:
             return []
         except Corrupt:
             span = b""
-        found: list[tuple[bytes, bytes]] = self._run(_decode_blocks, memoryview(span), blocks)
+        found: list[tuple[bytes, bytes]] = self._run(_decode_blocks, self._encoding, path, memoryview(span), blocks)
         if len(found) < len(blocks):
             self.damaged.setdefault(path, set()).update({block.key for block in blocks} - {key for key, _ in found})
         return found
@@ -270,12 +295,14 @@ def _split(keys: bytes) -> list[bytes]:
     return [keys[start : start + KEY_BYTES] for start in range(0, len(keys) - KEY_BYTES + 1, KEY_BYTES)]
 
 
-def _decode_blocks(span: memoryview, blocks: Sequence[Block]) -> list[tuple[bytes, bytes]]:
-    found = []
+def _decode_blocks(
+    encoding: PackEncoding, path: str, span: memoryview, blocks: Sequence[Block]
+) -> list[tuple[bytes, bytes]]:
+    found, decode = [], encoding.block_decoder(path)
     for block in blocks:
         start = block.start - blocks[0].start
-        data = bytes(span[start : start + block.stored])
-        with suppress(zstandard.ZstdError):
+        with suppress(Corrupt, zstandard.ZstdError):
+            data = decode(block.start, span[start : start + block.stored + encoding.block_overhead])
             if block.stored < block.length:
                 data = zstandard.ZstdDecompressor().stream_reader(data).read(block.length)
             if key_of(data) == block.key:

@@ -150,6 +150,10 @@ class Catalog:
         query = "INSERT OR IGNORE INTO damaged SELECT id FROM block WHERE key = ? AND +pack = ?"
         self._db.executemany(query, ((key, pack) for key in keys))
 
+    def damaged_packs(self) -> dict[int, int]:
+        """The number of damaged blocks of each pack that has any."""
+        return dict(self._db.execute("SELECT pack, count(*) FROM damaged CROSS JOIN block USING (id) GROUP BY pack"))
+
     def has(self, key: bytes) -> bool:
         """Whether a copy of the block exists that is not known to be damaged."""
         return bool(self._db.execute("SELECT 1 FROM block WHERE key = ? AND id NOT IN damaged", (key,)).fetchall())

@@ -2,9 +2,11 @@
 
 import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from app.adapters.backup import inventory
 from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, encode_block, key_of
 from app.adapters.backup.files import private_opener
 from app.adapters.backup.repository import DestinationLock, Repository
@@ -105,6 +107,31 @@ def _problem(blocks: BlockStore, backup: BackupManifest, is_intact: Callable[[by
     return "; ".join(f"{what} missing or damaged: {count}" for what, count in counts.items() if count)
 
 
+def update_inventory(repository: Repository, blocks: BlockStore, progress: Progress) -> None:
+    """List the packs of an encrypted destination, under its lock and before a backup is committed."""
+    if repository.key_id:
+        blocks.record_damage()
+        inventory.write_inventory(repository.files, blocks, _lacking_backups(repository, blocks, progress))
+
+
+def _lacking_backups(repository: Repository, blocks: BlockStore, progress: Progress) -> list[str]:
+    if inventory.is_inventory_intact(repository.files, blocks):
+        return []
+    return [each.name for each in repository.list_backups().backups if _lacks_blocks(blocks, each, progress)]
+
+
+def _lacks_blocks(blocks: BlockStore, backup: BackupManifest, progress: Progress) -> bool:
+    try:
+        for keys in _all_keys(blocks, backup):
+            if not all(map(blocks.catalog.has, keys)):
+                return True
+            blocks.before_write()  # renews the lock
+            progress.advance(0)
+    except Corrupt:
+        return True
+    return False
+
+
 def _all_keys(blocks: BlockStore, backup: BackupManifest) -> Iterator[list[bytes]]:
     """The keys that a backup needs, including the blocks that list them."""
     nodes: list[bytes] = []
@@ -149,7 +176,22 @@ def prune_backups(
         if backup not in kept:
             lock.confirm()
             repository.remove(backup)
-    return PruneResult(len(backups) - len(kept), _remove_unused(blocks, lock, progress))
+    with _changing_packs(repository, blocks, lock, progress):
+        return PruneResult(len(backups) - len(kept), _remove_unused(blocks, lock, progress))
+
+
+@contextmanager
+def _changing_packs(
+    repository: Repository, blocks: BlockStore, lock: DestinationLock, progress: Progress
+) -> Iterator[None]:
+    if not repository.key_id:
+        yield
+        return
+    lock.confirm()
+    lacking = _lacking_backups(repository, blocks, progress)
+    inventory.suspend_inventory(repository.files)
+    yield
+    inventory.write_inventory(repository.files, blocks, lacking)
 
 
 def _kept(backups: Sequence[BackupManifest], retention: Retention) -> list[BackupManifest]:

@@ -1,19 +1,26 @@
-"""A backup destination as a whole: its owner, its lock and its manifests."""
+"""A backup destination as a whole: its owner, its key, its lock and its manifests."""
 
+import os
 import re
-from collections.abc import Callable, Iterator
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from app.adapters.backup.encryption import ENCRYPTED_FORMAT, DestinationKey, KeyRecord, PackEncoding, RepositoryFiles
 from app.adapters.backup.files import BackupFiles
+from app.adapters.kms.local import Sealer
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.destination import PROBE_PREFIX
-from app.core.backup.manifests import BackupManifest, decode_document, encode_document, encode_manifest
-from app.core.errors import Conflict, Corrupt, Missing, StoreError
+from app.core.backup.manifests import BackupManifest, KeyTree, decode_document, encode_document, encode_manifest
+from app.core.errors import Conflict, Corrupt, LaterRelease, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
 from app.core.model import iso_time
 
 MARKER: Final = "zapfs-backups.json"
+_MARKER_COPY: Final = "zapfs-backups.copy.json"  # only at an encrypted destination
+_MANIFESTS: Final = "backups"
 _LOCK: Final = "lock.json"
 _DAMAGE: Final = "damage.json"
 
@@ -54,41 +61,132 @@ def read_manifests(files: BackupFiles, folder: str, decode: Callable[[bytes], Ma
 
 
 class Repository:
-    """Methods raise StoreError. `same_disk_as`: a directory of this node on the destination's disk, if one is known."""
+    """Methods raise StoreError. `same_disk_as`: a directory of this node on the destination's disk, if one is known.
+    `key`: of an encrypted destination, after `unlock`. `damaged_markers`: the copies of its marker that are unusable.
+    """
 
     def __init__(self, files: BackupFiles, same_disk_as: str = "") -> None:
         self.same_disk_as = same_disk_as
-        self.files = files
+        self.files = RepositoryFiles(files, self._encoding)
         self.name = files.name
+        self.key: DestinationKey | None = None
+        self.damaged_markers: list[str] = []
+        self._record: KeyRecord | None = None
 
     def owner(self) -> str | None:
         """The id of the server whose backups these are; None if the destination was never initialized."""
+        record = self._marker()
+        return None if record is None else record.owner
+
+    @property
+    def key_id(self) -> str:
+        """The id of the destination's key; "" if it is not encrypted."""
+        record = self._marker()
+        return "" if record is None else record.key_id
+
+    @property
+    def is_locked(self) -> bool:
+        """Whether a key is needed to read more than the list of backups."""
+        return bool(self.key_id) and self.key is None
+
+    def unlock(self, sealer: Sealer, wrapped: Iterable[str] = ()) -> bool:
+        """Returns whether the contents can be read now. `wrapped`: copies of the key that are stored elsewhere."""
+        if self.is_locked and self._record is not None:
+            self.key = self._record.unwrap(sealer, wrapped)
+        return not self.is_locked
+
+    def require_unlocked(self) -> None:
+        """Raises Conflict if the key is missing."""
+        if self.is_locked and self._record is not None:
+            raise Conflict(
+                f"{self.name} is encrypted, and master key {' or '.join(self._record.wrapped)} is needed. Specify "
+                "--recovery-file or --master-key-file, or add that key to iam_master_keys_decrypt_only"
+            )
+
+    def require_encrypted(self) -> None:
+        """For a destination that is known to be encrypted. Raises Conflict if its marker denies that."""
+        if self.owner() is None:
+            raise Missing(f"{self.name} has no backups: check the name, and that its disk is mounted")
+        if not self.key_id:
+            raise Conflict(
+                f"{self.name} was encrypted, but its {MARKER} now describes an unencrypted destination. Restore that "
+                "file, or use another destination. If this is an older disk, mount it at another path"
+            )
+
+    def refresh_markers(self, sealer: Sealer) -> None:
+        """Repair the copies of the key, and wrap it with the current master key. The caller holds the lock."""
+        if self.key is None or self._record is None:
+            return
+        self._record = self._record.wrapped_by(sealer, self.key)
+        document = encode_document(self._record._asdict(), ENCRYPTED_FORMAT)
+        for path in sorted((MARKER, _MARKER_COPY), key=lambda path: path not in self.damaged_markers):
+            if self._read_marker(path) != self._record:
+                self.files.write(path, document)
+                if self.files.read(path) != document:
+                    raise Corrupt(f"checksum mismatch after writing {self.name}/{path}")
+        self.damaged_markers = []
+
+    def _encoding(self) -> PackEncoding:
+        self.require_unlocked()
+        return self.key or PackEncoding()
+
+    def _marker(self) -> KeyRecord | None:
+        """It is read once, so the encryption cannot change after it was checked."""
+        if self._record is None:
+            found = {path: self._read_marker(path) for path in (MARKER, _MARKER_COPY)}
+            keyed = {path: each for path, each in found.items() if isinstance(each, KeyRecord) and each.key_id}
+            chosen = next(iter(keyed.values()), found[MARKER] or found[_MARKER_COPY])
+            if isinstance(chosen, Corrupt):
+                raise chosen
+            self._record, self.damaged_markers = chosen, [path for path in found if keyed and path not in keyed]
+        return self._record
+
+    def _read_marker(self, path: str) -> KeyRecord | Corrupt | None:
         try:
-            return str(decode_document(self.files.read(MARKER))["owner"])
+            content = decode_document(self.files.read(path), ENCRYPTED_FORMAT)
+            return KeyRecord(str(content["owner"]), str(content.get("key_id", "")), dict(content.get("wrapped", {})))
         except Missing:
             return None
-        except Corrupt as error:
-            raise type(error)(f"{self.name}/{MARKER} cannot be used: {error}") from error
+        except (Corrupt, LookupError, TypeError, ValueError) as error:
+            kind = LaterRelease if isinstance(error, LaterRelease) else Corrupt
+            return kind(f"{self.name}/{path} cannot be used: {error}")
 
-    def initialize(self, owner: str) -> None:
-        """Begin to use an empty destination."""
+    def initialize(self, owner: str, sealer: Sealer | None = None) -> None:
+        """Begin to use an empty destination. With a `sealer` it is encrypted."""
         for path, _ in self.files.scan(""):
             if path.startswith(PROBE_PREFIX):
                 continue
             raise Conflict(f"{self.name} is not empty and has no {MARKER} (it has {path}): use an empty destination")
-        self.files.write(MARKER, encode_document({"owner": owner}))
+        if sealer is None:
+            self.files.write(MARKER, encode_document({"owner": owner}))
+            return
+        self.key = DestinationKey(os.urandom(32))
+        self._record = KeyRecord(owner, self.key.key_id, {})
+        self.refresh_markers(sealer)
 
     def list_backups(self) -> BackupListing[BackupManifest]:
-        """Read every manifest."""
-        return read_manifests(self.files, "backups", BackupManifest.decode)
+        """Read every manifest. While the destination is locked, they lack their hashes and the names of objects."""
+        return read_manifests(self.files, _MANIFESTS, self._decrypt_manifest if self.key_id else BackupManifest.decode)
+
+    def _decrypt_manifest(self, document: bytes) -> BackupManifest:
+        content = decode_document(document, ENCRYPTED_FORMAT)
+        try:
+            public, sealed = dict(content["public"]), b64decode(content["sealed"])
+        except (LookupError, TypeError, ValueError):
+            raise Corrupt("it is not encrypted") from None
+        return BackupManifest.decode(self.key.decode_file(_MANIFESTS, sealed) if self.key else encode_document(public))
 
     def commit(self, manifest: BackupManifest) -> None:
         """Make a backup visible. All of its blocks must be durable."""
-        self.files.write(f"backups/{manifest.name}.json", encode_manifest(manifest))
+        document = self._encoding().encode_file(_MANIFESTS, encode_manifest(manifest))
+        if self.key_id:
+            public = decode_document(encode_manifest(_public_part(manifest)))
+            document = encode_document({"public": public, "sealed": b64encode(document).decode()}, ENCRYPTED_FORMAT)
+        self.files.write(f"{_MANIFESTS}/{manifest.name}.json", document)
 
     def remove(self, manifest: BackupManifest) -> None:
         """Delete a backup's manifest. Its blocks stay."""
-        self.files.remove(f"backups/{manifest.name}.json")
+        self.files.remove(f"{_MANIFESTS}/{manifest.name}.json")
 
     def report_damage(self, backups: int, now_ms: int) -> None:
         """Notify the server that a verification found this many damaged backups."""
@@ -107,6 +205,12 @@ class Repository:
         """After a complete backup. `report`: as it was before that backup read the destination; a later one stays."""
         if report and self.damage_report() == report:
             self.files.remove(_DAMAGE)
+
+
+def _public_part(manifest: BackupManifest) -> BackupManifest:
+    hidden = KeyTree("", 0)
+    database = replace(manifest.database, digest="", damaged_names="their names are encrypted")
+    return replace(manifest, database=database, database_blocks=hidden, control_blocks=hidden, chunk_blocks=hidden)
 
 
 class DestinationLock:

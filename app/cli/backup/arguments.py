@@ -49,7 +49,6 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     prune = _parser(verbs, "prune", "delete backups that are outside the server's retention settings", connection)
     restore = _parser(verbs, "restore", "restore a backup into an empty data directory and empty devices")
     restore.add_argument("--name", help="the backup to restore (default: the newest complete one)")
-    _add_key_file(restore, "the master key file of the server that was backed up")
     _parser(
         verbs,
         "promote",
@@ -63,6 +62,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     for parser in (create, prune):
         parser.add_argument("--no-wait", action="store_true", help="start the job and do not wait for its result")
     for parser in (listing, verify, restore):
+        _add_key_file(parser, "the master key file of the server that was backed up")
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
         add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), "region", "backup_access_key"])
 

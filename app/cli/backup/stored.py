@@ -4,17 +4,19 @@ import argparse
 import json
 import os
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
-from app.adapters.backup import contents
+from app.adapters.backup import contents, inventory
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.repository import MARKER, BackupListing, Repository
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
+from app.cli.backup import keyless
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import format_table, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
@@ -22,7 +24,7 @@ from app.core.backup.destination import parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import Missing, StoreError
 from app.core.typed_text import decode_text
-from app.operations.backup import destinations, master_keys, restore, stored_checkpoints
+from app.operations.backup import destination_keys, destinations, master_keys, restore, stored_checkpoints
 from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
@@ -48,6 +50,12 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         )
         if repository.owner() is None:
             raise Missing(f"{repository.name} has no backups: check the name, and that its disk is mounted")
+        keys = master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
+        destination_keys.unlock_with_keys(repository, [*keys, *master_keys.available_keys(settings)])
+        if keys or given.verb == "restore":
+            repository.require_unlocked()
+        for path in repository.damaged_markers:
+            print_error(f"{repository.name}/{path} is missing or damaged; its other copy is used")
         listing = repository.list_backups()
         for line in listing.unreadable:
             print_error(line)
@@ -101,6 +109,31 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadabl
     """Verify backups and return the exit status. `unreadable`: the number of manifests that cannot be read."""
     if not backups and not unreadable:
         raise Missing(f"{repository.name} has no finished backup")
+    problems, record_damage = _find_problems(repository, backups, offload)
+    intact = "intact (checksums only)" if repository.is_locked else "intact"
+    print_lines(f"{each.name}: {problems[each.name] or each.database.damage or intact}" for each in backups)
+    damaged = unreadable + len(repository.damaged_markers) + sum(map(bool, problems.values()))
+    if not damaged:
+        return int(any(each.database.damaged_objects for each in backups))
+    try:
+        record_damage()
+        repository.report_damage(damaged, now_ms())
+        print_error(
+            "damage was found. The next backup replaces the damaged data if the server still has it. Verify again "
+            "after that backup"
+        )
+    except StoreError as error:
+        print_error(f"damage was found, and could not be recorded for the next backup to repair: {error}")
+    return 1
+
+
+def _find_problems(
+    repository: Repository, backups: Sequence[BackupManifest], offload: ThreadPool
+) -> tuple[dict[str, str], Callable[[], None]]:
+    """The problem of each backup, and a function that records the damage at the destination."""
+    if repository.is_locked:
+        problems, packs = keyless.verify_checksums(repository, backups, offload)
+        return problems, partial(inventory.report_packs, repository.files, packs)
     with (
         tempfile.TemporaryDirectory(prefix="zapfs-verify-") as directory,
         closing(Catalog(Path(directory, "catalog.db"))) as catalog,
@@ -110,20 +143,7 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadabl
             progress.begin("reading the destination")
             blocks.load(progress)
             problems = contents.verify_backups(blocks, backups, progress)
-    print_lines(f"{each.name}: {problems[each.name] or each.database.damage or 'intact'}" for each in backups)
-    damaged = unreadable + sum(map(bool, problems.values()))
-    if not damaged:
-        return int(any(each.database.damaged_objects for each in backups))
-    try:
-        blocks.record_damage()
-        repository.report_damage(damaged, now_ms())
-        print_error(
-            "damage was found. The next backup replaces the damaged data if the server still has it. Verify again "
-            "after that backup"
-        )
-    except StoreError as error:
-        print_error(f"damage was found, and could not be recorded for the next backup to repair: {error}")
-    return 1
+    return problems, blocks.record_damage
 
 
 def _restore(

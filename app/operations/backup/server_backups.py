@@ -26,7 +26,7 @@ from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.operations.backup import master_keys
+from app.operations.backup import destination_keys, master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
@@ -229,6 +229,7 @@ class ServerBackups:
                 spend = self._pace(job, session.lock)
                 writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
                 manifest = writer.write(job.started_ms, backups[0].sequence + 1 if backups else 1)
+            contents.update_inventory(session.repository, session.blocks, job.progress)
             session.lock.confirm()
             session.repository.commit(manifest)
             job.result = self._result(manifest)
@@ -325,6 +326,7 @@ class ServerBackups:
                 cached_catalog(directory / "catalog.db", cache) as catalog,
                 closing(BlockStore(repository.files, catalog, offload.call, os.urandom)) as blocks,
             ):
+                repository.refresh_markers(self._source.sealer)
                 blocks.before_write = lock.renew
                 job.progress.begin("reading the destination")
                 damage_report = repository.damage_report()
@@ -351,11 +353,12 @@ class ServerBackups:
                 require_other_installation(self._source.store, destination, files.write, files.remove, os.urandom(16))
             owner, found = self._source.note(OWNER_NOTE).decode() or self._source.database_id, repository.owner()
             if found is None and may_begin:
-                repository.initialize(owner)
+                repository.initialize(owner, self._source.sealer)
             elif found is None:
                 raise _no_backups(name, was_used=was_used)
             elif found != owner:
                 raise Conflict(f"{name} has the backups of another server: give each server its own destination")
+            destination_keys.unlock_for_writing(repository, self._source.store, self._source.sealer)
             if not was_used:
                 self._record(name)
             yield repository

@@ -1,78 +1,34 @@
 """The stored formats of server backups and checkpoints: retention, key lists, pruning, locks, full disks."""
 
-import io
 import os
 import random
 import shutil
 import sqlite3
 from contextlib import contextmanager
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, key_of
-from app.adapters.backup.catalog import Catalog, cached_catalog
+from app.adapters.backup.catalog import cached_catalog
 from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.cluster.local import run_in_this_thread as run
+from app.adapters.kms.local import Sealer
 from app.core import limits
 from app.core.backup.destination import parse_destination
-from app.core.backup.manifests import BackupManifest, CopyCounts, DatabaseSummary, encode_manifest
+from app.core.backup.manifests import BackupManifest, encode_manifest
 from app.core.backup.progress import Progress
 from app.core.backup.retention import Retention, retained
 from app.core.errors import Conflict, Corrupt, Full, LaterRelease, Unavailable
+from tests.support.backup_destination import ONLY_NEWEST, Destination
 
 HOUR_MS = 3_600_000
-SUMMARY = DatabaseSummary("own", 0, "", 0, 0, 0)
-ONLY_NEWEST = Retention(1, 0, 0)
 
 
-class Destination:
-    """A directory of backups. Each use loads a new catalog, as each run does."""
-
-    def __init__(self, root: Path) -> None:
-        self.root, self.work = root / "backups", root
-        self.root.mkdir()
-        self.repository = Repository(DirectoryFiles(self.root, run))
-
-    def blocks(self) -> BlockStore:
-        store = BlockStore(self.repository.files, Catalog(self.work / "catalog.db"), run, os.urandom)
-        store.load(Progress())
-        return store
-
-    def lock(self, holder: str = "here", now_ms: int = 0) -> DestinationLock:
-        return DestinationLock(self.repository.files, holder, os.urandom(8).hex(), lambda: now_ms)
-
-    def back_up(self, sequence: int, chunks: list[bytes], database: bytes = b"db", missing: int = 0) -> BackupManifest:
-        blocks = self.blocks()
-        tree = KeyTreeWriter(blocks)
-        for chunk in chunks:
-            blocks.put(key_of(chunk), chunk, len(chunk))
-            tree.add(key_of(chunk))
-        file = contents.store_file(blocks, io.BytesIO(database), run, Progress())
-        listed = tree.finish()
-        blocks.flush()
-        counts = CopyCounts(missing_chunks=missing, written_bytes=blocks.written_bytes)
-        manifest = BackupManifest(f"b{sequence}", sequence, sequence, "", ("k",), SUMMARY, counts, file, file, listed)
-        self.repository.commit(manifest)
-        return manifest
-
-    def prune(self, lock: DestinationLock | None = None) -> contents.PruneResult:
-        with (own := self.lock()).held():
-            return contents.prune_backups(self.repository, self.blocks(), lock or own, ONLY_NEWEST, Progress())
-
-    def problems(self) -> dict[str, str]:
-        return contents.verify_backups(self.blocks(), self.repository.list_backups().backups, Progress())
-
-    def files(self) -> dict[Path, int]:
-        return {path: path.stat().st_size for path in self.root.rglob("*") if path.is_file()}
-
-
-@pytest.fixture
-def destination(tmp_path):
-    return Destination(tmp_path)
+@pytest.fixture(params=[None, Sealer(bytes(32), os.urandom)], ids=["unencrypted", "encrypted"])
+def destination(tmp_path, request):
+    return Destination(tmp_path, request.param)
 
 
 @pytest.mark.parametrize(
@@ -158,7 +114,7 @@ def test_prune_deletes_nothing_without_positive_evidence(destination, fault):
     if fault == "manifest":
         manifest.write_text(manifest.read_text().replace('"sequence": 3', '"sequence": 0'))
     elif fault == "later format":
-        manifest.write_text(manifest.read_text().replace('"format": 1', '"format": 2'))
+        manifest.write_text(manifest.read_text().replace('"format": ', '"format": 1'))
     elif fault == "newest lacks a chunk":
         first_pack.unlink()
     before = destination.files()
