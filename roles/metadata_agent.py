@@ -19,6 +19,8 @@ from app.core.errors import Corrupt
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES
+from app.operations.backup.server_backups import ServerBackups
+from app.operations.backup.source import BackupProcess, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.database import gateway_database
 from app.operations.node.credentials import command_submitter
@@ -27,6 +29,7 @@ from app.ports.storage import ChunkStore
 from app.services.background.garbage_collection import (
     ClusterReadTracker,
 )
+from app.services.backup.chunks import HeldReads
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
@@ -40,7 +43,7 @@ from roles.control import cluster_client, control_plane, rate_limits
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
-from roles.jobs import agent_components, declared_endpoints
+from roles.jobs import agent_components, backup_schedules, declared_endpoints
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component, endpoints_of
@@ -71,6 +74,11 @@ def build(config: InheritedConfig) -> Application:
     rate_limits.count_gateways(running, cluster)
     sealer = build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
+    reads = HeldReads(FileReadTracker(DataDir(settings.data_dir).reads))
+    process = BackupProcess(settings, running.log, running.offload, config.master_keys, cluster.read_barrier)
+    backups = ServerBackups(MetadataSource(process, store, cluster, sealer), opened.chunks, reads, deps.remotes)
+    if settings.server_backup_to and not settings.database_backup_to:
+        heartbeat.watch_backups(backups.record)
     _start_database_backups(running, deps, sealer, heartbeat)
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database).conditions)
@@ -85,7 +93,8 @@ def build(config: InheritedConfig) -> Application:
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),
         Component("database disks", conditions=heartbeat.space.conditions),
-        agent_components.start_collection(running, deps, _track_reads(running, store), database),
+        agent_components.start_collection(running, deps, _track_reads(running, store, reads), database),
+        backup_schedules.start_backups(running, backups),
         *agent_components.start(running, deps, sealer, meter, is_muted=lambda: False),
     ]
     endpoints = [
@@ -198,12 +207,10 @@ def _application(
     return Application(flask.wsgi_app, running, viewer_seal(sealer))
 
 
-def _track_reads(running: WorkerProcess, store: SqlStore) -> ClusterReadTracker:
+def _track_reads(running: WorkerProcess, store: SqlStore, own: HeldReads) -> ClusterReadTracker:
     """Each gateway publishes its oldest running read; nothing that any gateway may still read is collected."""
     settings = running.config.settings
-    reads = ClusterReadTracker(
-        store, FileReadTracker(DataDir(settings.data_dir).reads), settings.node_id, CLOCK_AND_IDS
-    )
+    reads = ClusterReadTracker(store, own, settings.node_id, CLOCK_AND_IDS)
     running.run_every("reads", limits.SHARED_READS_SECONDS, reads.publish_to_gateways)
     return reads
 

@@ -16,6 +16,7 @@ from app.api.admin.iam import account_endpoints, identity_endpoints
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.operations.backup.server_backups import ServerBackups
 from app.operations.backup.source import BackupProcess, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.database import gateway_database
@@ -72,6 +73,7 @@ def build(config: InheritedConfig) -> Application:
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
     process = BackupProcess(settings, running.log, running.offload, config.master_keys)
+    source = MetadataSource(process, store, cluster, sealer)
     preconditions = partial(_preconditions, binding, declared_buckets.start(running, store, cluster))
     health = node_health.registry(running, cluster, Readiness(config, store, preconditions).conditions)
     meter = savings.start(running, store, storage.chunks)
@@ -85,7 +87,8 @@ def build(config: InheritedConfig) -> Application:
         disks,
         agent_components.start_collection(running, deps, reads, binding),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
-        backup_schedules.start(running, MetadataSource(process, store, cluster, sealer), storage, reads, remotes),
+        backup_schedules.start_checkpoints(running, source, storage.disks),
+        backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, reads, remotes)),
         admin_api.start_backups(
             running, submitter, sealer, lambda: not is_isolated(store), partial(_owns_buckets, store), store
         ),

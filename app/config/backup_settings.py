@@ -10,6 +10,7 @@ from app.core import limits
 
 _ADMIN: Final = (SERVER, MANAGER)
 _OF_SERVER: Final = (BACKUPS, (SERVER,))
+_OF_BOTH: Final = (BACKUPS, (SERVER, GATEWAY))
 _OF_GATEWAY: Final = (BACKUPS, (GATEWAY,))
 _CREDENTIALS: Final = (BACKUPS, (SERVER, MANAGER, GATEWAY))
 
@@ -18,43 +19,51 @@ _CREDENTIALS: Final = (BACKUPS, (SERVER, MANAGER, GATEWAY))
 class BackupSettings:
     """See docs/backup.md."""
 
-    # --- backups of a whole server
+    # --- backups of a whole server or cluster
     server_backup_to: str = setting(
-        _OF_SERVER,
+        _OF_BOTH,
         form.backup_destination,
         "",
         "DESTINATION",
-        "Destination of scheduled server backups, which include object data: a directory, "
+        "Destination of the scheduled backups of a server or cluster, including object data: a directory, "
         "remote:NAME/BUCKET[/PREFIX], or the URL of a bucket. See docs/backup.md.",
     )
+    server_backup_metadata_only: bool = setting(
+        _OF_BOTH,
+        form.flag,
+        False,
+        "true|false",
+        "Copy no object data to server_backup_to. The devices keep the data that the newest backup needs.",
+        rare=True,
+    )
     server_backup_interval_s: int = setting(
-        _OF_SERVER, form.whole_number(1, 2_678_400), 86_400, "seconds", "Interval between server backups.", rare=True
+        _OF_BOTH, form.whole_number(1, 2_678_400), 86_400, "seconds", "Interval between backups.", rare=True
     )
     server_backup_keep: int = setting(
-        _OF_SERVER, form.whole_number(1, 400), 3, "backups", "Number of most recent server backups to keep.", rare=True
+        _OF_BOTH, form.whole_number(1, 400), 3, "backups", "Number of most recent backups to keep.", rare=True
     )
     server_backup_keep_days: int = setting(
-        _OF_SERVER,
+        _OF_BOTH,
         form.whole_number(0, 400),
         7,
         "days",
-        "Number of days for which the last server backup of each day is kept.",
+        "Number of days for which the last backup of each day is kept.",
         rare=True,
     )
     server_backup_keep_weeks: int = setting(
-        _OF_SERVER,
+        _OF_BOTH,
         form.whole_number(0, 400),
         4,
         "weeks",
-        "Number of weeks for which the last server backup of each week is kept.",
+        "Number of weeks for which the last backup of each week is kept.",
         rare=True,
     )
     server_backup_bytes_per_s: int = setting(
-        _OF_SERVER,
+        _OF_BOTH,
         form.size(0, limits.TIB),
         0,
         "bytes per second",
-        "Maximum rate at which a server backup reads object data. 0 means no limit.",
+        "Maximum rate at which a backup reads object data. 0 means no limit.",
         rare=True,
     )
 

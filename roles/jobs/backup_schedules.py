@@ -1,38 +1,37 @@
-"""Starts checkpoints and server backups in the manager process of `zapfs server`."""
+"""Starts backups in the agent of a server or gateway, and checkpoints in that of a server."""
 
 from app.api.admin.backups import checkpoint_endpoints, server_backup_endpoints
-from app.core.limits import BACKUP_CHECK_SECONDS
+from app.core.limits import BACKUP_CHECK_SECONDS, DATABASE_BACKUP_CHECK_SECONDS
 from app.operations.backup.checkpoints import Checkpoints
 from app.operations.backup.server_backups import ServerBackups
 from app.operations.backup.source import MetadataSource
-from app.ports.remotes import Remotes
-from app.services.backup.chunks import HeldReads
+from app.operations.storage.server_disks import ServerDisks
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
-from roles.storage.server_storage import ServerStorage
 
 
-def start(
-    running: WorkerProcess, source: MetadataSource, storage: ServerStorage, reads: HeldReads, remotes: Remotes
-) -> Component:
+def start_checkpoints(running: WorkerProcess, source: MetadataSource, disks: ServerDisks | None) -> Component:
     """The first checkpoint is taken BACKUP_CHECK_SECONDS after the start, so that it does not compete with it."""
-    settings = running.config.settings
-    checkpoints = Checkpoints(source, storage.disks)
-    backups = ServerBackups(source, storage.chunks, reads, remotes)
+    settings, checkpoints = running.config.settings, Checkpoints(source, disks)
     running.at_end(checkpoints.jobs.close)
-    running.at_end(backups.jobs.close)
     if settings.checkpoint_interval_s and not settings.metadata_url:
         running.run_every("checkpoints", min(BACKUP_CHECK_SECONDS, settings.checkpoint_interval_s), checkpoints.step)
+    endpoints = checkpoint_endpoints(checkpoints, checkpoints.start)
+    return Component("checkpoints", endpoints, checkpoints.gauges, checkpoints.conditions)
+
+
+def start_backups(running: WorkerProcess, backups: ServerBackups) -> Component:
+    """Start the schedule, if there is one."""
+    settings = running.config.settings
+    running.at_end(backups.jobs.close)
     if settings.server_backup_to:
         every_s = min(BACKUP_CHECK_SECONDS, settings.server_backup_interval_s)
+        if settings.cluster_secret:  # a gateway's first steps find no database, and others may take their turn
+            every_s = min(every_s, DATABASE_BACKUP_CHECK_SECONDS)
         running.run_every("server backups", every_s, backups.step).run_now()
     return Component(
         "backups",
-        [*checkpoint_endpoints(checkpoints, checkpoints.start), *server_backup_endpoints(backups)],
-        lambda: {**checkpoints.gauges(), **backups.gauges()},
-        lambda: [
-            *checkpoints.conditions(),
-            *backups.conditions(),
-            *(() if settings.metadata_url else backups.protection_conditions()),
-        ],
+        server_backup_endpoints(backups),
+        backups.gauges,
+        lambda: [*backups.conditions(), *backups.protection_conditions()],
     )

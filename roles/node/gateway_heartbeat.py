@@ -108,10 +108,13 @@ class GatewayHeartbeat:
 
 def _configured_backup(settings: Settings) -> BackupReport:
     if not settings.database_backup_to:
-        return BackupReport()
+        name = settings.server_backup_to[: limits.NODE_NAME_CHARS_MAX]
+        return BackupReport(name, settings.server_backup_interval_s) if name else BackupReport()
     report = BackupReport(
         settings.database_backup_to[: limits.NODE_NAME_CHARS_MAX], settings.database_backup_interval_s
     )
     if settings.metadata_url:
         return report
-    return replace(report, last_ms=0, error="database_backup_to requires metadata_url; SQLite is not backed up")
+    return replace(
+        report, last_ms=0, error="database_backup_to requires metadata_url; for SQLite, use server_backup_to"
+    )

@@ -34,7 +34,7 @@ def write_server_address(directory: DataDir, address: tuple[str, int] | None, se
 
     `address`: of the admin API; None for nodes that serve only a part of it. Raises CannotStart.
     """
-    encrypted = tls.is_encrypted(settings, tls.ADMIN)
+    encrypted = tls.is_encrypted(settings, tls.ADMIN if address else tls.OPERATIONS)
     content = {
         "endpoint": f"{tls.scheme(settings, tls.ADMIN)}://{Bind(*address)}" if address else "",
         "master_key_file": str(settings.iam_master_key_file or ""),

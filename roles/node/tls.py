@@ -56,7 +56,7 @@ def scheme_of_role(settings: Settings, role: str) -> str:
 
 def is_admin(role: str) -> bool:
     """Whether the process of a role serves the admin API of its node."""
-    return _LISTENERS.get(role) == ADMIN
+    return _LISTENERS.get(role) in (ADMIN, OPERATIONS)
 
 
 def certificates(settings: Settings) -> "ServerCertificates":

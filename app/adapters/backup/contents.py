@@ -195,7 +195,10 @@ def _changing_packs(
 
 
 def _kept(backups: Sequence[BackupManifest], retention: Retention) -> list[BackupManifest]:
-    return [backups[index] for index in sorted(retained([backup.created_ms for backup in backups], retention))]
+    """Metadata-only backups never displace those with object data."""
+    kinds = backups, [backup for backup in backups if not backup.metadata_only]
+    names = {kind[index].name for kind in kinds for index in retained([one.created_ms for one in kind], retention)}
+    return [backup for backup in backups if backup.name in names]
 
 
 def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress) -> int:

@@ -76,23 +76,36 @@ class MysqlSnapshot:
         """The rows of `tables`, without NOT_COPIED. Ends the transaction."""
         for table in tables:
             if table not in NOT_COPIED:
-                yield from self._lines_of(table)
+                stream = self._stream(f"SELECT * FROM `{table}`")
+                yield _line({"table": table, "columns": [column[0] for column in stream.description]})
+                for rows in self._fetch(stream):
+                    yield from map(_line, rows)
+        self.finish()
+
+    def batches(self, statement: str) -> Iterator[Sequence[tuple[Any, ...]]]:
+        """The rows of a query, some at a time."""
+        return self._fetch(self._stream(statement))
+
+    def finish(self) -> None:
+        """End the transaction. Raises Unavailable if its rows may be incomplete."""
         with _within_deadline():
             self._cursor.execute("COMMIT")
             if self._finished_schema() != self.schema:  # an added column is not part of the snapshot
                 raise Unavailable("a schema migration ran during the backup; back up again")
 
-    def _lines_of(self, table: str) -> Iterator[bytes]:
+    def _stream(self, statement: str) -> SSCursor:
         stream = _RowStream(self._cursor.connection)
         with _within_deadline():
-            stream.execute(f"SELECT * FROM `{table}`")
-        yield _line({"table": table, "columns": [column[0] for column in stream.description]})
+            stream.execute(statement)
+        return stream
+
+    def _fetch(self, stream: SSCursor) -> Iterator[Sequence[tuple[Any, ...]]]:
         while True:
             with _within_deadline():
                 rows = stream.fetchmany(DATABASE_BACKUP_ROWS_AT_ONCE)
             if not rows:
                 break
-            yield from map(_line, rows)
+            yield rows
             gevent.sleep(_PAUSE_SECONDS)
         with _within_deadline():
             # Releases the table for schema migrations. Fails if the server has ended the transaction meanwhile.

@@ -19,7 +19,7 @@ _CHECKPOINTS = "/checkpoints"
 class JobShape(Shape):
     """A checkpoint, backup or prune. `state`: running, done or failed. `done_bytes`, `total_bytes`: progress of the
     current `phase`; the total is 0 if unknown. `result`: what was created or deleted. `waiting`: the outage of the
-    destination that the job waits out, else an empty string."""
+    destination that the job waits out, else an empty string. `node`: the gateway that runs it."""
 
     job_id: str
     kind: str
@@ -32,6 +32,7 @@ class JobShape(Shape):
     finished_ms: int
     error: str
     waiting: str
+    node: str
     result: dict[str, Any]
 
 
@@ -110,7 +111,7 @@ def checkpoint_endpoints(schedule: ScheduledCopies, start: Callable[[], BackupJo
 
 
 def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
-    """For `zapfs server`. A backup has the data of every account, so policies can limit its destination: the resource
+    """A backup has the data of every account, so policies can limit its destination: the resource
     is arn:aws:zapfs:::server-backups/DESTINATION, and a remote needs admin:UseRemote too."""
 
     def create(request: AdminRequest) -> JobShape:
@@ -159,7 +160,7 @@ def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
 
 def _schedule_shape(schedule: ScheduledCopies) -> ScheduleShape:
     destination, interval_s, last_ms = schedule.status()
-    jobs = [_job_shape(job) for job in schedule.jobs.recent]
+    jobs = [_job_shape(job) for job in schedule.jobs.latest()]
     return ScheduleShape(
         destination=destination,
         interval_s=interval_s,
@@ -182,5 +183,6 @@ def _job_shape(job: BackupJob) -> JobShape:
         finished_ms=job.finished_ms,
         error=job.error,
         waiting=job.waiting,
+        node=job.node,
         result=dict(job.result),
     )

@@ -385,7 +385,9 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     endpoint = given.endpoint or profile.endpoint or os.environ.get(ENDPOINT_VARIABLE)
     ca_file = given.ca_file or profile.ca_file or os.environ.get(CA_VARIABLE)
     trust = None
-    if not endpoint:
+    if not endpoint and settings.cluster_secret and vars(given).get("command") == "backup":
+        endpoint, trust = _local_gateway(settings)
+    elif not endpoint:
         here = server_address.read_server_address(DataDir(settings.data_dir))
         endpoint = _local_endpoint(settings, local, here)
         trust = trust_only(here.certificate) if here.certificate and endpoint == here.endpoint else None
@@ -461,6 +463,13 @@ def _local_endpoint(settings: Settings, local: ServerAddress, here: ServerAddres
     address = Bind(settings.admin_bind.local_host, settings.admin_bind.port)
     encrypted = tls.is_encrypted(settings, tls.ADMIN) or here.endpoint == f"https://{address}"
     return f"{'https' if encrypted else 'http'}://{address}"
+
+
+def _local_gateway(settings: Settings) -> tuple[str, ssl.SSLContext | None]:
+    """The operations address of the gateway with these settings, and trust in the certificate that it has recorded."""
+    address = Bind(settings.ops_bind.local_host, settings.ops_bind.port)
+    certificate = server_address.read_server_address(DataDir(settings.data_dir)).certificate
+    return f"{tls.scheme(settings, tls.OPERATIONS)}://{address}", trust_only(certificate) if certificate else None
 
 
 def _load_profile(name: str) -> _Profile:

@@ -7,7 +7,7 @@ import argparse
 import sqlite3
 
 from app.cli.backup.arguments import ONLINE_VERBS
-from app.cli.backup.reports import CLUSTER_REFUSAL
+from app.cli.backup.reports import CLUSTER_REFUSALS
 from app.cli.output import print_error
 from app.config.settings import Settings
 from app.core.errors import CommandRefused, StoreError
@@ -17,14 +17,12 @@ from app.operations.node.data_dir import CannotStart
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
     """Returns the exit code; unless it is 0, stderr has the reason."""
-    is_local = given.verb == "restore" or given.command == "checkpoint" or given.verb in ONLINE_VERBS
     if (
-        is_local
-        and (given.command, given.verb) != ("backup", "status")
+        given.command == "checkpoint"
         and not getattr(given, "endpoint", None)
         and (settings.cluster_secret or data_dir.read_owner(settings.data_dir))
     ):
-        print_error(CLUSTER_REFUSAL)
+        print_error(CLUSTER_REFUSALS[given.command])
         return 1
     try:
         return _run_verb(given, settings)

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
-from app.cli.backup.reports import CLUSTER_REFUSAL, shown_progress, tier_lines
+from app.cli.backup.reports import CLUSTER_REFUSALS, shown_progress, tier_lines
 from app.cli.backup.status import attention_lines, backup_status, print_status
 from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, print_error, print_lines
 from app.config.settings import Settings
@@ -36,7 +36,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             return 0
         return _run_job(client, path, given)
     except RequestRefused as error:
-        print_error(CLUSTER_REFUSAL if str(error).startswith("NoSuchPath") else str(error))
+        print_error(CLUSTER_REFUSALS[given.command] if str(error).startswith("NoSuchPath") else str(error))
         return 3 if isinstance(error, ServerUnavailable) else 1
 
 
@@ -97,7 +97,10 @@ def _result_lines(job: Job) -> list[str]:
     if "name" in result:
         lines += [
             f"backup {result['name']} at {job['destination']}: {result['objects']} objects",
-            f"copied {result['copied_chunks']} of {result['chunks']} chunks ({format_size(result['copied_bytes'])} of "
+            f"metadata only; {format_size(result['written_bytes'])} written. A restore needs the original devices"
+            if result.get("metadata_only")
+            else f"copied {result['copied_chunks']} of {result['chunks']} chunks "
+            f"({format_size(result['copied_bytes'])} of "
             f"{format_size(result['chunk_bytes'])}); {format_size(result['written_bytes'])} written, database included",
             *tier_lines(result["tiered_objects"]),
             f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup. Keep "

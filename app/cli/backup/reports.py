@@ -11,10 +11,10 @@ from typing import Final
 from app.cli.output import ProgressDisplay, format_size
 from app.core.backup.progress import Progress
 
-CLUSTER_REFUSAL: Final = (
-    "server backups and checkpoints are for `zapfs server` only. In a cluster, back up the control state with "
-    "`zapfs admin backup FILE` and the database with `zapfs database backup`"
-)
+CLUSTER_REFUSALS: Final = {
+    "backup": "the gateways make the backups of a cluster: pass a gateway's --config, or its ops_bind as --endpoint",
+    "checkpoint": "checkpoints are for `zapfs server` only. To back up a cluster, use `zapfs backup create`",
+}
 _TERMINAL_SECONDS: Final = 0.2  # between two updates of the progress bar
 _LOG_SECONDS: Final = 5.0  # between two lines of progress in a file or pipe
 

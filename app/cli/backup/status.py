@@ -29,9 +29,9 @@ def backup_status(client: AdminClient) -> Json:
     except RequestRefused as error:
         if not str(error).startswith("NoSuchPath"):
             raise
-        status, kinds = {}, [_Schedule("objects", note="not available in a cluster"), _database(client)]
+        status, kinds = {}, [_Schedule("objects", note="unknown to managers: ask a gateway"), _database(client)]
     else:
-        kinds = [_of_server("objects", status), _checkpoints(client)]
+        kinds = [_of_server("objects", status), *_checkpoints(client)]
     return {**status, "kinds": [each._asdict() for each in (*kinds, *_control_state(client))]}
 
 
@@ -62,18 +62,23 @@ def _of_server(kind: str, status: Json) -> _Schedule:
     return _Schedule(kind, status["destination"], status["interval_s"], status["last_ms"], note)
 
 
-def _checkpoints(client: AdminClient) -> _Schedule:
+def _checkpoints(client: AdminClient) -> list[_Schedule]:
     try:
-        return _of_server("checkpoint", client.request("GET", "/v1/checkpoints"))
-    except RequestRefused as error:  # each kind has its own permission
-        return _Schedule("checkpoint", note=f"unknown: {error}")
+        return [_of_server("checkpoint", client.request("GET", "/v1/checkpoints"))]
+    except RequestRefused as error:
+        return _unknown("checkpoint", error)
+
+
+def _unknown(kind: str, error: RequestRefused) -> list[_Schedule]:
+    """Each kind has its own permission, and gateways serve only one kind."""
+    return [] if str(error).startswith("NoSuchPath") else [_Schedule(kind, note=f"unknown: {error}")]
 
 
 def _control_state(client: AdminClient) -> list[_Schedule]:
     try:
         found = client.request("GET", "/v1/backups")
     except RequestRefused as error:
-        return [_Schedule("control state", note=f"unknown: {error}")]
+        return _unknown("control state", error)
     return [
         _Schedule("control state", each["target"], found["interval_s"], each["last_ms"], each["reason"])
         for each in found["targets"]

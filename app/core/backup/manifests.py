@@ -68,7 +68,8 @@ class CopyCounts:
 
 @dataclass(frozen=True, slots=True)
 class BackupManifest:
-    """One server backup. `sequence` orders the backups of a destination. `master_keys`: the ids of those in use."""
+    """One backup. `sequence` orders the backups of a destination. `master_keys`: the ids of those in use.
+    `metadata_only`: its list of chunks is empty, so a restore needs the original devices."""
 
     name: str
     sequence: int
@@ -80,6 +81,7 @@ class BackupManifest:
     database_blocks: KeyTree
     control_blocks: KeyTree
     chunk_blocks: KeyTree
+    metadata_only: bool = False
 
     @property
     def is_complete(self) -> bool:
@@ -140,6 +142,8 @@ def encode_manifest(manifest: BackupManifest | CheckpointManifest) -> bytes:
     content = asdict(manifest)
     if not manifest.database.damaged_objects:  # 0.3.0 rejects these fields
         del content["database"]["damaged_objects"], content["database"]["damaged_names"]
+    if not content.get("metadata_only"):  # likewise
+        content.pop("metadata_only", None)
     return encode_document(content, CHECKPOINT_FORMAT if isinstance(manifest, CheckpointManifest) else FORMAT)
 
 

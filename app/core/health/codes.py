@@ -265,7 +265,7 @@ DATABASE_BACKUP_FAILED: Final = ConditionKind(
     "database_backup_failed",
     WARNING,
     "the database backup has failed or is overdue",
-    "fix the cause, then run `zapfs database backup`",
+    "fix the cause, then run `zapfs backup create`, or `zapfs database backup` for database_backup_to",
     is_private=True,
 )
 SERVER_BACKUP_FAILED: Final = ConditionKind(
@@ -397,7 +397,7 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
 NO_BACKUP: Final = ConditionKind(
     "no_backup",
     INFO,
-    "this server has made no complete backup of its object data",
+    "no complete backup of the object data exists",
     "run `zapfs backup create DESTINATION` with another disk or server, or set server_backup_to",
 )
 LOSS_ACKNOWLEDGED: Final = ConditionKind(

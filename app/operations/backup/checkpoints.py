@@ -16,7 +16,7 @@ from app.adapters.standby.lineage_notes import POSITION_NOTE
 from app.core import limits
 from app.core.backup.manifests import CheckpointManifest, copy_name
 from app.core.backup.retention import Retention
-from app.core.errors import Corrupt, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import IN, STANDARD
@@ -187,6 +187,8 @@ class Checkpoints:
 
     def _create(self, job: BackupJob, *, verifies_all: bool) -> None:
         state, self._saved_state = self._state(), None  # before the snapshot, which has at least this state
+        if self._settings.metadata_url:
+            raise Conflict("the database of metadata_url has no checkpoints; use `zapfs backup create`")
         with self._source.workspace("checkpoint") as (_, offload):
             known = self._list(offload, limits.SPIN_UP_SECONDS_MAX)
             sequence = 1 + max((each.manifest.sequence for each in known), default=0)

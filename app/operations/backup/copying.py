@@ -44,10 +44,10 @@ class BackupWriter:
         self.first_error = ""
         self.unreadable: list[bytes] = []
 
-    def write(self, created_ms: int, sequence: int) -> BackupManifest:
+    def write(self, created_ms: int, sequence: int, *, metadata_only: bool = False) -> BackupManifest:
         """Make every block durable, and return the manifest to commit. Raises StoreError, OSError, sqlite3.Error."""
-        counts, queued_bytes = self._queue_chunks()
-        chunks = self._store_chunk_list()
+        counts, queued_bytes = (CopyCounts(), 0) if metadata_only else self._queue_chunks()
+        chunks = KeyTreeWriter(self._blocks).finish() if metadata_only else self._store_chunk_list()
         self._progress.begin("storing the database", self._copy.database.file_bytes)
         database = contents.store_file(self._blocks, self._copy.snapshot, self._offload.call, self._progress)
         self._copy.snapshot.close()  # the log grows while it is open, and object data may take days
@@ -65,6 +65,7 @@ class BackupWriter:
             database_blocks=database,
             control_blocks=control,
             chunk_blocks=chunks,
+            metadata_only=metadata_only,
         )
 
     def _queue_chunks(self) -> tuple[CopyCounts, int]:

@@ -20,7 +20,7 @@ from app.adapters.backup.watchdog import CallWatchdog
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql_dump import MysqlSnapshot, existing_tables, query
+from app.adapters.metadata.mysql_dump import NOT_COPIED, MysqlSnapshot, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord, DatabaseManifest, record_note
@@ -33,7 +33,7 @@ from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import Pause
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.clock import now_ms
-from app.operations.options import DatabaseBackupOptions
+from app.operations.options import DatabaseBackupOptions, StorageOptions
 from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
@@ -124,8 +124,8 @@ class DatabaseBackups:
         with self._open(destination, limits.BACKUP_LOCK_SECONDS, create=True) as repository:
             if repository is None:
                 raise Unavailable(f"{destination} cannot be created")
-            with self._snapshot() as (_, mark):  # a wrong database must not become the owner of the destination
-                pass
+            with verified_snapshot(self._settings, self._deps.expected()) as (_, mark):
+                pass  # a wrong database must not become the owner of the destination
             files = repository.files
             require_other_installation(self._deps.store, destination, files.write, files.remove, os.urandom(16))
             _require_owner(repository, mark.database_id)
@@ -159,25 +159,12 @@ class DatabaseBackups:
     def _write(self, repository: Repository, archive: DatabaseArchive, database_id: str) -> DatabaseManifest:
         sequence = 1 + max((one.sequence for one in list_database_backups(repository.files).backups), default=0)
         began_ms = now_ms()
-        with self._snapshot() as (snapshot, mark):
+        with verified_snapshot(self._settings, self._deps.expected()) as (snapshot, mark):
             if mark.database_id != database_id:
                 raise WrongDatabase("the database was replaced during the backup")
             name, backup_id = copy_name(began_ms, sequence), os.urandom(16).hex()
             begun = DatabaseManifest(name, sequence, began_ms, backup_id, *mark, snapshot.schema)
             return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))
-
-    @contextmanager
-    def _snapshot(self) -> Iterator[tuple[MysqlSnapshot, DatabaseMark]]:
-        expected = self._deps.expected()  # first: a position that is learned later may be newer than the snapshot
-        with mysql.cursor(stores.database_address(self._settings)) as cursor:
-            snapshot = MysqlSnapshot(cursor)
-            _require_known_schema(snapshot.schema, "the database was migrated")
-            found = snapshot.identity()
-            if reason := wrong_database_reason(found, expected):
-                raise WrongDatabase(reason)
-            if not found.database_id:
-                raise WrongDatabase("no gateway has used this database yet, so there is nothing to back up")
-            yield snapshot, DatabaseMark(found.database_id, found.position)
 
     @contextmanager
     def _open(self, destination: BackupDestination, seconds: float, *, create: bool) -> Iterator[Repository | None]:
@@ -248,6 +235,25 @@ class DatabaseBackupSchedule:
 
     def _is_due(self) -> bool:
         return self._backups.record().is_due(now_ms(), self._interval_s)
+
+
+@contextmanager
+def verified_snapshot(settings: StorageOptions, expected: DatabaseMark) -> Iterator[tuple[MysqlSnapshot, DatabaseMark]]:
+    """Open a snapshot of the database. Raises WrongDatabase unless it has reached `expected`, and other StoreErrors."""
+    with mysql.cursor(stores.database_address(settings)) as cursor:
+        snapshot = MysqlSnapshot(cursor)
+        _require_known_schema(snapshot.schema, "the database was migrated")
+        found = snapshot.identity()
+        if reason := wrong_database_reason(found, expected):
+            raise WrongDatabase(reason)
+        if not found.database_id:
+            raise WrongDatabase("no gateway has used this database yet, so there is nothing to back up")
+        yield snapshot, DatabaseMark(found.database_id, found.position)
+
+
+def copied_tables() -> list[str]:
+    """The tables that hold the contents of the database."""
+    return [table for table in migrations.mysql_tables() if table not in NOT_COPIED]
 
 
 def require_unused_database(settings: DatabaseBackupOptions) -> None:

@@ -6,10 +6,11 @@ from contextlib import suppress
 from typing import Final
 
 from app.core import limits
-from app.core.errors import Missing
+from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.ports.metadata import MetadataStore
+from app.services.lookups import read_note
 
 _NOTE: Final = "backup/problem"
 
@@ -22,11 +23,17 @@ class ScheduleState:
         self._destination = destination
         self._error, self._failed_ms, self.is_damaged = "", 0, False
         self._saved: bytes | None = None
-        with suppress(Missing, ValueError, TypeError, LookupError):
-            self._saved = store.note_get(_NOTE)
-            note = json.loads(self._saved)
-            if note["destination"] == destination:
-                self._error, self._failed_ms, self.is_damaged = note["error"], note["failed_ms"], note["damaged"]
+        self._is_changed = False
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Read the note, which another gateway may have written. Without the database, the known state stays."""
+        with suppress(StoreError, ValueError, TypeError, LookupError):
+            document = read_note(self._store, _NOTE, bytes, None)
+            if document != self._saved and not self._is_changed:
+                self._saved, self._error, self._failed_ms, self.is_damaged = document, "", 0, False
+                if document and (note := json.loads(document))["destination"] == self._destination:
+                    self._error, self._failed_ms, self.is_damaged = note["error"], note["failed_ms"], note["damaged"]
 
     def is_due(self, now_ms: int, interval_s: int, complete_ms: int) -> bool:
         """Return whether a scheduled backup should start now. `complete_ms`: when the newest complete backup began."""
@@ -46,27 +53,31 @@ class ScheduleState:
     def record_success(self) -> None:
         """A complete backup ends all warnings."""
         self._error, self._failed_ms, self.is_damaged = "", 0, False
-        self.save()
+        self._save_change()
 
     def record_failure(self, error: str, now_ms: int) -> None:
         """A backup failed or is incomplete."""
         self._error, self._failed_ms = error, now_ms
-        self.save()
+        self._save_change()
 
     def record_lasting_failure(self, error: str) -> None:
         """The prune failed, or inline objects are damaged. An early retry would only add backups."""
         self._error, self._failed_ms, self.is_damaged = error, 0, False
-        self.save()
+        self._save_change()
 
     def record_damage(self) -> None:
         """A verification found damage."""
         self.is_damaged = True
+        self._save_change()
+
+    def _save_change(self) -> None:
+        self._is_changed = True
         self.save()
 
     def save(self) -> None:
         """Write the note if it has changed."""
         fields = {"error": self._error, "failed_ms": self._failed_ms, "damaged": self.is_damaged}
         document = json.dumps({"destination": self._destination, **fields}).encode() if any(self.conditions()) else None
-        if document != self._saved:
+        if self._is_changed:
             self._store.note_put(_NOTE, document)
-            self._saved = document
+            self._saved, self._is_changed = document, False

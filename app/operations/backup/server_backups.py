@@ -1,4 +1,4 @@
-"""Runs server backups and prunes in the manager process, on schedule and on request. See docs/backup.md."""
+"""Runs backups and prunes in the agent of a server or gateway, on schedule and on request. See docs/backup.md."""
 
 import json
 import math
@@ -20,6 +20,7 @@ from app.adapters.backup.catalog import cached_catalog
 from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
+from app.core.backup.database_backups import BackupRecord
 from app.core.backup.destination import RETAINED_ADVICE, BackupDestination, parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
@@ -30,12 +31,14 @@ from app.operations.backup import destination_keys, master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
-from app.operations.backup.source import MetadataSource
+from app.operations.backup.source import CACHE_FOLDER, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import tolerating_full_disk
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
+from app.runtime import disk_space
 from app.runtime.durable_files import write_durably
+from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
@@ -44,16 +47,17 @@ from app.services.backup.chunks import HeldReads
 from app.services.backup.independence import require_other_installation
 from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
 from app.services.backup.jobs import BackupJob, BackupJobs
+from app.services.backup.shared_jobs import SharedBackupJobs
 from app.services.storage.reader import ChunkOpener
 
 OWNER_NOTE: Final = "backup/owner"
 """Of a restored server, whose database has a new id: the id that owns the destination of the original."""
 _HISTORY_NOTE: Final = "backup/to/"
 """Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began;
-`copied_ms`, the same for the newest one with all chunks; `same_disk`, 1 if it shared a disk with the server."""
+`copied_ms`, the same for the newest one with all chunks; `same_disk`, 1 if it shared a disk with the server;
+`data_ms`, the same as `copied_ms` for backups with object data."""
 _DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 _BACKUP: Final = "backup"
-_CACHE_FOLDER: Final = "backup-cache"  # of the data directory
 
 
 class _Session(NamedTuple):
@@ -77,10 +81,11 @@ class ServerBackups:
         self._access = DestinationAccess(self._settings, remotes)
         self._log = source.running.log
         self._failures = 0
+        self._next_damage_check_s = 0.0
         self._state = ScheduleState(source.store, self._settings.server_backup_to)
-        self.jobs = BackupJobs(
-            CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error)
-        )
+        hooks = CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error)
+        is_shared = self._settings.cluster_secret
+        self.jobs = SharedBackupJobs(source.store, self._settings.node_id, *hooks) if is_shared else BackupJobs(*hooks)
 
     # --- requests
 
@@ -112,17 +117,21 @@ class ServerBackups:
 
     def step(self) -> None:
         """Start the scheduled backup if it is due. Raises StoreError."""
-        if self.jobs.running is not None or is_isolated(self._source.store):
+        if self.jobs.running is not None or not self._source.database_id or is_isolated(self._source.store):
             return
         self._state.save()
-        if not self._is_due():
+        if not self._is_due() and time.monotonic() >= self._next_damage_check_s:
+            if self._settings.cluster_secret:  # gateways take their steps more often
+                self._next_damage_check_s = time.monotonic() + limits.BACKUP_CHECK_SECONDS
             self._check_for_damage()
-        if self.jobs.running is None and self._is_due():
-            self.start_backup(self.destination(""))
+        if self._is_due() and self.jobs.is_own_turn() and self._is_due():  # a backup may have ended meanwhile
+            with suppress(Conflict):  # another gateway was first
+                self.start_backup(self.destination(""))
 
     def _is_due(self) -> bool:
         """A disk with missing chunks may return soon. An early retry would not repair a damaged inline object."""
         name, interval_s, complete_ms = self.status()
+        self._state.refresh()
         return self._state.is_due(now_ms(), interval_s, self._history(name).get("copied_ms", complete_ms))
 
     def _check_for_damage(self) -> None:
@@ -130,18 +139,25 @@ class ServerBackups:
 
         `zapfs backup verify` needs no server, so it leaves its report at the destination.
         """
-        destination, offload, jobs = self.destination(""), self._source.running.offload, list(self.jobs.recent)
+        destination, offload, jobs = self.destination(""), self._source.running.offload, self._job_states()
         watchdog = CallWatchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
         with (
             suppress(StoreError),  # the next backup reports a destination that cannot be used
             self._access.open(destination, watchdog, offload.call, create=False) as repository,
         ):
             is_new = repository is not None and repository.damage_report() and not self._state.is_damaged
-            if is_new and jobs == list(self.jobs.recent):  # a backup that ran meanwhile may have repaired it
+            if is_new and jobs == self._job_states():  # a backup that ran meanwhile may have repaired it
                 self._log.write("warning", "server backups damaged", reason=str(destination))
                 self._state.record_damage()
 
+    def _job_states(self) -> list[tuple[str, str]]:
+        return [(job.job_id, job.state) for job in self.jobs.latest()]
+
     # --- status
+
+    def record(self) -> BackupRecord:
+        """The newest backup of the database, for the managers. Failures reach them as conditions."""
+        return BackupRecord(last_ms=self.status()[2])
 
     def status(self) -> tuple[str, int, int]:
         """See Schedule."""
@@ -156,6 +172,7 @@ class ServerBackups:
             if is_isolated(self._source.store):
                 yield codes.SERVER_ISOLATED(ISOLATED)
                 return
+        self._state.refresh()
         yield from self._state.conditions()
         job = self.jobs.running
         if job is not None and job.idle_s >= limits.BACKUP_STALL_SECONDS:
@@ -171,7 +188,13 @@ class ServerBackups:
             notes = self._source.store.notes_scan(_HISTORY_NOTE, "", _DESTINATIONS_MAX)
             known = [_decode_history(document) for _, document in notes]
             used = [each for each in known if each.get("complete_ms") or each.get("copied_ms")]
-            if not used:
+            has_metadata, used = bool(used), [each for each in used if each.get("data_ms", True)]
+            if has_metadata and (self._settings.server_backup_metadata_only or not used):
+                yield codes.NO_BACKUP(
+                    "only the metadata is backed up, so objects would be lost with their devices",
+                    remedy="replicate important buckets, or turn server_backup_metadata_only off",
+                )
+            elif not used:
                 yield codes.NO_BACKUP()
             elif all(each.get("same_disk") for each in used):
                 yield codes.NO_BACKUP("every backup of the object data is on one of the server's own disks")
@@ -214,6 +237,8 @@ class ServerBackups:
                     self._state.record_lasting_failure(job.error)
                 else:
                     self._state.record_failure(job.error, job.finished_ms)
+        for text in job.result.get("warnings", ()):
+            self._log.write("warning", "server backup needs attention", reason=f"{job.destination}: {text}")
         if job.error:
             self._failures += 1
             self._log.write("warning", f"server {job.kind} failed", reason=job.error)
@@ -224,16 +249,12 @@ class ServerBackups:
 
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
         with self._session(job, destination, initialize=initialize) as session:
-            backups = session.repository.list_backups().backups
-            with self._reads.held(now_ms()), self._source.copy(job, session.offload) as copy:
-                spend = self._pace(job, session.lock)
-                writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
-                manifest = writer.write(job.started_ms, backups[0].sequence + 1 if backups else 1)
-            contents.update_inventory(session.repository, session.blocks, job.progress)
-            session.lock.confirm()
-            session.repository.commit(manifest)
-            job.result = self._result(manifest)
-            self._record_backup(job, session, manifest)
+            with self._reads.held(now_ms()):
+                writer, manifest = self._write(job, session)
+                session.lock.confirm()
+                session.repository.commit(manifest)
+                job.result = {**job.result, **self._result(manifest)}
+                self._record_backup(job, session, manifest)
             if manifest.counts.missing_chunks:
                 job.progress.begin("finding the damaged objects")
                 names = self._source.objects_with(writer.unreadable, job, session.offload)
@@ -242,7 +263,11 @@ class ServerBackups:
                     "damaged_names": ", ".join(filter(None, [manifest.database.damaged_names, *names])),
                 }
             if job.destination == self._settings.server_backup_to:
-                self._prune(job, session)
+                # After an empty or older database was accepted, the earlier backups may be the only complete ones.
+                if (pause := read_pause(self._source.store)) and pause.lifecycle:
+                    job.warn("nothing is pruned until `zapfs admin gc resume` ends the pause of deletions")
+                else:
+                    self._prune(job, session)
         if not manifest.is_complete:  # without names, because /ready is public
             causes = {
                 f"chunks could not be read ({writer.first_error})": manifest.counts.missing_chunks,
@@ -251,17 +276,45 @@ class ServerBackups:
             listed = ", and ".join(f"{count} {cause}" for cause, count in causes.items() if count)
             raise Corrupt(f"backup {manifest.name} is incomplete: {listed}. `zapfs fsck` lists the affected objects")
 
+    def _write(self, job: BackupJob, session: _Session) -> tuple[BackupWriter, BackupManifest]:
+        settings, backups = self._settings, session.repository.list_backups().backups
+        metadata_only = settings.server_backup_metadata_only and job.destination == settings.server_backup_to
+
+        def seed(path: Path) -> None:
+            space = disk_space.free_bytes(path.parent) - 2 * settings.disk_reserve_bytes
+            if backups and backups[0].database.file_bytes < space:
+                job.progress.begin("reading the last backup", backups[0].database.file_bytes)
+                contents.assemble_file(session.blocks, backups[0].database_blocks, path, job.progress)
+
+        with self._source.copy(job, session.offload, seed) as copy:
+            spend = self._pace(job, session.lock)
+            writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
+            sequence = backups[0].sequence + 1 if backups else 1
+            manifest = writer.write(job.started_ms, sequence, metadata_only=metadata_only)
+        if metadata_only:  # it will release the data that its predecessor needs
+            session.blocks.catalog.want_nothing()
+            if problem := contents.verify_backups(session.blocks, [manifest], job.progress)[manifest.name]:
+                session.blocks.record_damage()
+                raise Corrupt(f"the backup could not be read back from {job.destination}: {problem}")
+        return writer, manifest
+
     def _record_backup(self, job: BackupJob, session: _Session, manifest: BackupManifest) -> None:
         if shared := session.repository.same_disk_as:
-            self._warn(job, f"the destination is on the same disk as {shared}, so one failure can destroy both")
+            job.warn(f"the destination is on the same disk as {shared}, so one failure can destroy both")
+        elif (
+            self._settings.cluster_secret
+            and job.destination.startswith("/")
+            and not may_be_shared(Path(job.destination))
+        ):
+            job.warn(f"the destination is on a local disk of {job.node}, so no other gateway can use it")
         if not manifest.counts.missing_chunks:
+            before = self._history(job.destination)
+            data_ms = before.get("data_ms", before.get("complete_ms", 0)) if manifest.metadata_only else job.started_ms
             complete = {"complete_ms": job.started_ms} if manifest.is_complete else {}
-            self._record(job.destination, copied_ms=job.started_ms, same_disk=int(bool(shared)), **complete)
+            self._record(
+                job.destination, copied_ms=job.started_ms, data_ms=data_ms, same_disk=int(bool(shared)), **complete
+            )
             session.repository.clear_damage(session.damage_report)
-
-    def _warn(self, job: BackupJob, text: str) -> None:
-        job.result = {**job.result, "warnings": [*job.result.get("warnings", ()), text]}
-        self._log.write("warning", "server backup needs attention", reason=f"{job.destination}: {text}")
 
     def _pace(self, job: BackupJob, lock: DestinationLock) -> Throttle:
         def pause(seconds: float) -> None:
@@ -274,6 +327,7 @@ class ServerBackups:
     def _result(self, manifest: BackupManifest) -> dict[str, Any]:
         return {
             "name": manifest.name,
+            "metadata_only": manifest.metadata_only,
             "objects": manifest.database.objects,
             "tiered_objects": manifest.database.tiered_objects,
             "damaged_names": manifest.database.damaged_names,
@@ -301,7 +355,7 @@ class ServerBackups:
             "retained_bytes": session.blocks.retained_bytes,
         }
         if session.blocks.retained_bytes:
-            self._warn(job, RETAINED_ADVICE)
+            job.warn(RETAINED_ADVICE)
 
     @contextmanager
     def _session(
@@ -313,6 +367,8 @@ class ServerBackups:
         """
         if is_isolated(self._source.store):
             raise Conflict(ISOLATED)
+        if not self._source.database_id:
+            raise Unavailable("the cluster has no database yet; wait until the gateway is ready")
         with (
             self._source.workspace("backup") as (directory, offload),
             self._open(job, destination, offload, initialize) as repository,
@@ -320,7 +376,7 @@ class ServerBackups:
         ):
             lock = DestinationLock(repository.files, holder, job.job_id, now_ms)
             is_scheduled = job.destination == self._settings.server_backup_to
-            cache = self._settings.data_dir / _CACHE_FOLDER / ("scheduled.db" if is_scheduled else "other.db")
+            cache = self._settings.data_dir / CACHE_FOLDER / ("scheduled.db" if is_scheduled else "other.db")
             with (
                 lock.held(),
                 cached_catalog(directory / "catalog.db", cache) as catalog,
@@ -368,7 +424,7 @@ class ServerBackups:
 def lock_holder(data_dir: Path) -> Iterator[str]:
     """The name for a destination's lock. After a crash it is the previous one, even if a container has a new host name.
     Raises OSError."""
-    place, file = f":{data_dir.absolute()} (inode {data_dir.stat().st_ino})", data_dir / _CACHE_FOLDER / "holder"
+    place, file = f":{data_dir.absolute()} (inode {data_dir.stat().st_ino})", data_dir / CACHE_FOLDER / "holder"
     holder = file.read_text(errors="replace") if file.exists() else ""
     if not holder.endswith(place):
         holder = socket.gethostname() + place

@@ -1,8 +1,8 @@
-"""Verified snapshots of a running server's database and control state, for checkpoints and backups."""
+"""Verified snapshots of a running node's database and control state, for checkpoints and backups."""
 
 import os
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -13,12 +13,14 @@ from gevent.event import Event
 
 from app.adapters.backup.files import translating_os_errors
 from app.adapters.backup.live_snapshot import LiveSnapshot
+from app.adapters.backup.mirror import MirrorSnapshot
 from app.adapters.backup.snapshot import DATABASE_NOTE, translating_sqlite_errors
 from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import DatabaseSummary
+from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
-from app.core.errors import Conflict, Corrupt, StoreError
+from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.limits import WAL_BYTES_MAX
 from app.operations.clock import now_ms
@@ -31,6 +33,7 @@ from app.runtime.telemetry.log import Log
 from app.services.backup.jobs import BackupJob
 from app.services.lookups import read_note
 
+CACHE_FOLDER: Final = "backup-cache"  # of the data directory
 _SPACE_CHECK_SECONDS: Final = 0.1
 
 
@@ -40,7 +43,7 @@ class MetadataCopy(NamedTuple):
     `control`: the encrypted backup of `state`. `master_keys`: ids of the keys that it needs.
     """
 
-    snapshot: LiveSnapshot
+    snapshot: LiveSnapshot | MirrorSnapshot
     database: DatabaseSummary
     state: ClusterState
     control: bytes
@@ -52,16 +55,18 @@ class MetadataCopy(NamedTuple):
 
 
 class BackupProcess(NamedTuple):
-    """The facilities of the process that runs backups. `master_keys`: those that it started with."""
+    """The facilities of the process that runs backups. `master_keys`: those that it started with.
+    `catch_up()`: waits for the newest control state; raises Unavailable."""
 
     settings: ServerBackupOptions
     log: Log
     offload: ThreadPool
     master_keys: tuple[bytes, ...]
+    catch_up: Callable[[], object] = do_nothing
 
 
 class MetadataSource:
-    """Makes verified snapshots of a running server's metadata.
+    """Makes verified snapshots of the metadata of a running server or cluster.
 
     `damage`: why the database failed its last check, "" if it passed.
     """
@@ -73,9 +78,16 @@ class MetadataSource:
         self.cluster = cluster
         self.sealer = sealer
         self.damage = ""
-        self.database_id = self.note(DATABASE_NOTE).decode()
+        is_bound = self.settings.metadata_url or self.settings.cluster_secret
+        self._database_id = None if is_bound else self.note(DATABASE_NOTE).decode()
+        self._mirror = self.settings.data_dir / CACHE_FOLDER / "mirror.db"
         self._directory = DataDir(self.settings.data_dir)
         self._file = None if self.settings.metadata_url else self._directory.database.stat()
+
+    @property
+    def database_id(self) -> str:
+        """The id that the database must have; "" until a cluster has a database."""
+        return self.cluster.state().database_id if self._database_id is None else self._database_id
 
     def note(self, name: str) -> bytes:
         """A note of the live database, b"" if it does not exist. Raises StoreError."""
@@ -95,32 +107,58 @@ class MetadataSource:
                 offload.call(shutil.rmtree, directory, True)
 
     @contextmanager
-    def copy(self, job: BackupJob, offload: ThreadPool) -> Iterator[MetadataCopy]:
-        """Open and verify a snapshot. Raises StoreError; damage is also reported, and pauses garbage collection."""
-        if self._file is None:
-            raise Conflict("the database of metadata_url must be backed up with `zapfs database backup`")
-        with self._reporting_damage(), translating_sqlite_errors("the database"):
-            job.progress.begin("checking the database")
-            if not os.path.samestat(self._directory.database.stat(), self._file):
-                raise Corrupt("the database file was replaced while the server was running")
-            snapshot = offload.call(LiveSnapshot, self._directory.database, self.settings.disk_reserve_bytes)
-        with self._watching(snapshot):
+    def copy(
+        self, job: BackupJob, offload: ThreadPool, seed: Callable[[Path], object] = do_nothing
+    ) -> Iterator[MetadataCopy]:
+        """Open and verify a snapshot. `seed`: see MirrorUpdate. Raises StoreError; damage to an SQLite database is also
+        reported, and pauses garbage collection."""
+        opened = self._mirrored(job, offload, seed) if self._file is None else self._live(job, offload, self._file)
+        with opened as (snapshot, summary):
             # After the database, so that the state has every account, key and profile that the database refers to.
+            try:
+                self.running.catch_up()
+            except Unavailable:
+                job.warn("the managers were unreachable, so the backup has the last control state that was received")
             state, keys = self.cluster.state(), self.sealer.key_ids
             control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
-            with self._reporting_damage():
-                summary = offload.call(snapshot.verify, job.should_stop)
-                if summary.database_id != self.database_id:
-                    raise Corrupt(f"its id changed from {self.database_id} to {summary.database_id or 'none'}")
-            self.damage = ""
             if summary.damaged_objects:
                 self.running.log.write(
                     "error", "inline objects damaged", count=summary.damaged_objects, reason=summary.damaged_names
                 )
             yield MetadataCopy(snapshot, summary, state, control, keys)
 
+    @contextmanager
+    def _mirrored(
+        self, job: BackupJob, offload: ThreadPool, seed: Callable[[Path], object]
+    ) -> Iterator[tuple[MirrorSnapshot, DatabaseSummary]]:
+        from app.operations.backup.mirroring import MirrorUpdate  # 11 MiB that a node on SQLite does not need
+
+        summary = MirrorUpdate(self.settings, self.store, self._mirror, job, offload).run(self.cluster.state(), seed)
+        with closing(MirrorSnapshot(self._mirror)) as snapshot:
+            yield snapshot, summary
+
+    @contextmanager
+    def _live(
+        self, job: BackupJob, offload: ThreadPool, file: os.stat_result
+    ) -> Iterator[tuple[LiveSnapshot, DatabaseSummary]]:
+        with self._reporting_damage(), translating_sqlite_errors("the database"):
+            job.progress.begin("checking the database")
+            if not os.path.samestat(self._directory.database.stat(), file):
+                raise Corrupt("the database file was replaced while the server was running")
+            snapshot = offload.call(LiveSnapshot, self._directory.database, self.settings.disk_reserve_bytes)
+        with self._watching(snapshot):
+            with self._reporting_damage():
+                summary = offload.call(snapshot.verify, job.should_stop)
+                if summary.database_id != self.database_id:
+                    raise Corrupt(f"its id changed from {self.database_id} to {summary.database_id or 'none'}")
+            self.damage = ""
+            yield snapshot, summary
+
     def objects_with(self, chunk_ids: Sequence[bytes], job: BackupJob, offload: ThreadPool) -> list[str]:
         """The names of the first objects that now need one of these chunks. Raises as LiveSnapshot."""
+        if self._file is None:
+            with closing(MirrorSnapshot(self._mirror)) as mirror:
+                return offload.call(mirror.objects_with, chunk_ids, job.should_stop)
         snapshot = offload.call(LiveSnapshot, self._directory.database, self.settings.disk_reserve_bytes)
         with self._watching(snapshot):
             return offload.call(snapshot.objects_with, chunk_ids, job.should_stop)

@@ -22,7 +22,7 @@ class BackupJob:
     """One run of a backup or checkpoint operation.
 
     `result`: JSON values; a failed job may have a partial one. `error`: why it failed. `waiting`: the outage that
-    it waits out.
+    it waits out. `node`: the gateway that runs it.
     """
 
     job_id: str
@@ -36,6 +36,7 @@ class BackupJob:
     error: str = ""
     result: Mapping[str, Any] = field(default_factory=dict)
     waiting: str = ""
+    node: str = ""
     is_cancelled: bool = False
     _progressed_ms: int = 0
 
@@ -50,6 +51,10 @@ class BackupJob:
     def report_wait(self, text: str) -> None:
         """See OutageRetries."""
         self.waiting = text
+
+    def warn(self, text: str) -> None:
+        """Add a warning to the result."""
+        self.result = {**self.result, "warnings": [*self.result.get("warnings", ()), text]}
 
     def should_stop(self) -> bool:
         """For work in a native thread to call between its steps. Counts as progress."""
@@ -82,6 +87,14 @@ class BackupJobs:
     def running(self) -> BackupJob | None:
         """The job in progress."""
         return self.recent[0] if self.recent and self.recent[0].state == RUNNING else None
+
+    def latest(self) -> list[BackupJob]:
+        """The jobs to show, newest first."""
+        return list(self.recent)
+
+    def is_own_turn(self) -> bool:
+        """Whether this process should start a scheduled job that is due."""
+        return self.running is None
 
     def start(self, kind: str, destination: str, work: Callable[[BackupJob], object]) -> BackupJob:
         """Raises Conflict while another job is running."""

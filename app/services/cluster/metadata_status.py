@@ -165,7 +165,7 @@ def _backup_risk(backup: BackupReport | None, observed: DatabaseReport) -> str:
     if backup is None:
         return ""
     if not backup.destination:
-        return "the database has no scheduled backup: set database_backup_to on the gateways"
+        return "the database has no scheduled backup: set server_backup_to on the gateways"
     if backup.last_ms is None:
         return "no gateway could read the time of the last database backup, so there may be none"
     if not backup.last_ms:

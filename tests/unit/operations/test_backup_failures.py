@@ -56,7 +56,10 @@ def test_failure_is_retried_and_damage_is_repaired_before_the_next_interval_afte
 
 
 def test_backup_without_progress_is_a_warning(store, monkeypatch):
-    settings, running = SimpleNamespace(server_backup_to=""), SimpleNamespace(log=SimpleNamespace(write=print))
+    settings, running = (
+        SimpleNamespace(server_backup_to="", cluster_secret=b""),
+        SimpleNamespace(log=SimpleNamespace(write=print)),
+    )
     source: Any = SimpleNamespace(settings=settings, store=store, running=running)
     backups = ServerBackups(source, source, source, source)
     backups.jobs = BackupJobs(CLOCK_AND_IDS, bool, print)
