@@ -98,8 +98,12 @@ def test_backup_is_restored_from_one_disk_to_four_and_through_s3_back_to_one(ori
         zapfs(four, "backup", "create", "remote:there/vault/four")
         assert "intact" in zapfs(four, "backup", "verify", "remote:there/vault/four/").stdout
         zapfs(four, "fsck")
-    one = server_at(tmp_path, "one", environment=URL_KEYS)
-    assert "ONEZONE_IA" in restore(one, f"{original.server.endpoint}/vault/four", four).stderr
+        zapfs(four, "backup", "recovery-file", tmp_path / "recovery.toml", "remote:there/vault/four")
+    zapfs(server_at(tmp_path, "one", environment=URL_KEYS), "backup", "list", f"{original.server.endpoint}/vault/four")
+    one = server_at(tmp_path, "one", environment={"ZAPFS_REGIONS": "eu-west-1"})
+    messages = zapfs(one, "backup", "restore", "--recovery-file", tmp_path / "recovery.toml").stderr
+    assert "ONEZONE_IA" in messages
+    assert "differ from those of the original: regions." in messages
     with one:
         assert read_everything(one) == objects
         original.complete_upload(one.client())

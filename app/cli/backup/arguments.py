@@ -55,13 +55,19 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
         "allow a restored server to write to the original server's tiers, targets and backups",
         connection,
     )
-    for parser in (create, listing, verify, prune, restore):
+    recovery = _parser(verbs, "recovery-file", "write the file with the keys and credentials that a restore needs")
+    recovery.add_argument("file", type=Path, metavar="FILE", help="the file to write; an existing one keeps its keys")
+    add_settings(recovery, ["data_dir", "iam_master_key_file", "region", "backup_access_key"])
+    for parser in (create, listing, verify, prune, restore, recovery):
         parser.add_argument(
             "destination", nargs="?", metavar="DESTINATION", help=f"{FORMS} (default: server_backup_to)"
         )
     for parser in (create, prune):
         parser.add_argument("--no-wait", action="store_true", help="start the job and do not wait for its result")
     for parser in (listing, verify, restore):
+        parser.add_argument(
+            "--recovery-file", type=Path, metavar="FILE", help="supplies the destination, its credentials and the keys"
+        )
         _add_key_file(parser, "the master key file of the server that was backed up")
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
         add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), "region", "backup_access_key"])

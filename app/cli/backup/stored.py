@@ -6,7 +6,6 @@ import os
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -14,22 +13,15 @@ from app.adapters.backup import contents, inventory
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.repository import MARKER, BackupListing, Repository
-from app.adapters.cluster.local import StateFileFollower
-from app.adapters.kms.local import Sealer
-from app.cli.backup import keyless
+from app.cli.backup import keyless, recovery
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import format_table, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
-from app.core.backup.destination import parse_destination
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import Missing, StoreError
-from app.core.typed_text import decode_text
-from app.operations.backup import destination_keys, destinations, master_keys, restore, stored_checkpoints
+from app.operations.backup import restore
 from app.operations.clock import now_ms
-from app.operations.node import credentials
-from app.operations.node.data_dir import CannotStart, DataDir
-from app.operations.remotes import remote_clients
-from app.ports.remotes import Remotes
+from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATED
@@ -39,46 +31,22 @@ _THREADS = 2
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
     """Returns the exit code. Raises CannotStart, StoreError, OSError, ValueError, sqlite3.Error."""
-    text = settings.server_backup_to if given.destination is None else given.destination
-    if not text:
-        raise ValueError("specify a destination, or set server_backup_to")
-    destination = parse_destination(text, str(Path.cwd()))
-    authorities = decode_text(Path(given.ca_file).read_bytes()) if given.ca_file else ""
+    if given.verb == "recovery-file":
+        return recovery.write(given, settings)
     with closing(ThreadPool(_THREADS)) as offload:
-        repository = destinations.open_repository(
-            destination, settings, lambda: _remotes(settings), offload.call, authorities, print_error
-        )
-        if repository.owner() is None:
-            raise Missing(f"{repository.name} has no backups: check the name, and that its disk is mounted")
-        keys = master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
-        destination_keys.unlock_with_keys(repository, [*keys, *master_keys.available_keys(settings)])
-        if keys or given.verb == "restore":
-            repository.require_unlocked()
-        for path in repository.damaged_markers:
-            print_error(f"{repository.name}/{path} is missing or damaged; its other copy is used")
+        opened = recovery.open_destination(given, settings, offload)
+        destination, repository = opened.destination, opened.repository
         listing = repository.list_backups()
         for line in listing.unreadable:
             print_error(line)
         if given.verb == "list":
             return _list(listing, as_json=given.json)
         if given.verb == "restore":
-            return _restore(given, settings, repository, listing, offload)
+            return _restore(given, settings, opened, listing, offload)
         if destination.directory:
             act_as_owner(Path(destination.directory, MARKER))  # the server must be able to read records of damage
         chosen = [_named(listing, given.name)] if given.name else listing.backups
         return _verify(repository, chosen, 0 if given.name else len(listing.unreadable), offload)
-
-
-def _remotes(settings: Settings) -> Remotes:
-    settings = replace(settings, data_dir=stored_checkpoints.database_directory(settings))
-    directory = DataDir(settings.data_dir)
-    if not directory.cluster.exists():
-        raise CannotStart(
-            f"remotes are defined in a server's data directory, and {directory.root} has none. Specify the bucket by "
-            "its URL instead, and set ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"
-        )
-    keys = credentials.master_keys(settings, directory, create=False)
-    return remote_clients(StateFileFollower(directory.cluster), Sealer(keys[0], os.urandom, keys[1:]))
 
 
 def _named(listing: BackupListing[BackupManifest], name: str) -> BackupManifest:
@@ -149,10 +117,11 @@ def _find_problems(
 def _restore(
     given: argparse.Namespace,
     settings: Settings,
-    repository: Repository,
+    opened: recovery.OpenedDestination,
     listing: BackupListing[BackupManifest],
     offload: ThreadPool,
 ) -> int:
+    repository, keys = opened.repository, opened.keys
     name = given.name or restore.unfinished_backup(settings)
     if not name and listing.unreadable:
         raise CannotStart("the newest backup is unknown because a manifest cannot be read: choose one with --name")
@@ -161,7 +130,7 @@ def _restore(
         raise Missing(f"{repository.name} has no complete backup; an incomplete one can be chosen with --name")
     if not name and manifest != listing.backups[0]:
         print_error(f"{listing.backups[0].name} is newer but incomplete; --name restores it")
-    keys = master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
+    recovery.report_differences(opened.file, settings)
     with shown_progress("restore") as progress:
         request = restore.RestoreRequest(repository, manifest, keys, progress, print_error)
         lost = restore.restore_backup(settings, request, offload)

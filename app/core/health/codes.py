@@ -274,6 +274,20 @@ SERVER_BACKUP_FAILED: Final = ConditionKind(
     "the server backup has failed, has stalled or is damaged",
     "run `zapfs backup status`, fix the cause, then run `zapfs backup create`",
 )
+BACKUP_HOLD_ENDED: Final = ConditionKind(
+    "backup_hold_ended",
+    WARNING,
+    "data that a backup needs is no longer held",
+    "fix the cause, then run `zapfs backup create`",
+    is_private=True,
+)
+RECOVERY_FILE_OUTDATED: Final = ConditionKind(
+    "recovery_file_outdated",
+    WARNING,
+    "the recovery file is outdated",
+    "run `zapfs backup recovery-file FILE`",
+    is_private=True,
+)
 CONTROL_BACKUP_FAILED: Final = ConditionKind(
     "control_backup_failed",
     WARNING,
@@ -399,6 +413,13 @@ NO_BACKUP: Final = ConditionKind(
     INFO,
     "no complete backup of the object data exists",
     "run `zapfs backup create DESTINATION` with another disk or server, or set server_backup_to",
+)
+NO_RECOVERY_FILE: Final = ConditionKind(
+    "no_recovery_file",
+    INFO,
+    "no recovery file was written, and a backup cannot be restored without its master key",
+    "run `zapfs backup recovery-file FILE`",
+    is_private=True,
 )
 LOSS_ACKNOWLEDGED: Final = ConditionKind(
     "loss_acknowledged",

@@ -1,0 +1,184 @@
+"""`zapfs backup recovery-file`, and the option `--recovery-file` of the commands that read a destination.
+
+Functions raise CannotStart, StoreError, OSError and ValueError.
+"""
+
+import argparse
+import os
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from app.adapters.backup.repository import Repository
+from app.adapters.cluster.local import StateFileFollower
+from app.adapters.kms.local import Sealer
+from app.cli.output import print_error, print_line
+from app.config.recorded import recorded_settings
+from app.config.settings import Settings
+from app.core.backup.destination import BackupDestination, parse_destination
+from app.core.backup.recovery_file import RecoveryFile
+from app.core.errors import Missing
+from app.core.limits import MIB
+from app.core.typed_text import decode_text
+from app.operations.backup import destination_keys, destinations, master_keys, stored_checkpoints
+from app.operations.backup.recovery_files import RecoverySource, leave_receipt
+from app.operations.node import credentials
+from app.operations.node.data_dir import CannotStart, DataDir
+from app.operations.remotes import remote_clients
+from app.ports.remotes import Remotes
+from app.runtime.durable_files import write_durably
+from app.runtime.tasks import ThreadPool
+
+_FILE_BYTES_MAX: Final = MIB
+
+
+class OpenedDestination(NamedTuple):
+    """A destination that a command reads. `keys`: the master keys that the operator gave besides the configured ones.
+    `file`: the recovery file, if one was given."""
+
+    destination: BackupDestination
+    repository: Repository
+    keys: tuple[bytes, ...]
+    file: RecoveryFile | None
+
+
+def open_destination(given: argparse.Namespace, settings: Settings, offload: ThreadPool) -> OpenedDestination:
+    """Open the destination of a command, and unlock it if a key is available. A key that was specified must fit."""
+    file = _read(given.recovery_file) if given.recovery_file else None
+    destination = _destination(given, file.destination if file else settings.server_backup_to)
+    access = replace(file or RecoveryFile(""), destination=str(destination))
+    if given.ca_file:
+        access = replace(access, authorities=decode_text(Path(given.ca_file).read_bytes()))
+    if getattr(given, "backup_access_key", None):
+        access = replace(access, access_key="")
+    keys = (*access.master_keys, *(master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()))
+    repository = _open(access, settings, offload)
+    if not destination_keys.unlock_with_keys(repository, keys):
+        destination_keys.unlock_with_keys(repository, master_keys.available_keys(_in_use(settings)))
+    if keys or given.verb == "restore":
+        repository.require_unlocked()
+    for path in repository.damaged_markers:
+        print_error(f"{repository.name}/{path} is missing or damaged; its other copy is used")
+    return OpenedDestination(destination, repository, keys, file)
+
+
+def report_differences(file: RecoveryFile | None, settings: Settings) -> None:
+    """Name the recorded settings that the target lacks. Their values may contain passwords."""
+    recorded = file.settings if file else {}
+    if names := [name for name, value in recorded_settings(settings).items() if recorded.get(name, value) != value]:
+        print_error(
+            f"warning: these settings differ from those of the original: {', '.join(names)}. Stored data may depend "
+            "on them; copy them from the table [settings] of the recovery file"
+        )
+
+
+def write(given: argparse.Namespace, settings: Settings) -> int:
+    """Write or update a recovery file. Returns the exit code."""
+    settings, path = _in_use(settings), given.file.resolve()
+    name, directory = str(_destination(given, settings.server_backup_to)), DataDir(settings.data_dir)
+    if not directory.cluster.exists():
+        raise CannotStart(f"{directory.root} is not the data directory of a server or gateway: specify its --config")
+    if name.startswith("/") and path.is_relative_to(Path(name).resolve()):
+        raise CannotStart(f"{path} is inside the destination, whose keys it contains: choose another place")
+    keys = credentials.master_keys(settings, directory, create=False)
+    sealer = Sealer(keys[0], os.urandom, keys[1:])
+    source = RecoverySource(settings, recorded_settings(settings), StateFileFollower(directory.cluster).state, sealer)
+    file = _with_earlier_keys(replace(source.describe(name), master_keys=keys), path)
+    with closing(ThreadPool(1)) as offload:
+        repository = _open(RecoveryFile.decode(file.encode()), settings, offload)
+        file = replace(file, encrypted=bool(repository.key_id))
+        lacking = _backups_without_key(repository, file)
+    write_durably(path, file.encode(), suffix=f".{os.getpid()}.tmp")
+    if _read(path).encode() != file.encode():
+        raise CannotStart(f"{path} differs from what was written; use another disk")
+    print_line(f"wrote {path}, and verified that it opens {file.destination}")
+    print_line("It contains secrets. Keep it in a safe place, apart from this installation and from the backups.")
+    leave_receipt(source, name, file)
+    if lacking:
+        print_error(
+            f"the file lacks a previous master key of these older backups: {', '.join(lacking)}. Repeat the command "
+            "with the previous recovery file as FILE, or with that key in ZAPFS_IAM_MASTER_KEYS_DECRYPT_ONLY"
+        )
+    return int(bool(lacking))
+
+
+def _with_earlier_keys(file: RecoveryFile, path: Path) -> RecoveryFile:
+    if not path.exists() or (path.is_file() and not path.stat().st_size):
+        return file
+    if not path.is_file():
+        raise CannotStart(f"{path} is not a regular file: specify the name of the file to write")
+    try:
+        earlier = _read(path)
+    except CannotStart as error:
+        raise CannotStart(f"{error}. It was not overwritten; choose another name") from None
+    if earlier.destination != file.destination:
+        raise CannotStart(f"{path} is needed for the backups at {earlier.destination}; choose another name")
+    keys = tuple(dict.fromkeys((*file.master_keys, *earlier.master_keys)))
+    return replace(file, master_keys=keys, encrypted=earlier.encrypted)
+
+
+def _backups_without_key(repository: Repository, file: RecoveryFile) -> list[str]:
+    """The names of older backups that the file cannot restore. Raises CannotStart if that applies to the newest."""
+    is_unlocked = destination_keys.unlock_with_keys(repository, file.master_keys)
+    backups, unreadable = repository.list_backups()
+    for line in unreadable:
+        print_error(line)
+    lacking = [each.name for each in backups if not master_keys.select_keys(file.master_keys, each.master_keys[:1])]
+    if not is_unlocked or (backups and backups[0].name in lacking):
+        raise CannotStart(
+            f"the master keys of this node do not open the newest backup at {repository.name}. Run "
+            "`zapfs backup create`, then repeat this command"
+        )
+    return lacking
+
+
+def _read(path: Path) -> RecoveryFile:
+    """A file that others can read is accepted: during a recovery it may be on a medium without file modes."""
+    with path.open("rb") as opened:
+        content, mode = opened.read(_FILE_BYTES_MAX + 1), os.fstat(opened.fileno()).st_mode
+    if len(content) > _FILE_BYTES_MAX:
+        raise CannotStart(f"{path} is too large to be a recovery file")
+    try:
+        file = RecoveryFile.decode(content)
+    except ValueError as error:
+        raise CannotStart(f"{path} {error}") from None
+    if mode & 0o004:
+        print_error(f"warning: {path} can be read by other users; run chmod 600 on it")
+    return file
+
+
+def _destination(given: argparse.Namespace, default: str) -> BackupDestination:
+    if not (text := default if given.destination is None else given.destination):
+        raise ValueError("specify a destination, or set server_backup_to")
+    return parse_destination(text, str(Path.cwd()))
+
+
+def _open(file: RecoveryFile, settings: Settings, offload: ThreadPool) -> Repository:
+    access = replace(settings, region=file.region or settings.region)
+    if file.access_key:
+        access = replace(access, backup_access_key=file.access_key, backup_secret_key=file.secret_key)
+    destination, remotes = parse_destination(file.destination), partial(_remotes, settings)
+    repository = destinations.open_repository(destination, access, remotes, offload.call, file.authorities, print_error)
+    if repository.owner() is None:
+        raise Missing(f"{repository.name} has no backups: check the name, and that its disk is mounted")
+    if file.encrypted:
+        repository.require_encrypted()
+    return repository
+
+
+def _in_use(settings: Settings) -> Settings:
+    return replace(settings, data_dir=stored_checkpoints.database_directory(settings))
+
+
+def _remotes(settings: Settings) -> Remotes:
+    settings = _in_use(settings)
+    directory = DataDir(settings.data_dir)
+    if not directory.cluster.exists():
+        raise CannotStart(
+            f"remotes are defined in a server's data directory, and {directory.root} has none. Specify the bucket by "
+            "its URL instead, and set ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"
+        )
+    keys = credentials.master_keys(settings, directory, create=False)
+    return remote_clients(StateFileFollower(directory.cluster), Sealer(keys[0], os.urandom, keys[1:]))
