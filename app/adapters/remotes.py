@@ -105,8 +105,8 @@ class RemoteClient:
     def call(self, operation: str, headers: Mapping[str, str] = NO_HEADERS, /, **parameters: Any) -> dict[str, Any]:
         """See RemoteStore."""
         body = parameters.get("Body")
-        can_repeat = body is None or isinstance(body, bytes)
-        if isinstance(body, bytes):
+        can_repeat = body is None or isinstance(body, bytes | bytearray)
+        if isinstance(body, bytes | bytearray):
             self._throttle.spend(len(body))
         elif body is not None:
             parameters["Body"] = _PacedBody(body, self._throttle)
