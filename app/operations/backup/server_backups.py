@@ -296,6 +296,7 @@ class ServerBackups:
             if problem := contents.verify_backups(session.blocks, [manifest], job.progress)[manifest.name]:
                 session.blocks.record_damage()
                 raise Corrupt(f"the backup could not be read back from {job.destination}: {problem}")
+        contents.update_inventory(session.repository, session.blocks, job.progress)
         return writer, manifest
 
     def _record_backup(self, job: BackupJob, session: _Session, manifest: BackupManifest) -> None:
