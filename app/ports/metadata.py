@@ -464,6 +464,16 @@ class MetadataStore(SnapshotStore, Protocol):
     def blobs_due(self, now_ms: int, limit: int) -> list[BlobId]:
         """Queued blobs whose grace period is over, and whose chunk is known and does not name them."""
 
+    def blobs_queued(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
+        """When each of these blobs is due for deletion, if it is queued."""
+
+    def deletions_hold(self, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:
+        """Postpone queued deletions for a backup's hold, and add their sizes to its total. `queue`: BLOB_QUEUE or that
+        of a tier's objects. `sizes`: bytes by id. See app/core/backup/holds.py."""
+
+    def deletions_release_step(self, queue: str, number: int, limit: int) -> int:
+        """Make deletions of a hold due again; returns how many. The last step removes the hold's total."""
+
     def blobs_withdraw_step(self, now_ms: int, limit: int) -> int:
         """Remove blobs from the queue that must not be deleted on its word; returns how many, 0 = done. These are due
         blobs that their chunk's row names or that an earlier release queued, and blobs dated by a wrong clock. If they

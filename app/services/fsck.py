@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from app.core import limits
+from app.core.backup.holds import HELD_MS
 from app.core.cluster import ClusterState
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
@@ -298,7 +299,8 @@ class ConsistencyCheck:
         for name in self._chunks.names():
             if name.blob_id in self._blobs or id_time_ms(name.ref_id) > newest_ms:
                 continue
-            if not self._is_referenced_now(name.chunk_id, name.blob_id):
+            is_held = self._store.blobs_queued([name.blob_id]).get(name.blob_id, 0) >= HELD_MS
+            if not is_held and not self._is_referenced_now(name.chunk_id, name.blob_id):
                 self._report.orphaned += 1
                 self._add_finding(
                     "orphaned", f"blob {name.blob_id.hex()}", "no chunk refers to it; garbage collection quarantines it"

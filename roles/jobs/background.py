@@ -214,6 +214,8 @@ def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, f
             safety.quarantined_blobs,
         ),
         "zapfs_gc_quarantined_bytes": ("Stored bytes of quarantined blobs.", safety.quarantined_bytes),
+        "zapfs_gc_held_bytes": ("Stored bytes of deleted data that a backup needs.", status.held.stored_bytes),
+        "zapfs_gc_held_tiered_bytes": ("Bytes of deleted data in tiers that a backup needs.", status.held.tiered_bytes),
         "zapfs_gc_references_without_owner": (
             "Chunk references that belong to no object, a sign of a damaged database.",
             safety.references_without_owner,
@@ -225,7 +227,10 @@ def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, f
             "Released object contents that are waiting for garbage collection.",
             status.waiting.outbox,
         ),
-        "zapfs_gc_waiting_blobs": ("Unreferenced blobs that wait for gc_grace_s.", status.waiting.blobs_waiting),
+        "zapfs_gc_waiting_blobs": (
+            "Unreferenced blobs that wait for gc_grace_s or a backup.",
+            status.waiting.blobs_waiting,
+        ),
         "zapfs_notifications_waiting": ("Events not delivered yet.", gc.counting.events()),
         "zapfs_chunks": ("Chunks in use.", status.waiting.chunks),
         "zapfs_chunk_references": ("References to chunks.", status.waiting.chunk_references),

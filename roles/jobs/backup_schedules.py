@@ -1,7 +1,8 @@
 """Starts backups in the agent of a server or gateway, and checkpoints in that of a server."""
 
 from app.api.admin.backups import checkpoint_endpoints, server_backup_endpoints
-from app.core.limits import BACKUP_CHECK_SECONDS, DATABASE_BACKUP_CHECK_SECONDS
+from app.config.recorded import recorded_settings
+from app.core.limits import BACKUP_CHECK_SECONDS, DATABASE_BACKUP_CHECK_SECONDS, MASTER_KEYS_CHECK_SECONDS
 from app.operations.backup.checkpoints import Checkpoints
 from app.operations.backup.server_backups import ServerBackups
 from app.operations.backup.source import MetadataSource
@@ -24,6 +25,8 @@ def start_backups(running: WorkerProcess, backups: ServerBackups) -> Component:
     """Start the schedule, if there is one."""
     settings = running.config.settings
     running.at_end(backups.jobs.close)
+    safeguards = backups.safeguards(recorded_settings(settings))
+    running.run_job("backup keys", MASTER_KEYS_CHECK_SECONDS, safeguards.step).run_now()
     if settings.server_backup_to:
         every_s = min(BACKUP_CHECK_SECONDS, settings.server_backup_interval_s)
         if settings.cluster_secret:  # a gateway's first steps find no database, and others may take their turn
@@ -31,7 +34,7 @@ def start_backups(running: WorkerProcess, backups: ServerBackups) -> Component:
         running.run_every("server backups", every_s, backups.step).run_now()
     return Component(
         "backups",
-        server_backup_endpoints(backups),
+        server_backup_endpoints(backups, safeguards.status),
         backups.gauges,
-        lambda: [*backups.conditions(), *backups.protection_conditions()],
+        lambda: [*backups.conditions(), *backups.protection_conditions(), *safeguards.conditions()],
     )

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from app.core.backup.holds import BLOB_QUEUE, TOTALS_NOTE
 from app.core.errors import Conflict, Missing
-from app.core.model import NULL_VERSION_REF, Content, RemoteObject, Task, TierState, Version
+from app.core.model import NULL_VERSION_REF, Content, FoundBlob, RemoteObject, Task, TierState, Version
 from app.core.s3.tiers import MOVE_QUEUE, NEEDED, OBJECT_QUEUE, SentObject, TierTask
 from app.ports.metadata import Completion, MetadataStore, ReturnedContent, TierChange
 from tests.support.metadata_values import BUCKET, chunk, chunked, drain, entry, new_id, part, upload, version
@@ -122,3 +123,17 @@ def test_tasks_are_found_by_id_and_added_once(store: MetadataStore) -> None:
     assert store.tasks_scan("q", b"\2", 1) == ordered[2:3]
     assert store.tasks_get("q", [b"\4", b"\7", b"\1"]) == [ordered[3], ordered[0]]
     assert store.tasks_get("other", [b"\1"]) == []
+
+
+def test_held_deletions_are_counted_once_and_become_due_when_released(store: MetadataStore):
+    place, blob = send(store, 0), entry("one")
+    store.blobs_queue_orphans([FoundBlob(blob.blob_id, blob.chunk_id, new_id())], 0)
+    held = {COLD: place.object_id, BLOB_QUEUE: blob.blob_id}
+    for queue in (*held, *held):
+        store.deletions_hold(queue, 7, {held[queue]: 100})
+    assert [total for _, total in store.notes_scan(TOTALS_NOTE, "", 9)] == [b"100", b"100"]
+    assert (store.blobs_withdraw_step(NOW, 9), store.blobs_due(NOW, 9), store.tasks_due(COLD, NOW, 9)) == (0, [], [])
+    for queue in held:
+        assert [store.deletions_release_step(queue, 7, 1) for _ in range(2)] == [1, 0]
+    assert (due(store, place), store.blobs_queued([blob.blob_id, new_id()])) == (-7, {blob.blob_id: -7})
+    assert store.notes_scan(TOTALS_NOTE, "", 9) == []

@@ -22,6 +22,7 @@ from app.adapters.metadata.database import (
     unpack_entries,
 )
 from app.adapters.metadata.totals import BACKGROUND_SLOT, Tally, listed_bytes
+from app.core.backup.holds import HELD_MS
 from app.core.errors import Conflict, Missing
 from app.core.limits import BLOB_QUEUE_AHEAD_MS_MAX
 from app.core.model import BlobId, ChunkEntry, ChunkId, FoundBlob, GcCounts, ReferencedBlob, RefId, Task
@@ -81,7 +82,8 @@ def blobs_withdraw_step(db: SqlSession, now_ms: int, limit: int) -> int:
         (now_ms, limit),
     )
     misdated = db.execute(
-        "SELECT blob_id FROM blob_gc WHERE not_before_ms > ? LIMIT ?", (now_ms + BLOB_QUEUE_AHEAD_MS_MAX, limit)
+        "SELECT blob_id FROM blob_gc WHERE not_before_ms > ? AND not_before_ms < ? LIMIT ?",
+        (now_ms + BLOB_QUEUE_AHEAD_MS_MAX, HELD_MS, limit),
     )
     withdrawn = [blob_id for blob_id, unproven in due if unproven] + [blob_id for (blob_id,) in misdated]
     blobs_removed(db, withdrawn)

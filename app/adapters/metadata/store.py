@@ -5,11 +5,12 @@ mysql.py. The port, app/ports/metadata.py, says what each operation promises. Ma
 """
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from app.adapters.metadata import (
     background,
     buckets,
+    holds,
     objects,
     past,
     quarantine,
@@ -378,6 +379,15 @@ class SqlStore:
 
     def blobs_due(self, now_ms: int, limit: int) -> list[BlobId]:
         return self._database.read(background.blobs_due, now_ms, limit)
+
+    def blobs_queued(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
+        return self._database.read(holds.blobs_queued, blob_ids)
+
+    def deletions_hold(self, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:
+        self._database.change(holds.hold, queue, number, sizes)
+
+    def deletions_release_step(self, queue: str, number: int, limit: int) -> int:
+        return self._database.change(holds.release_step, queue, number, limit)
 
     def blobs_withdraw_step(self, now_ms: int, limit: int) -> int:
         return self._database.change(background.blobs_withdraw_step, now_ms, limit)

@@ -50,6 +50,21 @@ class ScheduleShape(Shape):
     jobs: list[JobShape]
 
 
+class ServerBackupStatusShape(ScheduleShape):
+    """The status of backups, with the fields of ScheduleShape.
+
+    `encrypted`, `recovery_file`: of the scheduled destination, or else of the last one used; null and "" without one.
+    `recovery_file` is "current", "not written", or "outdated" with the cause. `held_bytes`, `held_tiered_bytes`:
+    deleted data that backups need, on the devices and in tiers. `hold_warning`: why a hold ended early.
+    """
+
+    encrypted: bool | None
+    recovery_file: str
+    held_bytes: int
+    held_tiered_bytes: int
+    hold_warning: str
+
+
 class BackupDestinationShape(Shape):
     """The destination of server backups.
 
@@ -110,7 +125,9 @@ def checkpoint_endpoints(schedule: ScheduledCopies, start: Callable[[], BackupJo
     )
 
 
-def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
+def server_backup_endpoints(
+    backups: ServerBackupActions, safeguards: Callable[[], Mapping[str, Any]]
+) -> list[Endpoint]:
     """A backup has the data of every account, so policies can limit its destination: the resource
     is arn:aws:zapfs:::server-backups/DESTINATION, and a remote needs admin:UseRemote too."""
 
@@ -134,8 +151,8 @@ def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
         remote = named(body).remote
         return [ExtraPermission(f"arn:aws:zapfs:::remotes/{remote}", "UseRemote")] if remote else []
 
-    def status(_: AdminRequest) -> ScheduleShape:
-        return _schedule_shape(backups)
+    def status(_: AdminRequest) -> ServerBackupStatusShape:
+        return ServerBackupStatusShape(**dict(_schedule_shape(backups)), **safeguards())
 
     def cancel(_: AdminRequest) -> None:
         if not backups.jobs.cancel(BACKUP_CANCEL_SECONDS):
@@ -151,7 +168,7 @@ def server_backup_endpoints(backups: ServerBackupActions) -> list[Endpoint]:
     )
     others = build_endpoints(
         SYSTEM_FIELDS,
-        ("GET", _BACKUPS, "GetServerBackupStatus", "Get the status of server backups.", status, None, ScheduleShape),
+        ("GET", _BACKUPS, "GetServerBackupStatus", "Get the backup status.", status, None, ServerBackupStatusShape),
         ("POST", _BACKUPS + "/cancel", "CancelServerBackup", "Stop the running backup or prune.", cancel, None, None),
         ("POST", _BACKUPS + "/promote", "PromoteServer", "End the isolation after a restore.", promote, None, None),
     )

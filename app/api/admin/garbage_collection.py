@@ -25,10 +25,12 @@ class CollectionResumeShape(Shape):
     """A request to resume garbage collection.
 
     `orphans`: confirm that the quarantined blobs are garbage. `clock`: confirm that the date is correct.
+    `release_holds`: stop holding deleted data for the existing backups, which makes them incomplete.
     """
 
     orphans: bool = False
     clock: bool = False
+    release_holds: bool = False
 
 
 def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., GcReport]) -> list[Endpoint]:
@@ -46,6 +48,8 @@ def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., Gc
 
     def resume(request: AdminRequest) -> UntypedResponse:
         gc.resume(orphans=request.body.orphans, clock=request.body.clock)
+        if request.body.release_holds:
+            gc.holds.end_all()
         return status(request)
 
     shown = "Get the garbage collection backlog, the reason for any pause, and the result of the last run."

@@ -186,6 +186,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
         "confirm that the database is the correct one; quarantined blobs are then deleted when their quarantine expires"
     ),
     "clock": "confirm that the date is correct; lifecycle rules and quarantine expiry then resume",
+    "release_holds": "stop holding deleted data for the existing backups, which can then no longer restore it",
     "changes": "only actions that modify something",
     **JOB_ARGUMENTS,
 }
@@ -731,8 +732,8 @@ GC_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "resume garbage collection; an automatic pause requires --orphans or --clock",
         "POST",
         "/v1/gc/resume",
-        options=("orphans!", "clock!"),
-        content=given_fields("orphans", "clock"),
+        options=("orphans!", "clock!", "release_holds!"),
+        content=given_fields("orphans", "clock", "release_holds"),
     ),
     "run": AdminCommand(
         "collect garbage now without waiting for gc_grace_s; data released in the last few seconds is kept",

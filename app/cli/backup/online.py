@@ -103,8 +103,8 @@ def _result_lines(job: Job) -> list[str]:
             f"({format_size(result['copied_bytes'])} of "
             f"{format_size(result['chunk_bytes'])}); {format_size(result['written_bytes'])} written, database included",
             *tier_lines(result["tiered_objects"]),
-            f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup. Keep "
-            f"a copy of {result['master_key_location']} and the server's settings in a separate place.",
+            f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup but in "
+            f"{result['master_key_location']}. `zapfs backup recovery-file FILE` saves it with the settings.",
         ]
     if "pruned_backups" in result:
         lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")

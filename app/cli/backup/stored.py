@@ -20,6 +20,7 @@ from app.config.settings import Settings
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import Missing, StoreError
 from app.operations.backup import restore
+from app.operations.backup.published_holds import PublishedHolds
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
@@ -40,7 +41,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         for line in listing.unreadable:
             print_error(line)
         if given.verb == "list":
-            return _list(listing, as_json=given.json)
+            return _list(repository, listing, as_json=given.json)
         if given.verb == "restore":
             return _restore(given, settings, opened, listing, offload)
         if destination.directory:
@@ -56,16 +57,19 @@ def _named(listing: BackupListing[BackupManifest], name: str) -> BackupManifest:
     raise Missing(f"there is no backup {name}; `zapfs backup list` shows the names")
 
 
-def _list(listing: BackupListing[BackupManifest], *, as_json: bool) -> int:
+def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_json: bool) -> int:
+    external = partial(PublishedHolds(repository).of, now_ms=now_ms())
     rows = [
         {
             "name": backup.name,
             "created_ms": backup.created_ms,
-            "complete": backup.is_complete,
+            "complete": backup.is_complete and not external(backup).may_be_lost,
             "objects": backup.database.objects,
             "object_bytes": backup.database.object_bytes,
             "written_bytes": backup.counts.written_bytes,
             "master_keys": list(backup.master_keys),
+            "encrypted": bool(repository.key_id),
+            "external_data": external(backup).text,
         }
         for backup in listing.backups
     ]
@@ -79,10 +83,13 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadabl
         raise Missing(f"{repository.name} has no finished backup")
     problems, record_damage = _find_problems(repository, backups, offload)
     intact = "intact (checksums only)" if repository.is_locked else "intact"
-    print_lines(f"{each.name}: {problems[each.name] or each.database.damage or intact}" for each in backups)
+    external = partial(PublishedHolds(repository).of, now_ms=now_ms())
+    for each in backups:
+        print_line(f"{each.name}: {problems[each.name] or each.database.damage or external(each).problem or intact}")
     damaged = unreadable + len(repository.damaged_markers) + sum(map(bool, problems.values()))
     if not damaged:
-        return int(any(each.database.damaged_objects for each in backups))
+        # Only the newest one counts, because each metadata-only backup releases the data of its predecessor.
+        return int(external(backups[0]).may_be_lost or any(each.database.damaged_objects for each in backups))
     try:
         record_damage()
         repository.report_damage(damaged, now_ms())
@@ -130,6 +137,8 @@ def _restore(
         raise Missing(f"{repository.name} has no complete backup; an incomplete one can be chosen with --name")
     if not name and manifest != listing.backups[0]:
         print_error(f"{listing.backups[0].name} is newer but incomplete; --name restores it")
+    if problem := PublishedHolds(repository).of(manifest, now_ms()).problem:
+        print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings)
     with shown_progress("restore") as progress:
         request = restore.RestoreRequest(repository, manifest, keys, progress, print_error)

@@ -25,6 +25,7 @@ from app.adapters.metadata.mysql_restore import Restore
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord, DatabaseManifest, record_note
 from app.core.backup.destination import RETAINED_ADVICE, WAITING, BackupDestination, parse_destination
+from app.core.backup.holds import Hold
 from app.core.backup.manifests import copy_name
 from app.core.backup.retention import Retention
 from app.core.callbacks import do_nothing
@@ -32,7 +33,8 @@ from app.core.cluster.database import DatabaseMark, wrong_database_reason
 from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import Pause
 from app.operations.backup.destinations import DestinationAccess
-from app.operations.clock import now_ms
+from app.operations.backup.published_holds import place_of, settle_holds
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.options import DatabaseBackupOptions, StorageOptions
 from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
@@ -41,6 +43,7 @@ from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.telemetry.log import Log
 from app.services.background.pauses import read_pause
+from app.services.backup.holds import BackupHold
 from app.services.backup.independence import require_other_installation
 from app.services.leases import Lease
 from app.services.lookups import read_note
@@ -139,10 +142,17 @@ class DatabaseBackups:
                 archive = self._archive(repository, renew)
                 archive.remove_unused_parts(lock.confirm)
                 damage_report = repository.damage_report()
-                manifest = self._write(repository, archive, mark.database_id)
-                archive.verify(manifest)
-                lock.confirm()
+                began_ms, interval_s = now_ms(), self._settings.database_backup_interval_s
+                wanted = Hold(
+                    str(destination), place_of(repository), began_ms, interval_s, self._is_scheduled(destination)
+                )
+                hold = BackupHold(self._deps.store, CLOCK_AND_IDS, wanted)
+                with hold.writing():
+                    manifest = self._write(repository, archive, mark.database_id, began_ms, hold)
+                    archive.verify(manifest)
+                    lock.confirm()
                 archive.commit(manifest)
+                hold.finish()
                 repository.clear_damage(damage_report)
                 duration_ms = int((time.monotonic() - begun_s) * 1000)
                 self._save(destination, self._record_of(manifest, destination)._replace(duration_ms=duration_ms))
@@ -152,16 +162,19 @@ class DatabaseBackups:
                         self._settings.database_backup_keep, self._settings.database_backup_keep_days, 0
                     )
                     archive.prune(manifest, retention, lock.confirm)
+                settle_holds(repository, self._deps.store, list_database_backups(files))
         if archive.is_retaining:
             self._deps.warn(f"{destination}: {RETAINED_ADVICE}")
         return manifest
 
-    def _write(self, repository: Repository, archive: DatabaseArchive, database_id: str) -> DatabaseManifest:
+    def _write(
+        self, repository: Repository, archive: DatabaseArchive, database_id: str, began_ms: int, hold: BackupHold
+    ) -> DatabaseManifest:
         sequence = 1 + max((one.sequence for one in list_database_backups(repository.files).backups), default=0)
-        began_ms = now_ms()
         with verified_snapshot(self._settings, self._deps.expected()) as (snapshot, mark):
             if mark.database_id != database_id:
                 raise WrongDatabase("the database was replaced during the backup")
+            hold.snapshot_opened()
             name, backup_id = copy_name(began_ms, sequence), os.urandom(16).hex()
             begun = DatabaseManifest(name, sequence, began_ms, backup_id, *mark, snapshot.schema)
             return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))

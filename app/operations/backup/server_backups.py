@@ -5,7 +5,7 @@ import math
 import os
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
@@ -22,6 +22,7 @@ from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord
 from app.core.backup.destination import RETAINED_ADVICE, BackupDestination, parse_destination
+from app.core.backup.holds import Hold
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
@@ -30,6 +31,8 @@ from app.core.health.conditions import Condition
 from app.operations.backup import destination_keys, master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
+from app.operations.backup.published_holds import PublishedHolds, place_of, settle_holds
+from app.operations.backup.safeguards import Safeguards
 from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.source import CACHE_FOLDER, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS, now_ms
@@ -44,6 +47,7 @@ from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
+from app.services.backup.holds import BackupHold, was_released
 from app.services.backup.independence import require_other_installation
 from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
 from app.services.backup.jobs import BackupJob, BackupJobs
@@ -135,7 +139,7 @@ class ServerBackups:
         return self._state.is_due(now_ms(), interval_s, self._history(name).get("copied_ms", complete_ms))
 
     def _check_for_damage(self) -> None:
-        """Check the destination for a damage report.
+        """Check the destination for a damage report, and record there which holds have ended.
 
         `zapfs backup verify` needs no server, so it leaves its report at the destination.
         """
@@ -149,6 +153,11 @@ class ServerBackups:
             if is_new and jobs == self._job_states():  # a backup that ran meanwhile may have repaired it
                 self._log.write("warning", "server backups damaged", reason=str(destination))
                 self._state.record_damage()
+            if repository is not None and repository.owner() == self._owner():
+                PublishedHolds(repository).update(self._source.store)
+
+    def _owner(self) -> str:
+        return self._source.note(OWNER_NOTE).decode() or self._source.database_id
 
     def _job_states(self) -> list[tuple[str, str]]:
         return [(job.job_id, job.state) for job in self.jobs.latest()]
@@ -159,12 +168,29 @@ class ServerBackups:
         """The newest backup of the database, for the managers. Failures reach them as conditions."""
         return BackupRecord(last_ms=self.status()[2])
 
+    def safeguards(self, recorded: Mapping[str, object]) -> Safeguards:
+        """For the scheduled destination, or else the last one used. `recorded`: see RecoverySource."""
+
+        def destination() -> str:
+            notes = self._source.store.notes_scan(_HISTORY_NOTE, "", _DESTINATIONS_MAX)
+            used = {
+                name.removeprefix(_HISTORY_NOTE): _decode_history(text).get("complete_ms", 0) for name, text in notes
+            }
+            name = self._settings.server_backup_to or max(used, key=used.__getitem__, default="")
+            return name if name in used else ""
+
+        return Safeguards(self._source, recorded, destination)
+
     def status(self) -> tuple[str, int, int]:
         """See Schedule."""
         name = self._settings.server_backup_to
         if not name:
             return "", 0, 0
-        return name, self._settings.server_backup_interval_s, self._history(name).get("complete_ms", 0)
+        history = self._history(name)
+        last_ms = history.get("complete_ms", 0)
+        if was_released(self._source.store, name, last_ms, needs_blobs=history.get("data_ms", last_ms) < last_ms):
+            last_ms = 0
+        return name, self._settings.server_backup_interval_s, last_ms
 
     def conditions(self) -> Iterator[Condition]:
         """See Schedule."""
@@ -250,9 +276,13 @@ class ServerBackups:
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
         with self._session(job, destination, initialize=initialize) as session:
             with self._reads.held(now_ms()):
-                writer, manifest = self._write(job, session)
-                session.lock.confirm()
+                hold = self._new_hold(job, session.repository)
+                with hold.writing():
+                    writer, manifest = self._write(job, session, hold)
+                    session.lock.confirm()
                 session.repository.commit(manifest)
+                hold.finish(is_complete=manifest.is_complete)
+                settle_holds(session.repository, self._source.store, session.repository.list_backups())
                 job.result = {**job.result, **self._result(manifest)}
                 self._record_backup(job, session, manifest)
             if manifest.counts.missing_chunks:
@@ -276,9 +306,17 @@ class ServerBackups:
             listed = ", and ".join(f"{count} {cause}" for cause, count in causes.items() if count)
             raise Corrupt(f"backup {manifest.name} is incomplete: {listed}. `zapfs fsck` lists the affected objects")
 
-    def _write(self, job: BackupJob, session: _Session) -> tuple[BackupWriter, BackupManifest]:
+    def _is_metadata_only(self, job: BackupJob) -> bool:
+        return self._settings.server_backup_metadata_only and job.destination == self._settings.server_backup_to
+
+    def _new_hold(self, job: BackupJob, repository: Repository) -> BackupHold:
+        interval_s = self._settings.server_backup_interval_s
+        hold = Hold(job.destination, place_of(repository), job.started_ms, interval_s, self._is_metadata_only(job))
+        return BackupHold(self._source.store, CLOCK_AND_IDS, hold)
+
+    def _write(self, job: BackupJob, session: _Session, hold: BackupHold) -> tuple[BackupWriter, BackupManifest]:
         settings, backups = self._settings, session.repository.list_backups().backups
-        metadata_only = settings.server_backup_metadata_only and job.destination == settings.server_backup_to
+        metadata_only = self._is_metadata_only(job)
 
         def seed(path: Path) -> None:
             space = disk_space.free_bytes(path.parent) - 2 * settings.disk_reserve_bytes
@@ -287,6 +325,7 @@ class ServerBackups:
                 contents.assemble_file(session.blocks, backups[0].database_blocks, path, job.progress)
 
         with self._source.copy(job, session.offload, seed) as copy:
+            hold.snapshot_opened()
             spend = self._pace(job, session.lock)
             writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
             sequence = backups[0].sequence + 1 if backups else 1
@@ -349,6 +388,7 @@ class ServerBackups:
             settings.server_backup_keep, settings.server_backup_keep_days, settings.server_backup_keep_weeks
         )
         pruned = contents.prune_backups(session.repository, session.blocks, session.lock, retention, job.progress)
+        settle_holds(session.repository, self._source.store, session.repository.list_backups())
         job.result = {
             **job.result,
             "pruned_backups": pruned.backups,
@@ -408,7 +448,7 @@ class ServerBackups:
             if job.kind == _BACKUP:
                 files = repository.files
                 require_other_installation(self._source.store, destination, files.write, files.remove, os.urandom(16))
-            owner, found = self._source.note(OWNER_NOTE).decode() or self._source.database_id, repository.owner()
+            owner, found = self._owner(), repository.owner()
             if found is None and may_begin:
                 repository.initialize(owner, self._source.sealer)
             elif found is None:

@@ -20,6 +20,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
 from app.services.background.rewriting import CompleteChunkRewriter, IncompleteChunk
+from app.services.backup.holds import held_data
 from app.services.context import CommandSubmitter
 from app.services.healing.redundancy import ClusterView
 from app.services.leases import Lease
@@ -225,6 +226,7 @@ class ProfileConverter:
             if free[str(number)] < min(headroom, position.free_before[str(number)] // 2):
                 raise _SpaceIsShort(
                     f"device {number} is nearly full; waiting for garbage collection to free old chunks (gc_grace_s)"
+                    + (", which are held until the next backup" if held_data(self._deps.store).stored_bytes else "")
                 )
         self._unchecked_bytes = 0
 

@@ -29,6 +29,7 @@ from app.services.background.counting import RowCounter
 from app.services.background.orphan_scan import OrphanScan
 from app.services.background.pauses import add_pause, end_pause, read_pause
 from app.services.background.quarantine import Quarantine, Warn
+from app.services.backup.holds import HeldData, HoldKeeper, held_data
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
 
@@ -117,6 +118,7 @@ class GcStatus:
     chunks: ChunkStoreStats
     safety: GcSafety
     warnings: list[str]
+    held: HeldData
 
 
 class GarbageCollector:
@@ -135,6 +137,8 @@ class GarbageCollector:
         self._settings = settings
         self.counting = RowCounter(store)
         self._quarantine = Quarantine(store, chunks, lambda: self.counting.rows().chunks, settings.warn)
+        tolerance_ms = settings.grace_ms + limits.SHARED_READS_LAG_MS
+        self.holds = HoldKeeper(store, chunks, sources.now_ms, tolerance_ms, settings.warn)
         self._warned: list[str] = []
         self._scan = OrphanScan(store, chunks, settings.warn, settings.is_window)
         self._scanning = Semaphore()  # an operator's run may overlap the periodic one
@@ -145,8 +149,8 @@ class GarbageCollector:
         """Run every stage with at most `steps_max` steps.
 
         `hurry`: delete queued blobs before their grace period is over, except those that reads in progress may need.
-        It shortens no quarantine and ends no pause. Raises the StoreError of a failed deletion or orphan scan after
-        all other work is done.
+        It shortens no quarantine, and ends no pause or hold. Raises the StoreError of a failed deletion or orphan scan
+        after all other work is done.
         """
         begun, self._has_more = monotonic(), False
         now_ms = self._sources.now_ms()
@@ -156,6 +160,7 @@ class GarbageCollector:
             return GcReport(paused=safety.paused)
         report, failure = GcReport(ran=True, paused=safety.paused), None
         if not safety.paused:
+            self._run_until_done(steps_max, self.holds.release_step)
             report, failure = self._remove_blobs(self._release(report, steps_max, now_ms), steps_max, hurry)
         if not safety.clock_jump_s:
             try:
@@ -169,17 +174,26 @@ class GarbageCollector:
             seconds=monotonic() - begun,
             more=self._has_more,
         )
+        if not safety.paused:
+            report = replace(report, more=self._end_holds(report, safety) or report.more)
         self._last = report
         if failure is not None:
             raise failure
         return report
 
+    def _end_holds(self, report: GcReport, safety: GcSafety) -> bool:
+        """Last in a run, when other garbage has freed its space. Returns whether deletions have become due."""
+        if not (report.more and report.blobs_removed):
+            self.holds.end_for_space()
+        if not safety.clock_jump_s:
+            self.holds.end_overdue(self._settings.clock.read_clock().uptime_ms)
+        return bool(self.holds.release_step())
+
     def status(self) -> GcStatus:
         """The status; takes the same time however much is stored."""
-        safety = self.safety()
-        return GcStatus(
-            self.counting.rows(), self._last, self._chunks.stats(), safety, [*map(line_of, safety.conditions())]
-        )
+        safety, held = self.safety(), held_data(self._store)
+        warnings = [line_of(each) for each in (*safety.conditions(), *held.conditions())]
+        return GcStatus(self.counting.rows(), self._last, self._chunks.stats(), safety, warnings, held)
 
     def safety(self) -> GcSafety:
         """The pauses in force, and the size of the quarantine. Raises StoreError."""
@@ -198,8 +212,8 @@ class GarbageCollector:
         )
 
     def conditions(self) -> Iterator[Condition]:
-        """Report the pauses. Raises StoreError."""
-        return self.safety().conditions()
+        """Report the pauses, and a hold that ended early. Raises StoreError."""
+        return iter([*self.safety().conditions(), *held_data(self._store).conditions()])
 
     def pause(self, reason: str, *, lifecycle: bool = False) -> None:
         """Pause on all nodes. A step that has begun, of at most SWEEP_ROWS blobs, is finished. Raises StoreError."""
@@ -217,7 +231,7 @@ class GarbageCollector:
         if orphans and not self._settings.clock.jump_ms():  # a wrong date would confirm future orphans too
             self._quarantine.confirm(self._sources.now_ms())
         end_pause(self._store)
-        remaining = joined(self.conditions())
+        remaining = joined(self.safety().conditions())
         if remaining:
             raise CommandRefused("StillPaused", remaining)
 
@@ -251,7 +265,7 @@ class GarbageCollector:
         returns the last error."""
         failure: StoreError | None = None
         due_ms = self._due_ms(hurry)
-        removed = in_use = 0
+        removed = in_use = held = 0
         seen: set[BlobId] = set()
         for _ in range(steps_max):
             if read_pause(self._store) is not None:
@@ -260,7 +274,9 @@ class GarbageCollector:
             if not due:
                 break
             try:
-                deletions = self._chunks.delete_many(due)
+                unheld = self.holds.unheld(due)
+                held, due = held + len(due) - len(unheld), unheld
+                deletions = self._chunks.delete_many(due) if due else []
             except StoreError as error:
                 failure, deletions = error, [False] * len(due)
             deleted = [blob for blob, is_deleted in zip(due, deletions, strict=True) if is_deleted]
@@ -271,7 +287,7 @@ class GarbageCollector:
             in_use += len(kept)
             seen |= kept
         else:
-            self._has_more |= removed > 0
+            self._has_more |= removed + held > 0
         return replace(report, blobs_removed=removed, blobs_in_use=in_use), failure
 
     def _due_ms(self, hurry: bool) -> int:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from app.core import limits
+from app.core.backup.holds import HELD_MS
 from app.core.cluster.commands import PutTier, RemoveTier
 from app.core.cluster.remotes import Remote, Tier
 from app.core.errors import CommandRefused, Missing, Unavailable
@@ -120,6 +121,12 @@ class TierAdmin:
             text = f"{count} stored in or being moved to the tier {storage_class}. Empty the tier first: "
             text += f"zapfs admin tier empty {storage_class}"
             raise CommandRefused("DeleteConflict", text)
+        if use.unused and not self._store.tasks_due(OBJECT_QUEUE + storage_class, HELD_MS - 1, 1):
+            raise CommandRefused(
+                "DeleteConflict",
+                f"Backups need {use.unused} deleted objects of the tier {storage_class}. Wait until those backups are "
+                "pruned, or give up that data: zapfs admin gc resume --release-holds",
+            )
         if use.unused:
             text = (
                 f"{use.unused} objects of the tier {storage_class} have not been deleted from the remote yet. Try "

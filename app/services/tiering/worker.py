@@ -10,6 +10,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 import gevent
@@ -47,6 +48,7 @@ from app.ports.remotes import RemoteRefusal
 from app.services.background.lifecycle import AnnouncementMaker, StorageClassTransitions
 from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
+from app.services.backup.holds import hold_tier_object
 from app.services.context import SYSTEM, ClockAndIds, RequestContext, RequestTrace
 from app.services.leases import Lease
 from app.services.lookups import all_buckets
@@ -66,6 +68,7 @@ _SOON_MS: Final = 5_000  # the next attempt after a change of the version
 _AWAY_MS: Final = 10_000  # without attempts, after a remote did not respond
 _NOTED_MS: Final = 2_000  # between two writes of a tier's last error
 _HELD_MS: Final = 60_000  # between two checks of a version that waits for its replication
+_POSTPONED: Final = Task(b"", 0, b"")  # the result of work that has changed its task in the queue itself
 _Work = Callable[[Task], Task | None]
 """Does a task; returns it when it has to be done later."""
 
@@ -207,7 +210,7 @@ class TierWorker:
         works: tuple[tuple[str, _Work], ...] = (
             (RESTORE_QUEUE, self._restore),
             (MOVE_QUEUE, self._move),
-            *(() if read_pause(self._store) else ((OBJECT_QUEUE, self._delete),)),
+            *(() if read_pause(self._store) else ((OBJECT_QUEUE, partial(self._delete, storage_class)),)),
         )
         return [
             (kind + storage_class, task, work)
@@ -228,7 +231,7 @@ class TierWorker:
             later = self._attempt(storage_class, task, work)
             if later is None:
                 self._store.tasks_done(queue, [task.task_id])
-            elif later is not task:
+            elif later is not task and later is not _POSTPONED:
                 self._store.tasks_put(queue, [later])
             is_still_due = later is task
         except Exception as error:  # noqa: BLE001 -- reported, and the tier backs off
@@ -421,11 +424,14 @@ class TierWorker:
 
     # --- objects that no version needs
 
-    def _delete(self, task: Task) -> Task | None:
+    def _delete(self, storage_class: str, task: Task) -> Task | None:
         sent = SentObject.read(task)
         if self._is_needed(sent):
             self._settings.failed(f"the remote object of {sent.source} was due for deletion but is in use: run fsck")
             return task._replace(due_ms=NEEDED)
+        queue = OBJECT_QUEUE + storage_class
+        if sent.place.etag and hold_tier_object(self._store, queue, task, sent.size, self._now_ms()):
+            return _POSTPONED
         with self._talking_to(sent.place.remote):
             self._stores.objects.delete(sent)
         return None

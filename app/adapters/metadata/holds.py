@@ -1,0 +1,49 @@
+"""SQL that postpones queued deletions for the holds of backups. The caller begins and commits the transaction."""
+
+from collections.abc import Mapping, Sequence
+
+from app.adapters.metadata.background import note_put
+from app.adapters.metadata.database import FOR_UPDATE, SqlSession
+from app.core.backup.holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
+from app.core.model import BlobId
+
+
+def blobs_queued(db: SqlSession, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
+    """See MetadataStore.blobs_queued."""
+    results = [db.execute("SELECT blob_id, not_before_ms FROM blob_gc WHERE blob_id = ?", (one,)) for one in blob_ids]
+    return dict(row for result in results for row in result.fetchall())
+
+
+def hold(db: SqlSession, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:
+    """See MetadataStore.deletions_hold."""
+    note, total = _lock_total(db, queue, number)
+    table, key, due, scope, values = _columns(queue)
+    statement = f"UPDATE {table} SET {due} = ? WHERE {scope}{key} = ? AND {due} < ?"
+    results = {one: db.execute(statement, (HELD_MS + number, *values, one, HELD_MS)) for one in sorted(sizes)}
+    note_put(db, note, b"%d" % (total + sum(sizes[one] for one, result in results.items() if result.rowcount)))
+
+
+def release_step(db: SqlSession, queue: str, number: int, limit: int) -> int:
+    """See MetadataStore.deletions_release_step."""
+    note, _ = _lock_total(db, queue, number)
+    table, key, due, scope, values = _columns(queue)
+    held = (*values, HELD_MS + number)
+    rows = db.execute(f"SELECT {key} FROM {table} WHERE {scope}{due} = ? LIMIT ?", (*held, limit)).fetchall()
+    statement = f"UPDATE {table} SET {due} = ? WHERE {scope}{due} = ? AND {key} = ?"
+    db.executemany(statement, [(-number, *held, one) for (one,) in rows])
+    if len(rows) < limit:
+        note_put(db, note, None)
+    return len(rows)
+
+
+def _lock_total(db: SqlSession, queue: str, number: int) -> tuple[str, int]:
+    note = f"{TOTALS_NOTE}{number}/{queue}"
+    row = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_UPDATE}", (note,)).fetchone()
+    return note, int(row[0]) if row is not None and row[0].isdigit() else 0
+
+
+def _columns(queue: str) -> tuple[str, str, str, str, tuple[str, ...]]:
+    """Table, id column, time column, and the condition that selects the queue with its values."""
+    if queue == BLOB_QUEUE:
+        return "blob_gc", "blob_id", "not_before_ms", "", ()
+    return "task", "task_id", "due_ms", "queue = ? AND ", (queue,)

@@ -1,0 +1,185 @@
+"""Deleted blobs and tier objects are kept while a backup needs them, and no longer."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from app.core.backup.holds import Hold, blob_written_ms
+from app.core.errors import CommandRefused, Unavailable
+from app.core.model import make_id
+from app.core.placement.cluster_map import blob_id_for
+from app.ports.storage import BlobName
+from app.services.backup.holds import BackupHold, drop_pruned, held_data, read_holds
+from app.services.s3.buckets import NewBucket
+from tests.support.in_process_server import InProcessServer, noise
+from tests.support.memory_chunk_store import MemoryStore
+from tests.support.memory_remote import MemoryRemote
+from tests.support.tiered_server import Tiers
+
+SIZE, HOUR_S, DAY_S = 20_000, 3_600, 86_400
+OLD = noise(SIZE)
+
+
+@pytest.fixture
+def zapfs(tmp_path):
+    with closing(InProcessServer(tmp_path, MemoryStore(200 * SIZE))) as made:
+        made.buckets.create(made.call(), "bucket", NewBucket())
+        made.put(b"k", OLD)
+        yield made
+
+
+@pytest.fixture
+def tiers(tmp_path):
+    made = Tiers(tmp_path, MemoryRemote("cold", "frozen"))
+    with closing(made.zapfs):
+        made.put(OLD)
+        made.work()
+        yield made
+
+
+def back_up(zapfs, place="/b", *, at_snapshot=bool, needs_blobs=True, is_complete=True):
+    created_ms = zapfs.now_ms
+    hold = BackupHold(zapfs.store, zapfs.sources, Hold(place, place, created_ms, DAY_S, needs_blobs))
+    with hold.writing():
+        at_snapshot()
+        hold.snapshot_opened()
+    hold.finish(is_complete=is_complete)
+    zapfs.later(HOUR_S)
+    return created_ms
+
+
+def collect(zapfs, after_s=0):
+    """The number of stored blobs, and the held bytes."""
+    for seconds in (after_s, 10, 10):
+        zapfs.later(seconds)
+        zapfs.gc.run(hurry=True)
+    return zapfs.blob_count(), zapfs.gc.status().held.stored_bytes
+
+
+def test_only_data_of_the_newest_backup_is_held(zapfs):
+    back_up(zapfs)
+    zapfs.put(b"k", noise(SIZE, 2))
+    zapfs.delete(b"k")
+    assert collect(zapfs) == (1, SIZE)
+    zapfs.check()
+    back_up(zapfs, is_complete=False)
+    assert collect(zapfs) == (1, SIZE)
+    back_up(zapfs)
+    assert (collect(zapfs), len(read_holds(zapfs.store)), zapfs.warnings) == ((0, 0), 1, [])
+
+
+def test_deletion_during_the_first_backup_is_held(zapfs):
+    back_up(zapfs, at_snapshot=lambda: (zapfs.delete(b"k"), collect(zapfs)))
+    assert collect(zapfs) == (1, SIZE)
+
+
+def test_failed_backup_and_other_destinations_do_not_end_a_hold(zapfs):
+    def fail():
+        zapfs.delete(b"k")
+        collect(zapfs)
+        raise Unavailable("outage")
+
+    back_up(zapfs)
+    back_up(zapfs, "/other")
+    with pytest.raises(Unavailable):
+        back_up(zapfs, at_snapshot=fail)
+    back_up(zapfs, "/other")
+    assert collect(zapfs) == (1, SIZE)
+    back_up(zapfs)
+    assert collect(zapfs) == (0, 0)
+
+
+def test_replaced_blob_is_held(zapfs):
+    back_up(zapfs)
+    (old,), new_id = zapfs.chunks.names(), zapfs.sources.new_id()
+    zapfs.chunks.put(BlobName(new_id, old.chunk_id, old.ref_id), memoryview(OLD))
+    zapfs.store.chunk_replace(old.chunk_id, old.blob_id, new_id)
+    assert collect(zapfs) == (2, SIZE)
+
+
+def test_restored_database_reads_overwritten_data_and_still_holds_it(zapfs, tmp_path):
+    (restored := tmp_path / "restored").mkdir()
+    with closing(sqlite3.connect(tmp_path / "zapfs.db")) as db, closing(sqlite3.connect(restored / "zapfs.db")) as copy:
+        back_up(zapfs, at_snapshot=lambda: db.backup(copy))
+    zapfs.put(b"k", b"inline")
+    collect(zapfs)
+    with closing(InProcessServer(restored, zapfs.chunks)) as again:
+        again.now_ms = zapfs.now_ms
+        assert again.get(b"k") == OLD
+        again.delete(b"k")
+        assert collect(again) == (1, SIZE)
+        back_up(again)
+        assert collect(again) == (0, 0)
+
+
+def test_overdue_hold_ends_after_a_chance_and_warns_until_the_next_backup(zapfs):
+    back_up(zapfs)
+    zapfs.delete(b"k")
+    assert collect(zapfs, 40 * DAY_S) == (1, SIZE)
+    assert collect(zapfs, HOUR_S) == (0, 0)
+    (condition,) = zapfs.new_collector(zapfs.sources).conditions()
+    assert "overdue" in condition.message
+    zapfs.gc.resume()
+    back_up(zapfs)
+    assert zapfs.gc.status().warnings == []
+
+
+def test_clock_jump_ends_no_hold(zapfs):
+    back_up(zapfs)
+    zapfs.delete(b"k")
+    collect(zapfs)
+    zapfs.clock_error_ms = 400 * DAY_S * 1000
+    assert collect(zapfs, 400 * DAY_S) == collect(zapfs, DAY_S) == (1, SIZE)
+
+
+def test_full_store_frees_space_even_during_a_backup(zapfs):
+    zapfs.put(b"large", noise(195 * SIZE, 2))
+    back_up(zapfs)
+    collect(zapfs)
+    assert not held_data(zapfs.store).warning
+    back_up(zapfs, at_snapshot=lambda: (zapfs.delete(b"large"), collect(zapfs), collect(zapfs)))
+    assert zapfs.blob_count() == 1
+    assert "free space" in held_data(zapfs.store).warning
+
+
+def test_damaged_hold_keeps_everything(zapfs):
+    zapfs.store.note_put(f"backup/hold/{zapfs.now_ms * 1000}", b"{")
+    zapfs.delete(b"k")
+    assert collect(zapfs) == (1, SIZE)
+
+
+@pytest.mark.parametrize("profile", [0, 3])
+def test_blob_never_looks_newer_than_it_is(profile):
+    written_ms = 1_800_000_000_000
+    ids = [blob_id_for(profile, make_id(written_ms, group.to_bytes(10))) for group in range(1000)]
+    assert max(map(blob_written_ms, ids)) == written_ms
+
+
+def test_tier_object_is_held_until_its_last_backup_is_pruned(tiers):
+    zapfs = tiers.zapfs
+    first, _ = (back_up(zapfs, needs_blobs=False) for _ in range(2))
+    tiers.put(noise(SIZE, 2))
+    tiers.work()
+    zapfs.delete(b"k")
+    tiers.work()
+    third = back_up(zapfs, needs_blobs=False)
+    drop_pruned(zapfs.store, "/b", {first, third})
+    tiers.work()
+    assert ([data for *_, data in tiers.remote.objects()], held_data(zapfs.store).tiered_bytes) == ([OLD], SIZE)
+    tiers.check()
+    with pytest.raises(CommandRefused, match="--release-holds"):
+        tiers.admin().remove("COLD")
+    drop_pruned(zapfs.store, "/b", {third})
+    tiers.work()
+    assert (list(tiers.remote.objects()), held_data(zapfs.store).tiered_bytes, tiers.failures) == ([], 0, [])
+
+
+def test_abandoned_destination_stops_holding_tier_objects(tiers):
+    back_up(tiers.zapfs, needs_blobs=False)
+    tiers.zapfs.delete(b"k")
+    for days, remaining in ((34, 1), (2, 1), (1, 0)):
+        tiers.zapfs.later(days * DAY_S)
+        tiers.work()
+        assert len(list(tiers.remote.objects())) == remaining
+    assert "overdue" in held_data(tiers.zapfs.store).warning
