@@ -28,6 +28,7 @@ from app.core.errors import Conflict, DestinationOutage, Unavailable, WrongDatab
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
 from app.operations.database import gateway_database
+from app.services.background.holds import read_holds
 from app.services.background.pauses import read_pause
 from migrations.run import load_migrations, migrate_mysql, mysql_tables, require_current
 from tests.support import sql_server
@@ -67,7 +68,7 @@ def contents(database: str) -> dict[str, list]:
             table: sorted(query(cursor, f"SELECT * FROM {table}"), key=repr)
             for table in existing_tables(cursor) - NOT_COPIED
         }
-    own = ("database-backup/", PAUSE_NOTE, "cluster/accept-database")
+    own = ("database-backup/", "backup/hold/", PAUSE_NOTE, "cluster/accept-database")
     return found | {"note": [row for row in found["note"] if not row[0].startswith(own)]}
 
 
@@ -146,6 +147,7 @@ def test_restore_reproduces_every_row_and_pauses_garbage_collection(zapfs):
         assert Pause.decode(query(cursor, "SELECT document FROM note WHERE name = %s", (PAUSE_NOTE,))[0][0]).lifecycle
         assert database.accept(Pause("restored", 1, lifecycle=True)).position > 50
         assert read_pause(store)
+        assert [(hold.keeps_blobs, hold.opened_ms) for hold in read_holds(store)] == [(True, 0)]
 
 
 def test_restored_database_has_the_bucket_snapshots(zapfs):

@@ -307,6 +307,8 @@ def test_restored_copy_leaves_the_tier_of_the_original_alone_until_it_is_promote
         assert "lifecycle rules are paused" in drill.admin("status")
         drill.admin("gc", "resume")
         drill.client().delete_object(Bucket=BUCKET, Key="old")
+        wait_until(lambda: metric(drill, "zapfs_gc_held_tiered_bytes") == len(data))
+        drill.admin("gc", "resume", "--release-holds")  # now only the isolation protects the object
         wait_until(lambda: metric(drill, "zapfs_tier_failures_total"))
         assert remote.list_objects_v2(Bucket="cold")["KeyCount"] == 1
         assert "zapfs backup promote" in drill.admin_get("/ready")[1]

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from app.adapters.backup.snapshot import SqliteSnapshot, has_held_versions, open_work_database, read_only_uri
 from app.adapters.metadata.database import STATE_LIVE, pack_entries, unpack_entries
+from app.core.backup.holds import BLOB_QUEUE, TOTALS_NOTE
 from app.core.limits import SWEEP_ROWS
 from app.core.model import BlobId, ChunkEntry, ChunkId, VersionRef
 from app.core.s3.versions import version_ref_text
@@ -189,6 +190,7 @@ def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server
         db.execute("DELETE FROM lease")
         if is_new_server:
             db.execute("DELETE FROM blob_gc")
+            db.execute("DELETE FROM note WHERE name GLOB ?", (f"{TOTALS_NOTE}*/{BLOB_QUEUE}",))
             db.execute("DELETE FROM blob_quarantine")
             db.execute("DELETE FROM note WHERE name = 'database' OR name GLOB 'server/*' OR name GLOB 'gc/quarantine*'")
         db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes.items())

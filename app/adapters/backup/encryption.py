@@ -4,7 +4,6 @@ Each pack has its own key, derived from the destination's key and the pack's ran
 the offset of a block is a unique nonce.
 """
 
-import os
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -58,7 +57,8 @@ class DestinationKey(PackEncoding):
     block_overhead = _TAG_BYTES
     index_overhead = _TAG_BYTES + 2 * _SUM_BYTES
 
-    def __init__(self, secret: bytes) -> None:
+    def __init__(self, secret: bytes, random: Callable[[int], bytes]) -> None:
+        self._random = random
         self._secret = secret
         self.key_id = blake3(b"id", key=secret).hexdigest(16)
 
@@ -94,7 +94,7 @@ class DestinationKey(PackEncoding):
 
     def encode_file(self, path: str, data: bytes, /) -> bytes:
         """A small file can be replaced, so its nonce is random."""
-        nonce = os.urandom(_NONCE_BYTES)
+        nonce = self._random(_NONCE_BYTES)
         return nonce + self._cipher(path).encrypt(nonce, data, None)
 
     def decode_file(self, path: str, stored: bytes, /) -> bytes:
@@ -116,7 +116,7 @@ class KeyRecord(NamedTuple):
         """The key, if a master key decrypts it. That also authenticates the owner. `more`: other wrapped copies."""
         for text in (*self.wrapped.values(), *more):
             with suppress(Corrupt, ValueError, TypeError):
-                key = DestinationKey(sealer.box(_PURPOSE).open(b64decode(text), self.owner.encode()))
+                key = DestinationKey(sealer.box(_PURPOSE).open(b64decode(text), self.owner.encode()), sealer.random)
                 if key.key_id == self.key_id:
                     return key
         return None

@@ -1,6 +1,5 @@
 """A backup destination as a whole: its owner, its key, its lock and its manifests."""
 
-import os
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
@@ -160,7 +159,7 @@ class Repository:
         if sealer is None:
             self.files.write(MARKER, encode_document({"owner": owner}))
             return
-        self.key = DestinationKey(os.urandom(32))
+        self.key = DestinationKey(sealer.random(32), sealer.random)
         self._record = KeyRecord(owner, self.key.key_id, {})
         self.refresh_markers(sealer)
 

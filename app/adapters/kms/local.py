@@ -116,6 +116,10 @@ class Sealer:
         """The ids of the master keys. The first one seals."""
         return tuple(self._keys)
 
+    def random(self, length: int) -> bytes:
+        """Random bytes, for a key that will be sealed and for its nonces."""
+        return self._random(length)
+
     def set_master_keys(self, master_keys: Sequence[bytes]) -> bool:
         """Replace the master keys, for every purpose. False when they are the same as before. Raises ValueError."""
         keys = _keys_by_id(master_keys)

@@ -87,7 +87,7 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
     source = RecoverySource(settings, recorded_settings(settings), StateFileFollower(directory.cluster).state, sealer)
     file = _with_earlier_keys(replace(source.describe(name), master_keys=keys), path)
     with closing(ThreadPool(1)) as offload:
-        repository = _open(RecoveryFile.decode(file.encode()), settings, offload)
+        repository = _open(file, settings, offload)
         file = replace(file, encrypted=bool(repository.key_id))
         lacking = _backups_without_key(repository, file)
     write_durably(path, file.encode(), suffix=f".{os.getpid()}.tmp")

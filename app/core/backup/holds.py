@@ -9,9 +9,6 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from app.core.model import BlobId, id_time_ms
-from app.core.placement.cluster_map import blob_id_time_ms
-
 HELD_MS: Final = 2**61
 BLOB_QUEUE: Final = "blobs"
 """Stands for the deletion queue of blobs where the queue of a tier could be named."""
@@ -21,7 +18,6 @@ NUMBERS_PER_MS: Final = 1_000
 _DAY_MS: Final = 86_400_000
 _MISSED_BACKUPS: Final = 3
 _TIERS_MS: Final = 35 * _DAY_MS  # allows monthly backups without a schedule
-_FIRST_ID_MS: Final = 1_500_000_000_000  # before the first release
 
 
 class Hold(NamedTuple):
@@ -87,9 +83,3 @@ def holder_of(holds: Sequence[Hold], due_ms: int, written_ms: int, now_ms: int, 
         return not is_newer and (due_ms >= 0 or hold.number < -due_ms)
 
     return max((hold.number for hold in holds if may_need(hold)), default=0)
-
-
-def blob_written_ms(blob_id: BlobId) -> int:
-    """When a blob was written. An id that fits both the placed and the plain form gets the earlier plausible time."""
-    times = [id_time_ms(blob_id), *([blob_id_time_ms(blob_id)] if blob_id[15] and not blob_id[14] else [])]
-    return min((time_ms for time_ms in times if time_ms >= _FIRST_ID_MS), default=0)

@@ -100,6 +100,8 @@ def _check_entries(found: Mapping[str, Any]) -> None:
     for name in ("destination", "encrypted", "master_keys"):
         if name not in found:
             raise ValueError(f"is incomplete: {name} is missing")
+    if bool(found.get("access_key")) != bool(found.get("secret_key")):
+        raise ValueError("is incomplete: it has only one of access_key and secret_key")
 
 
 def _decode_keys(texts: list[Any]) -> tuple[bytes, ...]:

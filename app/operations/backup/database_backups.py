@@ -42,8 +42,8 @@ from app.ports.remotes import Remotes
 from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.telemetry.log import Log
+from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
-from app.services.backup.holds import BackupHold
 from app.services.backup.independence import require_other_installation
 from app.services.leases import Lease
 from app.services.lookups import read_note

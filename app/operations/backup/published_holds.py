@@ -11,7 +11,7 @@ from app.core.backup.manifests import BackupManifest, decode_document, encode_do
 from app.core.errors import Corrupt, Missing
 from app.core.model import iso_time
 from app.ports.metadata import MetadataStore
-from app.services.backup.holds import drop_pruned, read_holds
+from app.services.background.holds import drop_pruned, read_holds
 
 _FILE: Final = "holds.json"
 """By the `created_ms` of a backup: its deadline, or 0 once its data was released."""

@@ -9,7 +9,7 @@ from app.core.health.conditions import Condition
 from app.operations.backup.destination_keys import KeyRewrapper, is_known_as_encrypted
 from app.operations.backup.recovery_files import RecoveryFileStatus, RecoverySource
 from app.operations.backup.source import MetadataSource
-from app.services.backup.holds import held_data
+from app.services.background.holds import held_data
 from app.services.backup.isolation import is_isolated
 
 

@@ -45,9 +45,9 @@ from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
+from app.services.background.holds import BackupHold, was_released
 from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
-from app.services.backup.holds import BackupHold, was_released
 from app.services.backup.independence import require_other_installation
 from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
 from app.services.backup.jobs import BackupJob, BackupJobs

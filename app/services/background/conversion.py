@@ -19,8 +19,8 @@ from app.core.placement.cluster_map import IN, REBALANCE, Conversion, Placement,
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
+from app.services.background.holds import held_data
 from app.services.background.rewriting import CompleteChunkRewriter, IncompleteChunk
-from app.services.backup.holds import held_data
 from app.services.context import CommandSubmitter
 from app.services.healing.redundancy import ClusterView
 from app.services.leases import Lease

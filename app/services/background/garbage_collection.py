@@ -26,10 +26,10 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ChunkStoreStats, ReadTracker
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.counting import RowCounter
+from app.services.background.holds import HeldData, HoldKeeper, held_data
 from app.services.background.orphan_scan import OrphanScan
 from app.services.background.pauses import add_pause, end_pause, read_pause
 from app.services.background.quarantine import Quarantine, Warn
-from app.services.backup.holds import HeldData, HoldKeeper, held_data
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
 

@@ -45,10 +45,10 @@ from app.core.s3.tiers import (
 from app.core.snapshot_model import HolderCursor
 from app.ports.metadata import Announce, MetadataStore, ReturnedContent, TierChange
 from app.ports.remotes import RemoteRefusal
+from app.services.background.holds import hold_tier_object
 from app.services.background.lifecycle import AnnouncementMaker, StorageClassTransitions
 from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
-from app.services.backup.holds import hold_tier_object
 from app.services.context import SYSTEM, ClockAndIds, RequestContext, RequestTrace
 from app.services.leases import Lease
 from app.services.lookups import all_buckets

@@ -5,7 +5,13 @@ import pytest
 from app.core.backup.recovery_file import RecoveryFile
 
 FILE = RecoveryFile(
-    "/mnt/säfe 🔒", True, (b"k" * 32,), secret_key='a"\\b', authorities="one\ntwo\n", settings={"regions": ["eu"]}
+    "/mnt/säfe 🔒",
+    True,
+    (b"k" * 32,),
+    access_key="a",
+    secret_key='a"\\b',
+    authorities="one\ntwo\n",
+    settings={"regions": ["eu"]},
 )
 
 
@@ -22,6 +28,7 @@ def test_file_is_read_as_windows_saves_it(encoding):
         (b"encrypted = true", b"", "encrypted is missing"),
         (b"encrypted = true", b'encrypted = "no"', "true or false"),
         (b'["a2tr', b'["', "32 bytes"),
+        (b'access_key = "a"', b"", "only one of"),
         (b"secret_key", b"secretkey", "unknown entry"),
         (b'"/mnt', b'"mnt', "absolute path"),
     ],

@@ -5,12 +5,12 @@ from contextlib import closing
 
 import pytest
 
-from app.core.backup.holds import Hold, blob_written_ms
+from app.core.backup.holds import Hold
 from app.core.errors import CommandRefused, Unavailable
 from app.core.model import make_id
 from app.core.placement.cluster_map import blob_id_for
 from app.ports.storage import BlobName
-from app.services.backup.holds import BackupHold, drop_pruned, held_data, read_holds
+from app.services.background.holds import BackupHold, blob_written_ms, drop_pruned, held_data, read_holds
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import InProcessServer, noise
 from tests.support.memory_chunk_store import MemoryStore
@@ -150,7 +150,7 @@ def test_damaged_hold_keeps_everything(zapfs):
 
 
 @pytest.mark.parametrize("profile", [0, 3])
-def test_blob_never_looks_newer_than_it_is(profile):
+def test_write_time_of_a_blob_is_never_overestimated(profile):
     written_ms = 1_800_000_000_000
     ids = [blob_id_for(profile, make_id(written_ms, group.to_bytes(10))) for group in range(1000)]
     assert max(map(blob_written_ms, ids)) == written_ms

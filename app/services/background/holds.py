@@ -11,11 +11,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from app.core import limits
-from app.core.backup.holds import BLOB_QUEUE, NUMBERS_PER_MS, TOTALS_NOTE, Hold, blob_written_ms, holder_of
+from app.core.backup.holds import BLOB_QUEUE, NUMBERS_PER_MS, TOTALS_NOTE, Hold, holder_of
 from app.core.errors import Conflict, StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import BlobId, Task, id_time_ms, iso_time
+from app.core.placement.cluster_map import blob_id_time_ms
 from app.core.s3.tiers import OBJECT_QUEUE
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
@@ -29,6 +30,7 @@ _HOLD_NOTE: Final = "backup/hold/"  # followed by its number
 _RELEASED: Final = "/released"  # follows the name of a hold's note: it no longer keeps blobs
 _WARNING_NOTE: Final = "backup/hold-warning"
 _CHANCE_MS: Final = 3_600_000  # of running time, for a backup that is overdue after a downtime or a clock jump
+_FIRST_ID_MS: Final = 1_500_000_000_000  # before the first release
 _FREE_PERCENT_MIN: Final = 5  # of each device
 
 
@@ -216,6 +218,12 @@ class HoldKeeper:
             )
             self._store.note_put(_WARNING_NOTE, text.encode())
             self._warn("backup hold ended", 1, text)
+
+
+def blob_written_ms(blob_id: BlobId) -> int:
+    """When a blob was written. An id that fits both the placed and the plain form gets the earlier plausible time."""
+    times = [id_time_ms(blob_id), *([blob_id_time_ms(blob_id)] if blob_id[15] and not blob_id[14] else [])]
+    return min((time_ms for time_ms in times if time_ms >= _FIRST_ID_MS), default=0)
 
 
 def _is_space_low(chunks: ChunkStore) -> bool:
