@@ -12,6 +12,8 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.storage.device import IsolatedDevice
 from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
 from app.core import limits, memory_budgets
+from app.core.blob_protocol import FIRST_INCARNATION
+from app.core.cluster.state import INCARNATIONS, ClusterState
 from app.core.errors import Missing
 from app.core.placement.cluster_map import OUT, Placement
 from app.operations.clock import now_ms
@@ -50,6 +52,7 @@ def build(config: InheritedConfig) -> Application:
             now_ms,
             signing_key(settings.cluster_secret_secondary),
             settings.node_tls,
+            state.may_change,
         ),
         state.unready,
         _observer(running),
@@ -95,9 +98,25 @@ class _ClusterStateWaiter:
         follower.refresh()
         return _is_out(follower.state().placement, device_id)
 
+    def may_change(self, incarnation: str) -> bool:
+        """See PeerAuthentication. As in `is_out`, the state is read again before a refusal. Raises StoreError."""
+        follower = self._follower
+        if follower is None:
+            return False
+        if not is_own_incarnation(follower.state(), incarnation):
+            follower.refresh()
+        return is_own_incarnation(follower.state(), incarnation)
+
     def unready(self) -> str:
         """Why this host cannot serve yet, "" when it can."""
         return "" if self._follower is not None else "no manager has responded yet"
+
+
+def is_own_incarnation(state: ClusterState, incarnation: str) -> bool:
+    """Earlier releases state no incarnation. They are obeyed until every node of this cluster has been upgraded."""
+    if not incarnation:
+        return state.formats < INCARNATIONS
+    return incarnation == (state.restored or FIRST_INCARNATION)
 
 
 def _is_out(placement: Placement, device_id: str) -> bool:

@@ -23,6 +23,7 @@ from app.services.cluster.conditions import disk_down
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_health
 from roles.control.cluster_client import connection_conditions, follow_managers
+from roles.control.replaced_states import ReplacedStates
 from roles.node.components import Component
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
@@ -59,6 +60,7 @@ class FileHost:
         self._has_joined = False
         self._healing = False
         self._refused = "this host is not registered yet"
+        self._replaced = ReplacedStates(running, cluster)
         self.devices = NodeDevices(running, self._settings.node_id, self._opened, self._placement)
 
     def join(self) -> None:
@@ -101,6 +103,7 @@ class FileHost:
         yield from connection_conditions(self._cluster)
         yield from self.devices.conditions(self._settings.node_id)
         yield from self._foreign_conditions()
+        yield from self._replaced.conditions
         for device in list(self._opened.values()):
             if not is_up(device):
                 yield disk_down(str(device.root), device.health().status, device.health().why)
@@ -125,7 +128,7 @@ class FileHost:
 
     def _start_healing(self) -> None:
         running, cluster = self._running, self._cluster
-        hosts = cluster_stores.open_device_directory(running, self._placement, self._opened)
+        hosts = cluster_stores.open_device_directory(running, cluster.state, self._opened)
         deps = ClusterDeps(
             placement=self._placement,
             own=self.devices.numbers,
@@ -149,7 +152,7 @@ class FileHost:
 
     def _report(self) -> NodeReport:
         conditions = (*self.devices.conditions(self._settings.node_id), *self._foreign_conditions())
-        conditions = conditions[: limits.NODE_CONDITIONS_MAX]
+        conditions = (*conditions, *self._replaced.conditions)[: limits.NODE_CONDITIONS_MAX]
         return replace(self.devices.report(self._address()), node_tls=self._settings.node_tls, conditions=conditions)
 
     def _address(self) -> str:

@@ -4,10 +4,12 @@ It is a client of the manager cores. Without a leader it still serves reads from
 with 503.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from time import monotonic
 from typing import Final
+
+import gevent
 
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
@@ -26,8 +28,9 @@ from app.core.health.verdict import DEVICES
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.operations.remotes import remote_clients
-from app.ports.cluster import QuorumStatus
+from app.ports.cluster import QuorumStatus, Survivors
 from app.services.auth.principals import PrincipalTranslator
+from app.services.backup.isolation import ISOLATED
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.control_plane import ManagerMembership
@@ -43,6 +46,7 @@ from roles.control import cluster_client
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
 from roles.control.observed_nodes import ObservedNodes
+from roles.control.replaced_states import ReplacedStates
 from roles.control.sealing import build_sealer
 from roles.node.components import Component, endpoints_of
 from roles.node.inherited_config import InheritedConfig
@@ -50,6 +54,7 @@ from roles.node.process import Application, WorkerProcess
 from roles.storage import redundancy_file
 
 _HAS_LEADER: Final = "1 while this manager has a leader."
+_OFFER_SECONDS: Final = 8.0  # after a start, until every running node has found this manager
 _THREADS: Final = 2  # one writes the control state to disk while the other serves requests
 
 
@@ -72,7 +77,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     settings = running.config.settings
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     leads = admin_api.leadership_check(cluster, settings.node_id)
-    backups = admin_api.start_backups(running, submitter, sealer, leads)
+    backups = _start_backups(running, cluster, sealer, leads)
     accounts, iam = Accounts(submitter, sealer.seal), Iam(submitter, PrincipalTranslator(cluster, cluster.read_barrier))
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, build_key_services(running, cluster.state))
     rollout = Rollout(cluster, cluster, cluster, submitter, monotonic)
@@ -97,7 +102,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
             "health",
             [*health_endpoints(health.verdict, Silences(submitter, now_ms)), *stop_check_endpoints(nodes.stop_check)],
         ),
-        backups,
+        *backups,
     ]
     return AdminApi(
         node_health.publish(running, health, components),
@@ -115,6 +120,29 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
             *live.common_endpoints(running),
         ],
     )
+
+
+def _start_backups(
+    running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, leads: Callable[[], bool]
+) -> list[Component]:
+    """A copy makes no scheduled backups, because it would prune those of its original."""
+    submitter, started_s = credentials.command_submitter(cluster, CLOCK_AND_IDS), monotonic()
+
+    def survivors() -> list[Survivors]:
+        gevent.sleep(max(0.0, started_s + _OFFER_SECONDS - monotonic()))
+        return cluster.survivors()
+
+    def is_responsible() -> bool:
+        return not cluster.state().origin.is_copy and leads()
+
+    def conditions() -> list[Condition]:
+        return [codes.SERVER_ISOLATED(ISOLATED)] if cluster.state().origin.is_copy else []
+
+    return [
+        admin_api.start_backups(running, submitter, sealer, is_responsible, survivors=survivors),
+        Component("isolation", conditions=conditions),
+        ReplacedStates(running, cluster).component,
+    ]
 
 
 class _RaftStatusPoller:

@@ -19,6 +19,7 @@ from app.adapters.cluster import state_file, state_machine
 from app.adapters.cluster.state_machine import ControlStateMachine, RaftLog
 from app.adapters.raft import NotBootstrapped, RaftCorrupt, RaftError, RaftNode
 from app.api.internal.control import ControlService, ControlServiceDeps, start_server
+from app.core.cluster.commands import ConfirmRestore
 from app.core.errors import StoreError
 from app.core.limits import LOG_FLUSH_SECONDS
 from app.operations.clock import new_id, now_ms
@@ -27,7 +28,13 @@ from app.ports.cluster import ReplicatedLog
 from app.runtime import process
 from app.runtime.process import silence_grpc
 from app.runtime.telemetry.log import Log
-from app.services.cluster.control_plane import CommandCodec, ControlPlane, HeartbeatRegistry, SilentNodeMonitor
+from app.services.cluster.control_plane import (
+    CommandCodec,
+    ControlPlane,
+    HeartbeatRegistry,
+    SilentNodeMonitor,
+    is_recovery_evident,
+)
 from roles.control import manager_bootstrap
 from roles.node import inherited_config
 from roles.node.inherited_config import InheritedConfig, change_working_directory
@@ -80,6 +87,7 @@ class ManagerCore:
             raise CannotStart(f"control address {settings.grpc_bind} cannot be used") from error
         self.log.write("info", "manager core started", role=self.config.role, pid=os.getpid())
         self._every(_STEP_SECONDS, "silence", self._check_silent_nodes)
+        self._every(_STEP_SECONDS, "recovery", self._confirm_recovery)
         self._every(
             _STEP_SECONDS,
             "seat",
@@ -109,6 +117,12 @@ class ManagerCore:
     def _check_silent_nodes(self) -> None:
         for line in self._silence.step(self.authority.is_leader(self.member.node_id)):
             self.log.write("warning", "node unresponsive", reason=line)
+
+    def _confirm_recovery(self) -> None:
+        state = self.machine.state()
+        if state.origin.awaited and is_recovery_evident(state, self.heartbeats.health()):
+            self.authority.submit(ConfirmRestore(new_id().hex(), state.restored))
+            self.log.write("info", "recovery confirmed", reason="the original file hosts follow these managers")
 
     def _every(self, seconds: float, name: str, step: Callable[[], object]) -> None:
         """Run `step` periodically in a thread. A failure is logged, and the next turn comes anyway."""

@@ -17,5 +17,5 @@ def build(config: InheritedConfig) -> Application:
     cluster = s3.follow_control_state(running)
     store, _ = gateway_database.open_verified(config.settings, cluster.state)
     running.at_end(store.close)
-    chunks = cluster_stores.open_cluster_stores(running, lambda: cluster.state().placement).chunks
+    chunks = cluster_stores.open_cluster_stores(running, cluster.state).chunks
     return s3.build_application(running, s3.S3Deps(cluster, store, chunks))

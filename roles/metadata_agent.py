@@ -30,6 +30,7 @@ from app.services.background.garbage_collection import (
     ClusterReadTracker,
 )
 from app.services.backup.chunks import HeldReads
+from app.services.backup.isolation import IsolatedRemotes, is_isolated
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
@@ -42,6 +43,7 @@ from roles.admin.readiness import Readiness
 from roles.control import cluster_client, control_plane, rate_limits
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
+from roles.control.replaced_states import ReplacedStates
 from roles.control.sealing import build_sealer, viewer_seal
 from roles.jobs import agent_components, backup_schedules, declared_endpoints
 from roles.jobs.replication import remotes_and_own_store
@@ -69,8 +71,8 @@ def build(config: InheritedConfig) -> Application:
     heartbeat = GatewayHeartbeat(running, cluster)
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)
-    opened = cluster_stores.open_cluster_stores(running, lambda: cluster.state().placement, cluster.health)
-    database = start_binding(running, verified, cluster)
+    opened = cluster_stores.open_cluster_stores(running, cluster.state, cluster.health)
+    database = start_binding(running, verified, cluster, cluster.fetch_health)
     rate_limits.count_gateways(running, cluster)
     sealer = build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
@@ -90,12 +92,13 @@ def build(config: InheritedConfig) -> Application:
     conversion.start(running, command_submitter(cluster, CLOCK_AND_IDS), store, opened.chunks, view)
     components = [
         _control_state(cluster),
+        ReplacedStates(running, cluster).component,
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),
         Component("database disks", conditions=heartbeat.space.conditions),
         agent_components.start_collection(running, deps, _track_reads(running, store, reads), database),
         backup_schedules.start_backups(running, backups),
-        *agent_components.start(running, deps, sealer, meter, is_muted=lambda: False),
+        *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
     ]
     endpoints = [
         *endpoints_of(components),
@@ -115,8 +118,8 @@ def _background_deps(
 ) -> BackgroundDeps:
     encryption = background_encryption(sealer, cluster.state, build_key_services(running, cluster.state))
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
-    others = remotes_and_own_store(running, cluster, sealer)
-    return BackgroundDeps(store, chunks, cluster, encryption, *others, profiles)
+    remotes, own = remotes_and_own_store(running, cluster, sealer)
+    return BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles)
 
 
 def _readiness(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, database: DatabaseBinding) -> Readiness:
@@ -179,7 +182,7 @@ def _start_database_backups(
     check_s = min(settings.database_backup_interval_s, limits.DATABASE_BACKUP_CHECK_SECONDS)
 
     def step() -> None:
-        if state().database_id:
+        if state().database_id and not is_isolated(deps.store):
             schedule.step()
 
     running.run_job("database backup", check_s, step)

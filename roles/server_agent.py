@@ -25,7 +25,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import copied_files
 from app.ports.metadata import MetadataStore
 from app.services.backup.chunks import HeldReads
-from app.services.backup.isolation import IsolatedRemotes, is_isolated
+from app.services.backup.isolation import IsolatedRemotes, is_isolated, isolate_copy
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.cluster.silences import Silences
 from app.services.context import CommandSubmitter
@@ -52,6 +52,7 @@ from roles.storage.census import CensusStores, NodeCensus
 from roles.storage.database_binding import start_binding
 from roles.storage.server_storage import open_storage
 
+_ISOLATION_SECONDS = 1.0
 _THREADS = 2  # one collects garbage while the other writes the control state
 
 
@@ -89,9 +90,7 @@ def build(config: InheritedConfig) -> Application:
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
         backup_schedules.start_checkpoints(running, source, storage.disks),
         backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, reads, remotes)),
-        admin_api.start_backups(
-            running, submitter, sealer, lambda: not is_isolated(store), partial(_owns_buckets, store), store
-        ),
+        admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), store),
         *census.components(),
         Component("health", health_endpoints(health.verdict, Silences(submitter, CLOCK_AND_IDS.now_ms))),
         Component("KMS keys", conditions=lambda: key_deletion_conditions(cluster.state(), CLOCK_AND_IDS.now_ms())),
@@ -149,11 +148,9 @@ def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[Sq
     if not settings.metadata_url:
         store: SqlStore = ServerAgentStore(DataDir(settings.data_dir).database)
         running.at_end(store.close)
+        isolate_copy(store, cluster)
+        running.run_every("isolation", _ISOLATION_SECONDS, partial(isolate_copy, store, cluster))
         return store, None
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)  # first, so that it runs after the binding's last use of the store
     return store, start_binding(running, verified, cluster)
-
-
-def _owns_buckets(store: MetadataStore, owner: str) -> bool:
-    return bool(store.buckets_scan(owner, "", "", 1))

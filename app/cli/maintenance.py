@@ -139,7 +139,11 @@ def _open_cluster_chunks(settings: Settings, offload: ThreadPool) -> Iterator[Ch
     """The chunk store over the file hosts, with the layout that the gateway knew last. At the end, the hosts are
     informed which chunks need repair."""
     state = StateFileFollower(DataDir(settings.data_dir).cluster).state()
-    identity = node_identity(settings, lambda host: print_error(f"warning: {host} does not offer TLS; using plaintext"))
+    identity = node_identity(
+        settings,
+        lambda host: print_error(f"warning: {host} does not offer TLS; using plaintext"),
+        lambda: state.restored,
+    )
     hosts = DeviceDirectory(lambda: state.placement, identity, offload)
     repair_queue = RemoteRepairQueue(lambda: state.placement, hosts)
     with closing(cluster_stores.open_chunk_store(hosts, lambda: state.placement, repair_queue, offload)) as chunks:

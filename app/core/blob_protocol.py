@@ -91,6 +91,9 @@ PROTOCOL: Final = 1
 PROTOCOL_HEADER: Final = "zapfs-protocol"
 PROOF_HEADER: Final = "zapfs-proof"
 CHECKSUM_HEADER: Final = "zapfs-checksum"
+INCARNATION_HEADER: Final = "zapfs-incarnation"
+"""The restore from which the sender's control state descends, or FIRST_INCARNATION. Absent before release 0.4.0."""
+FIRST_INCARNATION: Final = "first"
 KEY_PURPOSE: Final = "internal http"
 
 _SALT: Final = b"zapfs cluster 1"

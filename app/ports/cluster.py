@@ -224,3 +224,10 @@ class SharedCounters(Protocol):
     def gateway_count(self) -> int:
         """Gateways that are up, this one included, by the last heartbeat response; 1 before the first."""
         ...
+
+
+class Survivors(NamedTuple):
+    """The newest control state that has arrived from the nodes of a cluster, and the version that each node has."""
+
+    state: ClusterState
+    versions: Mapping[str, int]

@@ -28,7 +28,19 @@ class ClusterDatabase(Protocol):
         """Whether a restore procedure has asked, in the database itself, to accept it."""
         ...
 
+    def decline_acceptance(self) -> None:
+        """Withdraw that request. The database stays refused until an operator accepts it."""
+        ...
+
+    def activity(self) -> object:
+        """A value that changes every few seconds while any gateway uses the database."""
+        ...
+
+    def release_claim(self) -> None:
+        """End the claim and the isolation with which a copy of a cluster accepted the database."""
+        ...
+
     def accept(self, pause: Pause) -> DatabaseMark:
         """In one transaction: pause garbage collection, give a database without an id the cluster's, and move it to an
-        era above every position known here. Returns its new mark."""
+        era above every position known here. A copy of a cluster also claims and isolates it. Returns its new mark."""
         ...

@@ -89,6 +89,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         conditions=tuple(map(_condition_value, message.conditions)),
         database_report=_database_value(message.database_report) if message.HasField("database_report") else None,
         census=_census_value(message.census) if message.HasField("census") else None,
+        uses_database=message.uses_database,
         damaged=tuple(message.damaged),
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
     )
@@ -216,8 +217,11 @@ HEARTBEAT: Final = RpcMethod("Heartbeat", pb.HeartbeatRequest, pb.HeartbeatReply
 READ_BARRIER: Final = RpcMethod("ReadBarrier", pb.BarrierRequest, pb.BarrierReply)
 STATUS: Final = RpcMethod("Status", pb.StatusRequest, pb.StatusReply)
 CHANGE_MEMBERS: Final = RpcMethod("ChangeMembers", pb.ChangeRequest, pb.StatusReply)
+OFFER: Final = RpcMethod("Offer", pb.OfferRequest, pb.OfferReply)
+LIST_OFFERS: Final = RpcMethod("ListOffers", pb.StatusRequest, pb.OfferedState, streams=True)
 METHODS: Final[Mapping[str, RpcMethod]] = {
-    method.name: method for method in (PROPOSE, WATCH, HEARTBEAT, READ_BARRIER, STATUS, CHANGE_MEMBERS)
+    method.name: method
+    for method in (PROPOSE, WATCH, HEARTBEAT, READ_BARRIER, STATUS, CHANGE_MEMBERS, OFFER, LIST_OFFERS)
 }
 LEADER_METADATA_KEY: Final = "zapfs-leader"
 """Trailing metadata in the refusal of a manager that is not the leader: the leader's gRPC address."""

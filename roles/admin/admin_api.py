@@ -23,7 +23,7 @@ from app.core.limits import BACKUP_CHECK_SECONDS
 from app.core.model import iso_time_or_empty
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import DataDir
-from app.ports.cluster import BackupTarget, Cluster, ManagerRegistry
+from app.ports.cluster import BackupTarget, Cluster, ManagerRegistry, Survivors
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.runtime.telemetry import traces
@@ -98,14 +98,14 @@ def start_backups(
     submitter: CommandSubmitter,
     sealer: Sealer,
     leads: Callable[[], bool] = lambda: True,
-    owns: Callable[[str], bool] = lambda _: False,
     store: MetadataStore | None = None,
+    survivors: Callable[[], list[Survivors]] = list,
 ) -> Component:
     """Start scheduled backups, and build the endpoints. `leads`: whether this process makes the scheduled backups.
-    `owns`: see Backups. `store`: None on a manager, which cannot recognize a bucket of its own cluster."""
+    `survivors`: see Backups. `store`: None on a manager, which cannot recognize a bucket of its own cluster."""
     settings = running.config.settings
     key = control_plane.master_key_rotation(submitter, sealer)
-    backups = control_plane.control_state_backups(submitter, sealer, key, owns)
+    backups = control_plane.control_state_backups(submitter, sealer, key, partial(_owns_buckets, store), survivors)
 
     def made(target: BackupTarget) -> tuple[int, bytes]:
         if store is not None and isinstance(target, BucketTarget):
@@ -140,6 +140,10 @@ def start_backups(
         backups, lambda: [one.status() for one in scheduled], settings.backup_interval_s
     )
     return Component("control state backups", [*endpoints, *system.master_key_endpoints(key)], gauges, conditions)
+
+
+def _owns_buckets(store: MetadataStore | None, owner: str) -> bool:
+    return store is not None and bool(store.buckets_scan(owner, "", "", 1))
 
 
 def backup_targets(settings: Settings) -> list[BackupTarget]:

@@ -5,7 +5,6 @@ A new control state begins with a backup (restore_from) or with the accounts of 
 
 import json
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -18,10 +17,13 @@ from app.config.settings import Settings
 from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, build_state
 from app.core.cluster.transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
+from app.core.harm import UNRESTRICTED
 from app.core.placement.local_disks import NODE_ID
-from app.operations.node.credentials import RootCredentials, command_submitter, generator
+from app.operations.database.state_files import read_state
+from app.operations.node.credentials import RootCredentials, command_submitter, generator, root_account
 from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk
-from app.ports.cluster import Cluster
+from app.operations.storage import known_devices
+from app.ports.cluster import Cluster, Survivors
 from app.runtime.durable_files import write_durably
 from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.disks import found_layout
@@ -53,7 +55,7 @@ def prepare_control_state(
                 f"{directory.cluster} has no accounts, because a restore did not finish: start again with restore_from"
             )
         if backup is not None and not cluster.state().accounts:
-            _restore(cluster, sealer, sources, backup)
+            _restore(command_submitter(cluster, sources), sealer, backup, settings, say)
         root = RootKeys(settings, directory, sealer, sources).install(cluster, say)
         KmsKeys(command_submitter(cluster, sources), sealer.seal_material, settings.region).ensure()
         apply_seed(cluster, sealer, sources, settings, say)
@@ -62,24 +64,34 @@ def prepare_control_state(
         cluster.close()
 
 
-def _restore(cluster: Cluster, sealer: Sealer, sources: ClockAndIds, backup: Path) -> None:
-    submitter = command_submitter(cluster, sources)
-    rotation = master_key_rotation(submitter, sealer)
+def _restore(
+    submitter: CommandSubmitter, sealer: Sealer, backup: Path, settings: Settings, say: Callable[[str], object]
+) -> None:
+    """A setting cannot ask for consent, so restrictions that a standby still has are listed, and then undone."""
+    directory = DataDir(settings.data_dir)
+    has_data = any(map(Path.exists, (directory.database, directory.device, directory.root / known_devices.FILE)))
     try:
         document = backup.read_bytes()
-        if _has_disks(sealer, document):
+        state = BackupFormat(sealer).decode_any(document)
+        if state.cluster_id and state.placement.nodes.keys() <= {NODE_ID}:  # a server with disks
             found_layout(submitter)
-        control_state_backups(submitter, sealer, rotation).restore(document)
-    except (OSError, CommandRefused) as error:
+        standbys, rotation = _standby_states(settings, state), master_key_rotation(submitter, sealer)
+        backups = control_state_backups(submitter, sealer, rotation, survivors=lambda: standbys)
+        for harm in backups.restore(document, (UNRESTRICTED,), has_data=has_data).harm:
+            say(f"restore_from: {harm}" + "".join(f"\n  {name}" for name in harm.examples))
+    except (OSError, Corrupt, CommandRefused) as error:
         raise InvalidSetting(f"restore_from: {backup}: {getattr(error, 'message', error)}") from error
 
 
-def _has_disks(sealer: Sealer, backup: bytes) -> bool:
-    """Whether a backup is of a server with disks, whose layout is restored too."""
-    with suppress(Corrupt):  # the restore says what is wrong
-        state = BackupFormat(sealer).decode(backup)
-        return bool(state.cluster_id) and state.placement.nodes.keys() <= {NODE_ID}
-    return False
+def _standby_states(settings: Settings, backup: ClusterState) -> list[Survivors]:
+    """The control states of the backup's server that have survived on its other disks."""
+    root = root_account(backup)
+    states = {str(disk): read_state(Path(disk, "server")) for disk in (*settings.devices, *settings.standby_dirs)}
+    return [
+        Survivors(state, {disk: state.version})
+        for disk, state in states.items()
+        if state and root and root.canonical_id in state.by_canonical_id
+    ]
 
 
 # --- backups, and rotation of the master key
@@ -103,10 +115,12 @@ def control_state_backups(
     sealer: Sealer,
     rotation: MasterKeyRotation,
     owns: Callable[[str], bool] = lambda _: False,
+    survivors: Callable[[], Sequence[Survivors]] = tuple,
 ) -> Backups:
-    """Backup and restore of the control state. `owns`: see Backups."""
+    """Backup and restore of the control state. `owns`, `survivors`: see Backups."""
     form = BackupFormat(sealer)
-    return Backups(submitter, BackupCodec(form.encode, form.decode, size_in_command), rotation.unopenable_reason, owns)
+    codec = BackupCodec(form.encode, form.decode_any, size_in_command, sealing_key_id)
+    return Backups(submitter, codec, rotation.unopenable_reason, owns, survivors)
 
 
 # --- the seed file of a new control state (setting iam_seed): checked before the start, applied once

@@ -53,5 +53,8 @@ def start_collection(
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     lease = Lease(deps.store, "totals", background.lease_holder(running.config.settings), now_ms, ttl_ms=60_000)
     running.run_job("totals", _TOTALS_SECONDS, TotalsBuilder(deps.store, lease).run).run_now()
-    endpoints = [*garbage_collection_endpoints(gc, collect), *(cluster_database_endpoints(binding) if binding else ())]
+    endpoints = [
+        *garbage_collection_endpoints(gc, collect),
+        *(cluster_database_endpoints(binding, deps.store) if binding else ()),
+    ]
     return Component("garbage collection", endpoints, partial(background.garbage_collection_gauges, gc), gc.conditions)

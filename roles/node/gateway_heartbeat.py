@@ -22,6 +22,8 @@ from app.services.cluster.conditions import for_heartbeat
 from roles.node.gateway_urls import OwnUrls
 from roles.node.process import WorkerProcess
 
+_WITHOUT_DATABASE = (codes.DATABASE_UNAVAILABLE, codes.NOT_JOINED, codes.MASTER_KEY_MISMATCH)
+
 
 class GatewayHeartbeat:
     """Starts at once. The checks run in tasks of their own, so that a database that hangs delays no heartbeat."""
@@ -98,6 +100,7 @@ class GatewayHeartbeat:
                 database=self._database[: limits.NODE_NAME_CHARS_MAX],
                 database_replicas=self._replicas if is_recent else 0,
                 database_report=observed,
+                uses_database=not any(kind_of(each) in _WITHOUT_DATABASE for each in verdict.conditions),
                 savings=self.savings(),
                 census=self.census(),
                 snapshot_warning=overdue[: limits.NODE_NAME_CHARS_MAX],  # for managers before 0.4.0

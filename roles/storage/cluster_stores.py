@@ -9,6 +9,7 @@ from app.adapters.storage.codecs import Zstd
 from app.adapters.storage.remote_device import DeviceDirectory
 from app.adapters.storage.repair_queue import RemoteRepairQueue
 from app.core import limits
+from app.core.cluster import ClusterState
 from app.core.placement.cluster_map import NodeHealth, Placement
 from app.ports.storage import DeviceStore, RepairQueue
 from app.runtime.tasks import ThreadPool
@@ -33,23 +34,28 @@ class ClusterStores(NamedTuple):
 
 
 def open_device_directory(
-    running: WorkerProcess, placement: Callable[[], Placement], local: Mapping[str, DeviceStore] | None = None
+    running: WorkerProcess, state: Callable[[], ClusterState], local: Mapping[str, DeviceStore] | None = None
 ) -> DeviceDirectory:
     """Connections to the devices of all nodes. `local`: the devices of this node."""
     identity = node_identity(
         running.config.settings,
         lambda address: running.log.write("warning", "file host does not offer TLS; using plaintext", reason=address),
+        lambda: state().restored,
     )
-    directory = DeviceDirectory(placement, identity, running.offload, local)
+    directory = DeviceDirectory(lambda: state().placement, identity, running.offload, local)
     running.at_end(directory.close)
     return directory
 
 
 def open_cluster_stores(
-    running: WorkerProcess, placement: Callable[[], Placement], health: Health = no_health
+    running: WorkerProcess, state: Callable[[], ClusterState], health: Health = no_health
 ) -> ClusterStores:
     """The devices and the chunk store, for a gateway."""
-    devices = open_device_directory(running, placement)
+
+    def placement() -> Placement:
+        return state().placement
+
+    devices = open_device_directory(running, state)
     repair_queue = RemoteRepairQueue(placement, devices)
     running.run_every("suspects", limits.REPAIR_REPORT_SECONDS, repair_queue.send_waiting)
     chunks = open_chunk_store(devices, placement, repair_queue, running.offload, health)

@@ -1,24 +1,38 @@
 """Starts the verification of a MySQL or MariaDB database in an agent process."""
 
 import time
+from collections.abc import Callable, Mapping
+
+import gevent
 
 from app.core import limits
+from app.core.placement.cluster_map import NodeHealth
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.database.gateway_database import RememberedMark
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
+from app.services.cluster.serving_gateways import ServingGateways
 from roles.node.process import WorkerProcess
 
 
-def start_binding(running: WorkerProcess, database: ClusterDatabase, cluster: Cluster) -> DatabaseBinding:
-    """For the agent process: bind the database, and keep recording its position."""
+def start_binding(
+    running: WorkerProcess,
+    database: ClusterDatabase,
+    cluster: Cluster,
+    fetch_health: Callable[[], Mapping[str, NodeHealth]] | None = None,
+) -> DatabaseBinding:
+    """For the agent process: bind the database, and keep recording its position. A server has no `fetch_health`."""
     remembered = RememberedMark(running.config.settings)
     hooks = BindingHooks(
         lambda mark: running.offload.call(remembered.write, mark),
         lambda level, event, reason: running.log.write(level, event, reason=reason),
         time.monotonic,
+        gevent.sleep,
     )
+    if fetch_health is not None:
+        others = ServingGateways(running.config.settings.node_id, fetch_health, time.monotonic)
+        hooks = hooks._replace(other_gateways=others.observe)
     binding = DatabaseBinding(database, cluster, CLOCK_AND_IDS, hooks)
     running.run_every("database", limits.POSITION_REMEMBER_SECONDS, binding.check).run_now()
     running.run_every("database position", limits.POSITION_REMEMBER_SECONDS, binding.record)

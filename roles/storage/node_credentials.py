@@ -12,12 +12,14 @@ from app.core import blob_protocol
 from app.operations.clock import now_ms
 
 
-def node_identity(settings: Settings, on_plaintext: Callable[[str], object]) -> NodeIdentity:
+def node_identity(
+    settings: Settings, on_plaintext: Callable[[str], object], restored: Callable[[], str] = str
+) -> NodeIdentity:
     """Signs and encrypts the requests of this node. `on_plaintext`: see ClientTls; used with node_tls = prefer."""
     context = tls_context(settings, server=False)
     fallback = on_plaintext if settings.node_tls == blob_protocol.TLS_PREFER else None
     tls = None if context is None else ClientTls(context, fallback)
-    return NodeIdentity(signing_key(settings.cluster_secret), settings.node_id, now_ms, time.monotonic, tls)
+    return NodeIdentity(signing_key(settings.cluster_secret), settings.node_id, now_ms, time.monotonic, tls, restored)
 
 
 def signing_key(secret: bytes) -> bytes:

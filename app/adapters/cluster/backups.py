@@ -20,6 +20,7 @@ from app.adapters.cluster import state_file
 from app.adapters.cluster.state_file import to_json
 from app.adapters.kms.local import Sealer
 from app.core.cluster import ClusterState
+from app.core.cluster.origin import NO_ORIGIN
 from app.core.errors import Corrupt
 from app.core.limits import (
     BACKUP_HEAD_BYTES_MAX,
@@ -41,7 +42,7 @@ class BackupFormat:
 
     def encode(self, state: ClusterState, now_ms: int) -> bytes:
         """The backup of a state."""
-        contents = replace(state, outcomes={}, managers={}, staged=None, restored="")
+        contents = replace(state, outcomes={}, managers={}, staged=None, restored="", imported="", origin=NO_ORIGIN)
         body = zstandard.ZstdCompressor(level=3, write_checksum=True).compress(state_file.StateCodec().encode(contents))
         head = {
             "key": self._sealer.key_ids[0],
@@ -82,6 +83,10 @@ class BackupFormat:
             number += 1
             if last:
                 return state_file.StateCodec().decode(_decompressed(b"".join(body)))
+
+    def decode_any(self, document: bytes) -> ClusterState:
+        """As `decode`, but also accepts the unencrypted document from a node's data directory."""
+        return state_file.StateCodec().decode(document) if state_file.is_document(document) else self.decode(document)
 
 
 def size_in_command(value: Any) -> int:

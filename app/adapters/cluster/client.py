@@ -8,7 +8,9 @@ Manual: docs/internals/cluster.md.
 """
 
 import threading
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -37,7 +39,7 @@ from app.core.limits import (
     HEARTBEAT_SECONDS_MAX,
 )
 from app.core.placement.cluster_map import NodeHealth, NodeRelease, NodeReport
-from app.ports.cluster import ManagerNode, QuorumStatus
+from app.ports.cluster import ManagerNode, QuorumStatus, Survivors
 from app.proto import control
 from app.proto import control_pb2 as pb
 from app.proto.control import LEADER_METADATA_KEY, READ_BARRIER, WATCH, RpcMethod, health_values, report_message
@@ -60,6 +62,7 @@ _OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),
 )
 FOREIGN_CLUSTER: Final = "is not a manager of this cluster: cluster_secret differs"
+_OFFER_BYTES_MAX: Final = CONTROL_MESSAGE_BYTES_MAX * 7 // 8  # the rest is for the names of the nodes
 _prepared = False
 
 OnState = Callable[[ClusterState, bytes], object]
@@ -167,6 +170,7 @@ class ManagerClient:
         self._channels = channels
         self._monotonic = monotonic
         self._leader = ""
+        self._restored = ""
         self._closed = threading.Event()
 
     @property
@@ -181,14 +185,16 @@ class ManagerClient:
     def header(self) -> pb.Header:
         """The header of every request."""
         cluster_id = self._cluster_id if self._bound else ""
-        return control.header_message(cluster_id, self._identity.node_id)
+        header = control.header_message(cluster_id, self._identity.node_id)
+        header.restored = self._restored
+        return header
 
-    def bind(self, bound: bool) -> None:
-        """Set whether responses of another cluster are refused.
+    def bind(self, state: ClusterState) -> None:
+        """Send the incarnation of this state from now on, and refuse the responses of other clusters.
 
         An empty cluster is not bound yet: the restore of a backup may give it another id.
         """
-        self._bound = bound
+        self._bound, self._restored = bool(why_not_empty(state)), state.restored
 
     def check_header(self, header: pb.Header) -> None:
         """Check the header of a reply. The first reply determines the cluster's id. Raises Unavailable."""
@@ -280,6 +286,7 @@ class StateFollower:
         self._codec = state_file.StateCodec()
         self._pieces: list[bytes] = []
         self._stream: Any = None
+        self._oversized_version = 0  # of a state that does not fit into an offer
         self._on_state: OnState = lambda _, __: None
         self._on_trouble: OnTrouble = lambda _: None
 
@@ -287,7 +294,7 @@ class StateFollower:
         """Start following, from a state that an earlier run saved if there is one."""
         if state is not None:
             self._state, self._known = state, True
-            self._managers.bind(bool(why_not_empty(state)))
+            self._managers.bind(state)
             self._managers.set_addresses(state.managers.values())
         self._on_state, self._on_trouble = on_state, on_trouble
         threading.Thread(target=self._run, name="follow", daemon=True).start()
@@ -329,6 +336,7 @@ class StateFollower:
                     self._follow(address)
                 except grpc.RpcError as error:
                     reason = describe_error(address, error)
+                    self._offer_state(address, error)
                 except StoreError as error:
                     reason = f"{address}: {error}"
                 except Exception as error:  # noqa: BLE001 -- without this thread the state would silently become old
@@ -348,6 +356,21 @@ class StateFollower:
             if self._managers.wait(pause):
                 return
             pause = min(2 * pause, CONTROL_RETRY_SECONDS_MAX)
+
+    def _offer_state(self, address: str, refusal: grpc.RpcError) -> None:
+        """A manager of another cluster may be a new one that is about to replace the lost managers."""
+        state = self._state
+        if refusal.code() is not grpc.StatusCode.FAILED_PRECONDITION or not self._known or state.origin.is_copy:
+            return
+        request = pb.OfferRequest(header=self._managers.header(), version=state.version)
+        with suppress(grpc.RpcError, ValueError):  # the next round repeats it; ValueError: the channels are closed
+            reply = self._channels.call(address, control.OFFER, request, CONTROL_TRY_SECONDS_MAX)
+            if reply.wanted and state.version != self._oversized_version:
+                request.document = zlib.compress(self._codec.encode(state))
+                if len(request.document) > _OFFER_BYTES_MAX:
+                    self._oversized_version = state.version
+                else:
+                    self._channels.call(address, control.OFFER, request, CONTROL_CALL_SECONDS_MAX)
 
     def _follow(self, address: str) -> None:
         """Read one stream. Returns when the manager has confirmed nothing for CONTROL_SILENT_SECONDS_MAX."""
@@ -425,13 +448,13 @@ class StateFollower:
         self._set_state(state, delta.command)
 
     def _set_state(self, state: ClusterState, command: bytes = b"") -> None:
+        self._managers.bind(state)
         with self._changed:
             self._state, self._known, self._needs_whole_state, self._ahead = state, True, False, False
             self._heard_s = self._monotonic()
             self._changed.notify_all()
         if state.managers:
             self._managers.set_addresses(state.managers.values())
-        self._managers.bind(bool(why_not_empty(state)))
         self._on_state(state, command)
 
 
@@ -546,6 +569,22 @@ class RemoteCluster:
         except (grpc.RpcError, ValueError):  # ValueError: the channels are closed
             return None
         return control.release_value(reply.header)
+
+    def survivors(self) -> list[Survivors]:
+        """The states that nodes of other clusters offer to each manager. Raises Unavailable, Corrupt."""
+        request, found = pb.StatusRequest(header=self._managers.header()), []
+        for address in self.state().managers.values():
+            try:
+                for one in self._channels.stream(address, control.LIST_OFFERS, request, CONTROL_CALL_SECONDS_MAX):
+                    state = ClusterState(cluster_id=one.cluster_id)
+                    if one.document:
+                        state = state_file.StateCodec().decode(zlib.decompress(one.document))
+                    found.append(Survivors(state, dict(one.versions)))
+            except grpc.RpcError as error:
+                # Nodes make their offers to every manager that they can reach.
+                if error.code() not in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.UNAVAILABLE):
+                    raise Unavailable(describe_error(address, error)) from error
+        return found
 
     def add_manager(self, node: ManagerNode) -> QuorumStatus:
         """Add a manager. Raises Conflict, and Unavailable; then repeat the call."""

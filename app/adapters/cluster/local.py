@@ -17,11 +17,12 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from time import monotonic
 from typing import Any, Final
 
-from app.adapters.cluster import state_file
+from app.adapters.cluster import replaced_states, state_file
 from app.adapters.cluster.state_file import file_signature
 from app.adapters.cluster.state_journal import STATE_FILE, JournaledStateReader, JournaledStateWriter, JournalEntry
 from app.core.callbacks import do_nothing
@@ -219,6 +220,7 @@ class StateFileMirror:
         self._writing = threading.Lock()  # guards `_files`
         self._newest: ClusterState | None = None
         self._changes: list[JournalEntry] | None = None  # since the state on disk; None: write the whole state
+        self._replaced: list[ClusterState] = []  # by restores, and not set aside yet
         self._wake = threading.Event()
         self._closing = threading.Event()
         self._thread: threading.Thread | None = None
@@ -256,6 +258,9 @@ class StateFileMirror:
         with self._turn:
             if state is self._newest:
                 return
+            old = self._newest
+            if old and (old.restored, old.imported) != (state.restored, state.imported) and why_not_empty(old):
+                self._replaced.append(replace(old, staged=None))
             if not command or (self._changes is not None and len(self._changes) >= CONTROL_DELTAS_KEPT):
                 self._changes = None
             if self._changes is not None:
@@ -300,6 +305,9 @@ class StateFileMirror:
         if newest is None or changes == []:
             return
         try:
+            while self._replaced:
+                self._run(replaced_states.set_aside, self._path.parent, self._replaced[0])
+                del self._replaced[0]
             if changes is None:
                 self._run(self._files.replace, newest)
             else:

@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 from blake3 import blake3
 
 from app.core.cluster import Account, ClusterState, Command, Entity, KmsKey, Limits, Outcome, build_state
+from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.remotes import Remote, Tier
 from app.core.cluster.state import ENTITY_FIELDS, FORMATS, Staged, without_indices
 from app.core.errors import Corrupt, Full, LaterRelease, Unavailable
@@ -150,6 +151,8 @@ class StateCodec:
         }
         if state.database_position:
             head["database_position"] = state.database_position
+        if state.origin != NO_ORIGIN:
+            head["origin"] = to_json(state.origin)
         if state.imported:
             head["imported"] = state.imported
         if state.silences:
@@ -215,6 +218,7 @@ class StateCodec:
             placement=placement,
             limits=limits,
             restored=head.get("restored", ""),
+            origin=from_json_reader(Origin)(head.get("origin", {})),
             imported=head.get("imported", ""),
             formats=int(head.get("formats", 0)),
             remotes={name: _remote(value) for name, value in head.get("remotes", {}).items()},
@@ -272,6 +276,11 @@ def _json(value: Any) -> bytes:
 
 def _add_checksum(form: bytes, body: bytes) -> bytes:
     return _MAGIC + form + b" " + blake3(body).hexdigest().encode() + b"\n" + body
+
+
+def is_document(data: bytes) -> bool:
+    """Whether the data begins like the document of a state."""
+    return data.startswith(_MAGIC)
 
 
 def verify_checksum(document: bytes) -> tuple[bytes, bytes]:
@@ -401,6 +410,7 @@ def placement_to_json(placement: Placement) -> dict[str, Any]:
     optional = {
         "interim": {str(width): _pack_groups(groups) for width, groups in placement.interim.items()},
         "conversions": to_json(placement.conversions),
+        "reserved": placement.reserved,
         "retired": to_json(placement.retired),
     }
     return {
@@ -441,6 +451,7 @@ def placement_from_json(value: Mapping[str, Any]) -> Placement:
         healing={kind: _heal(settings) for kind, settings in value["healing"].items()},
         interim={int(width): _unpack_groups(packed) for width, packed in value.get("interim", {}).items()},
         conversions=tuple(map(from_json_reader(Conversion), value.get("conversions", ()))),
+        reserved=int(value.get("reserved", 0)),
         retired=tuple(map(int, value.get("retired", ()))),
     )
 

@@ -27,6 +27,7 @@ from app.adapters.metadata.search import SqlScans
 from app.adapters.metadata.sqlite import SqliteDatabase
 from app.adapters.metadata.verified import VerifiedDatabase
 from app.core.callbacks import always_false
+from app.core.cluster import ClusterState
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, S3Error, StoreError
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
@@ -82,10 +83,14 @@ class SqlStore:
         self.is_disk_full: Callable[[], bool] = always_false
 
     def verify_against(
-        self, expected: Callable[[], DatabaseMark], monotonic: Callable[[], float], first_slot: int
+        self,
+        expected: Callable[[], DatabaseMark],
+        monotonic: Callable[[], float],
+        first_slot: int,
+        state: Callable[[], ClusterState] = ClusterState,
     ) -> VerifiedDatabase:
         """From now on use the database only while it is the cluster's current one. See VerifiedDatabase."""
-        self._database = verified = VerifiedDatabase(self._database, expected, monotonic, first_slot)
+        self._database = verified = VerifiedDatabase(self._database, expected, monotonic, first_slot, state)
         return verified
 
     def scans(self) -> SqlScans:

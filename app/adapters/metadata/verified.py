@@ -15,7 +15,18 @@ from weakref import WeakSet
 from app.adapters.metadata import background, holds, quarantine, references, totals
 from app.adapters.metadata.database import FOR_UPDATE, Database, SqlSession
 from app.core import limits
-from app.core.cluster.database import DatabaseMark, FoundDatabase, next_era, wrong_database_reason
+from app.core.cluster import ClusterState
+from app.core.cluster.database import (
+    AWAITING_ACCEPTANCE,
+    ISOLATED_COPY,
+    ISOLATION_NOTE,
+    DatabaseMark,
+    FoundDatabase,
+    foreign_incarnation_reason,
+    next_era,
+    required_claim,
+    wrong_database_reason,
+)
 from app.core.errors import Missing, StoreError, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 
@@ -24,6 +35,8 @@ T = TypeVar("T")
 
 ID_NOTE: Final = "database"
 ACCEPT_NOTE: Final = "cluster/accept-database"  # written by a restore
+_DECLINED: Final = b"declined"  # its document once only an operator may accept the database
+_CLAIM_NOTE: Final = "cluster/incarnation"
 RESTORING_NOTE: Final = "database/restoring"
 RESTORING: Final = (
     "the metadata database is being restored. If `zapfs database restore` was interrupted, run that command again"
@@ -31,8 +44,10 @@ RESTORING: Final = (
 MISSED_SLOT: Final = -1  # in the table of the position, so that loading a dump replaces both together
 _FIND: Final = (
     "SELECT (SELECT document FROM note WHERE name = ?), (SELECT sum(changes) FROM write_position WHERE slot >= 0), "
-    "(SELECT changes FROM write_position WHERE slot = ?), (SELECT count(*) FROM note WHERE name = ?)"
+    "(SELECT changes FROM write_position WHERE slot = ?), (SELECT count(*) FROM note WHERE name = ?), "
+    "(SELECT document FROM note WHERE name = ?), (SELECT count(*) FROM note WHERE name = ?)"
 )
+_ADD_NOTE: Final = "INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _ADVANCE: Final = (
     "INSERT INTO write_position (slot, changes) VALUES (?, ?) "
     "ON CONFLICT (slot) DO UPDATE SET changes = changes + excluded.changes"
@@ -49,8 +64,14 @@ class VerifiedDatabase:
     """
 
     def __init__(
-        self, database: Database, expected: Callable[[], DatabaseMark], monotonic: Callable[[], float], first_slot: int
+        self,
+        database: Database,
+        expected: Callable[[], DatabaseMark],
+        monotonic: Callable[[], float],
+        first_slot: int,
+        state: Callable[[], ClusterState],
     ) -> None:
+        self._state = state
         self._database = database
         self._expected = expected
         self._monotonic = monotonic
@@ -112,15 +133,26 @@ class VerifiedDatabase:
     def is_acceptance_requested(self) -> bool:
         """See ClusterDatabase."""
         try:
-            self._database.read(background.note_get, ACCEPT_NOTE)
+            return self._database.read(background.note_get, ACCEPT_NOTE) != _DECLINED
         except (Missing, WrongDatabase):
             return False
-        return True
+
+    def decline_acceptance(self) -> None:
+        """See ClusterDatabase."""
+        self._database.change(_decline)
+
+    def activity(self) -> object:
+        """See ClusterDatabase."""
+        return self._database.read(_readiness_leases)
+
+    def release_claim(self) -> None:
+        """See ClusterDatabase."""
+        self._database.change(_release_claim)
 
     def accept(self, pause: Pause) -> DatabaseMark:
         """See ClusterDatabase."""
         known = self._known()
-        return self._database.change(_accept, known, pause)
+        return self._database.change(_accept, known, pause, required_claim(self._state()))
 
     def _known(self) -> DatabaseMark:
         expected = self._expected()
@@ -130,6 +162,10 @@ class VerifiedDatabase:
         """The expectation is taken first: a position that is learned later may be newer than the query's result."""
         begun, expected = self._monotonic(), self._known()
         found = _find(db)
+        is_waiting = found.is_restored and expected.database_id
+        if reason := AWAITING_ACCEPTANCE if is_waiting else foreign_incarnation_reason(found, self._state()):
+            self._valid_until = 0.0
+            raise WrongDatabase(reason)
         reason = wrong_database_reason(found, expected)
         if reason:
             self._valid_until = 0.0
@@ -186,10 +222,25 @@ class _OlderDatabase(WrongDatabase):
 
 
 def _find(db: SqlSession) -> FoundDatabase:
-    ((database_id, position, missed, restoring),) = db.execute(_FIND, (ID_NOTE, MISSED_SLOT, RESTORING_NOTE)).fetchall()
+    names = ID_NOTE, MISSED_SLOT, RESTORING_NOTE, _CLAIM_NOTE, ACCEPT_NOTE
+    ((database_id, position, missed, restoring, claim, restored),) = db.execute(_FIND, names).fetchall()
     if restoring:
         raise WrongDatabase(RESTORING)
-    return FoundDatabase(bytes(database_id or b"").decode(errors="replace"), int(position or 0), int(missed or 0))
+    database_id, claim = (bytes(each or b"").decode(errors="replace") for each in (database_id, claim))
+    return FoundDatabase(database_id, int(position or 0), int(missed or 0), claim, bool(restored))
+
+
+def _readiness_leases(db: SqlSession) -> object:
+    return db.execute("SELECT * FROM lease WHERE name > ? AND name < ? ORDER BY name", ("ready/", "ready0")).fetchall()
+
+
+def _decline(db: SqlSession) -> None:
+    db.execute("UPDATE note SET document = ? WHERE name = ?", (_DECLINED, ACCEPT_NOTE))
+
+
+def _release_claim(db: SqlSession) -> None:
+    background.note_put(db, _CLAIM_NOTE, None)
+    db.execute("DELETE FROM note WHERE name = ? AND document = ?", (ISOLATION_NOTE, ISOLATED_COPY))
 
 
 def _record_missed(db: SqlSession, expected: DatabaseMark) -> None:
@@ -200,19 +251,21 @@ def _record_missed(db: SqlSession, expected: DatabaseMark) -> None:
 
 def _ensure_id(db: SqlSession, database_id: str) -> str:
     _find(db)  # a database that is being restored gets its id from the backup
-    db.execute(
-        "INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING", (ID_NOTE, database_id.encode())
-    )
+    db.execute(_ADD_NOTE, (ID_NOTE, database_id.encode()))
     ((found,),) = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_UPDATE}", (ID_NOTE,)).fetchall()
     return bytes(found).decode(errors="replace")
 
 
-def _accept(db: SqlSession, known: DatabaseMark, pause: Pause) -> DatabaseMark:
+def _accept(db: SqlSession, known: DatabaseMark, pause: Pause, claim: str) -> DatabaseMark:
     database_id = _ensure_id(db, known.database_id)  # its lock makes concurrent calls take turns
     found = _find(db)
     position = next_era(max(known.position, found.position, found.missed))
     db.execute(_ADVANCE, (0, position - found.position))
     db.execute("DELETE FROM write_position WHERE slot = ?", (MISSED_SLOT,))
     background.note_put(db, ACCEPT_NOTE, None)
+    _release_claim(db)
+    if claim:
+        background.note_put(db, _CLAIM_NOTE, claim.encode())
+        db.execute(_ADD_NOTE, (ISOLATION_NOTE, ISOLATED_COPY))
     background.note_put(db, PAUSE_NOTE, pause.encode())
     return DatabaseMark(database_id, position)

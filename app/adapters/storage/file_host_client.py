@@ -258,6 +258,7 @@ class NodeIdentity:
     """The identity that signs requests between nodes. `key`: derived from the cluster's secret.
 
     `now_ms`: milliseconds since the epoch. `clock`: monotonic seconds. `tls`: None for plaintext.
+    `restored()`: `ClusterState.restored` of the state that this process acts on.
     """
 
     key: bytes = field(repr=False)
@@ -265,6 +266,7 @@ class NodeIdentity:
     now_ms: Callable[[], int]
     clock: Callable[[], float]
     tls: ClientTls | None = None
+    restored: Callable[[], str] = str
 
 
 class RepeatedPut(Conflict):
@@ -433,6 +435,7 @@ class FileHostClient:
             f"host: {self._address}",
             f"{blob_protocol.PROTOCOL_HEADER}: {blob_protocol.PROTOCOL}",
             f"{blob_protocol.PROOF_HEADER}: {proof}",
+            f"{blob_protocol.INCARNATION_HEADER}: {sender.restored() or blob_protocol.FIRST_INCARNATION}",
         ]
         if body:
             lines += [f"content-length: {len(body)}", f"{blob_protocol.CHECKSUM_HEADER}: {checksum}"]

@@ -56,6 +56,7 @@ class ReplacedDevicesShape(DrainedDevicesShape):
 class ProfileShape(Shape):
     """How objects of a storage class are stored: specify either `copies`, or `data` and `parity` fragments.
     `compression`: zstd or none (default). `inline_bytes`: objects up to this size are stored in the database.
+    `number`: only to define a profile again that a restore has lost.
 
     `convert`: also convert existing objects. `force`: even if they do not fit. `dry_run`: only report the effect.
     """
@@ -65,6 +66,7 @@ class ProfileShape(Shape):
     parity: int | None = None
     compression: str | None = None
     inline_bytes: int | None = None
+    number: int | None = None
     convert: bool = False
     force: bool = False
     dry_run: bool = False

@@ -6,7 +6,7 @@ No response contains key material or secrets. Manual: docs/internals/encryption.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
@@ -251,7 +251,8 @@ BACKUP_CONTENT_TYPE = "application/octet-stream"
 
 
 class RestoredShape(Shape):
-    """The control state after a restore."""
+    """The control state after a restore. `nodes`: the surviving nodes whose states were considered. `message`: the
+    next step, if there is one. Only the operator's root user gets examples of `harm`."""
 
     cluster_id: str
     version: int
@@ -260,6 +261,10 @@ class RestoredShape(Shape):
     access_keys: int
     kms_keys: int
     devices: int
+    nodes: list[str]
+    dry_run: bool
+    harm: list[HarmShape]
+    message: str
 
 
 class KeptShape(Shape):
@@ -288,6 +293,28 @@ class TargetsShape(Shape):
     targets: list[TargetShape]
 
 
+_RESTORE_QUERY: Final = {
+    "from_nodes": "true: restore the newest state of the surviving nodes; the body must be empty.",
+    "dry_run": "true: only report the harm.",
+    "allow": "The kinds of harm to accept, separated by commas.",
+}
+_COPY: Final = (
+    "This installation is an isolated copy until the original's file hosts follow it, or until `zapfs backup promote`."
+)
+
+
+def _restore(backups: Backups, request: AdminRequest) -> RestoredShape:
+    from_nodes, dry_run = (request.query.get(name, "") not in ("", "false", "0") for name in ("from_nodes", "dry_run"))
+    if from_nodes and request.content:
+        raise CommandRefused("InvalidInput", "specify either a backup or from_nodes")
+    allow = allowed_kinds(filter(None, [request.query.get("allow", "")]))
+    result = backups.restore(None if from_nodes else request.content, allow, dry_run=dry_run)
+    harm = harm_shapes(each if request.call.caller.root else each._replace(examples=()) for each in result.harm)
+    fields = result._asdict() | {"nodes": list(result.nodes), "harm": harm}
+    message = _COPY if fields.pop("is_copy") else ""
+    return RestoredShape(**fields, dry_run=dry_run, message=message)
+
+
 def backup_endpoints(
     backups: Backups, targets: Callable[[], Sequence[TargetStatus]], interval_s: int
 ) -> list[Endpoint]:
@@ -301,9 +328,6 @@ def backup_endpoints(
 
     def list_backups(_: AdminRequest) -> TargetsShape:
         return TargetsShape(interval_s=interval_s, targets=[_target_shape(status) for status in targets()])
-
-    def restore_backup(request: AdminRequest) -> RestoredShape:
-        return RestoredShape(**backups.restore(request.content)._asdict())
 
     return [
         Endpoint(
@@ -329,9 +353,10 @@ def backup_endpoints(
             "/restore",
             "RestoreBackup",
             "Restore the backup in the body into an empty control state. All access keys are replaced by the backup's.",
-            restore_backup,
+            partial(_restore, backups),
             SYSTEM_SCOPE,
             response=RestoredShape,
+            query=_RESTORE_QUERY,
             body_bytes_max=BACKUP_BYTES_MAX,
         ),
     ]

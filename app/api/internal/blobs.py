@@ -46,6 +46,14 @@ _DEVICE_VERBS: Final = frozenset(
     {"held", "delete", "names", "stats", "put", "read", "read-small", "verify-small"}
     | {"put-bulk", "read-bulk", "verify-bulk", "disk-order", "positions", "digests"}
 )
+_READ_ONLY_POSTS: Final = frozenset(
+    {"held", "read", "read-small", "read-bulk", "verify", "verify-small", "verify-bulk"}
+    | {"disk-order", "positions", "digests"}
+)
+_OTHER_INCARNATION: Final = (
+    "the sender and this file host follow different managers: a restored copy of a cluster can only read the data of "
+    "its original"
+)
 
 
 class RequestRejected(Exception):
@@ -61,12 +69,14 @@ class PeerAuthentication:
     """Verifies that requests come from the cluster. `key`: derived from its secret. `now_ms`: this node's clock.
 
     `secondary_key`: derived from the secondary secret, if there is one. `tls`: the setting node_tls.
+    `may_change(incarnation)`: whether a sender with this INCARNATION_HEADER may change anything.
     """
 
     key: bytes = field(repr=False)
     now_ms: Callable[[], int]
     secondary_key: bytes = field(default=b"", repr=False)
     tls: str = blob_protocol.TLS_OFF
+    may_change: Callable[[str], bool] = lambda _: True
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +90,11 @@ class BlobRequest:
     device_id: str
     fragment_id: BlobId
     query: dict[str, str]
+
+    @property
+    def is_read_only(self) -> bool:
+        method, _, verb = self.route.partition(" ")
+        return method in ("GET", "HEAD") or (method == "POST" and verb in _READ_ONLY_POSTS)
 
     def number(self, name: str, maximum: int) -> int:
         """A parameter in 0..maximum, 0 if it is missing. Raises RequestRejected."""
@@ -497,6 +512,9 @@ class BlobApplication:
             reason = self._unready()
             if reason:
                 raise RequestRejected(503, reason)
+            incarnation = request.headers.get(blob_protocol.INCARNATION_HEADER, "")
+            if not blob.is_read_only and not self._authentication.may_change(incarnation):
+                raise RequestRejected(403, _OTHER_INCARNATION)
             return route, handler(request, blob), ""
         except RequestRejected as refusal:
             return route, _error_response(request, refusal.status, str(refusal)), str(refusal)

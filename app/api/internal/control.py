@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import grpc
 
+from app.core.cluster.transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, StoreError
 from app.core.limits import (
     CONTROL_CONNECTIONS_MAX,
@@ -30,6 +31,7 @@ from app.proto import control
 from app.proto import control_pb2 as pb
 from app.proto.control import HealthMessages, report_value
 from app.services.cluster.control_plane import ControlPlane, HeartbeatRegistry, ManagerMember, ManagerStatus
+from app.services.cluster.state_offers import StateOffers
 
 GrpcContext = Any
 """grpc.aio.ServicerContext, for which gRPC's stubs have no type."""
@@ -54,6 +56,7 @@ class ControlService:
         self._loop = asyncio.get_running_loop()
         self._threads = ThreadPoolExecutor(CONTROL_WAITING_MAX, "control")
         self._waiting = 0
+        self._offers = StateOffers()
         self._health = HealthMessages()
         self._changed = asyncio.Event()
 
@@ -65,6 +68,8 @@ class ControlService:
             control.READ_BARRIER.name: self._barrier,
             control.STATUS.name: self._status,
             control.CHANGE_MEMBERS.name: self._change,
+            control.OFFER.name: self._offer,
+            control.LIST_OFFERS.name: self._list_offers,
         }
         handlers = {name: _handler(control.METHODS[name], call) for name, call in calls.items()}
         handlers[control.WATCH.name] = _handler(control.WATCH, self._watch)
@@ -82,11 +87,13 @@ class ControlService:
 
     async def _propose(self, request: pb.ProposeRequest, context: GrpcContext) -> pb.ProposeReply:
         await self._check_header(request.header, context)
+        await self._check_incarnation(request.header, context)
         version, outcome = await self._run_blocking(context, self._deps.authority.propose, request.command)
         return pb.ProposeReply(header=self._header(), version=version, error=outcome.error, message=outcome.message)
 
     async def _heartbeat(self, request: pb.HeartbeatRequest, context: GrpcContext) -> pb.HeartbeatReply:
         await self._check_header(request.header, context)
+        await self._check_incarnation(request.header, context)
         deps = self._deps
         if request.HasField("report") and request.report.node_id != request.header.node_id:
             text = f"{request.header.node_id} reports for {request.report.node_id}: a node may report only for itself"
@@ -114,6 +121,7 @@ class ControlService:
 
     async def _change(self, request: pb.ChangeRequest, context: GrpcContext) -> pb.StatusReply:
         await self._check_header(request.header, context)
+        await self._check_incarnation(request.header, context)
         authority = self._deps.authority
         if request.HasField("add"):
             added = ManagerMember(request.add.node_id, request.add.grpc_address, request.add.raft_address)
@@ -140,7 +148,24 @@ class ControlService:
                 yield pb.WatchEvent(header=self._header(), pulse=self._pulse())
                 await _wait_at_most(CONTROL_PULSE_SECONDS, changed.wait())
 
+    async def _offer(self, request: pb.OfferRequest, _: GrpcContext) -> pb.OfferReply:
+        sender = request.header
+        is_empty = not why_not_empty(self._deps.book.state())
+        wanted = is_empty and self._offers.record(sender.cluster_id, sender.node_id, request.version, request.document)
+        return pb.OfferReply(header=self._header(), wanted=wanted)
+
+    async def _list_offers(self, request: pb.StatusRequest, context: GrpcContext) -> AsyncIterator[pb.OfferedState]:
+        await self._check_header(request.header, context)
+        for name, one in list(self._offers.by_cluster.items()):
+            yield pb.OfferedState(header=self._header(), cluster_id=name, versions=one.versions, document=one.document)
+
     # --- shared by the calls
+
+    async def _check_incarnation(self, header: pb.Header, context: GrpcContext) -> None:
+        """A node of a drill may have the original's managers in its settings too."""
+        if header.restored not in ("", self._deps.book.state().restored):
+            text = f"{header.node_id} has another restore of the control state than {self._deps.node_id}"
+            await context.abort(grpc.StatusCode.UNAVAILABLE, text)
 
     def _header(self) -> pb.Header:
         state = self._deps.book.state()
@@ -153,6 +178,8 @@ class ControlService:
         return pb.Pulse(version=status.version, led=bool(status.leader))
 
     def _wake(self) -> None:
+        if self._deps.book.state().restored:
+            self._offers.by_cluster.clear()
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -163,7 +190,9 @@ class ControlService:
         if header.protocol != CONTROL_PROTOCOL:
             text = f"{sender} uses control protocol {header.protocol}, but {self._deps.node_id} uses {CONTROL_PROTOCOL}"
             await context.abort(_INCOMPATIBLE_PEER, f"{text}: run the same release on both")
-        if header.cluster_id and own and header.cluster_id != own:
+        if header.cluster_id and not own:  # its commands would make a new control state unfit for a restore
+            await context.abort(grpc.StatusCode.UNAVAILABLE, f"{self._deps.node_id} does not belong to a cluster yet")
+        if header.cluster_id and header.cluster_id != own:
             await context.abort(
                 _INCOMPATIBLE_PEER,
                 f"{sender} belongs to cluster {header.cluster_id}, but {self._deps.node_id} belongs to {own}",

@@ -254,7 +254,8 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
         _save_response(client.request_bytes, command, target, Path(chosen[command.saves]))
         return None
     if command.sends:
-        text = client.request_bytes(command.method, target, Path(chosen[command.sends]).read_bytes())
+        body = command.reads(Path(chosen[command.sends])) if chosen[command.sends] else b""
+        text = client.request_bytes(command.method, target, body)
         response = json.loads(text) if text else None
     else:
         content = None if command.content is None else command.content(chosen)

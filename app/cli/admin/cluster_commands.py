@@ -41,6 +41,8 @@ def _profile(given: Arguments) -> RequestBody:
     content: dict[str, Any] = {"data": int(data), "parity": int(parity)} if plus else {"copies": int(data)}
     if given.get("compression"):
         content["compression"] = given["compression"]
+    if given.get("number"):
+        content["number"] = int(given["number"])
     if given.get("inline"):
         content["inline_bytes"] = parse_size(given["inline"])
     return content | _flags(given, "convert", "force", "dry_run")
@@ -95,6 +97,10 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "accept an empty, older or foreign database that the gateways reject; send this to a gateway (--endpoint)",
         "POST",
         f"{_CLUSTER}/accept-database",
+        shown=lambda response: [
+            *output.format_fields({name: value for name, value in response.items() if name != "harm"}),
+            *output.format_harm(response.get("harm", ())),
+        ],
     ),
     "add-devices": _device_command(
         "add",
@@ -137,12 +143,12 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "PUT",
         f"{_CLUSTER}/profiles/{{storage_class}}",
         ("storage_class", "redundancy"),
-        ("compression", "inline", "convert!", "force!", "dry_run!"),  # --inline-bytes is the setting of one machine
+        ("compression", "inline", "number", "convert!", "force!", "dry_run!"),  # --inline-bytes is a setting
         _profile,
         output.format_profile_change,
         settled=lambda _: None,
         outcome=conversion_outcome,
-        helps=_HELPS,
+        helps={**_HELPS, "number": "define a profile that a restore has lost again, under its original number"},
     ),
     "repair": _healing_command(
         "repair", "limit, pause or resume the repair of missing copies and fragments", output.repair_progress

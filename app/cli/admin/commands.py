@@ -33,6 +33,7 @@ from app.cli.admin.spec import (
     read_json_file,
     tags_field,
 )
+from app.cli.admin.state_restore import RESTORE
 from app.cli.admin.tier_commands import TIER_COMMANDS
 from app.cli.output import format_import, import_failure, parse_size
 from app.core.typed_text import decode_text
@@ -761,9 +762,6 @@ BACKUP: Final = AdminCommand(
     saves="file",
 )
 BACKUPS: Final = AdminCommand("list scheduled control state backups", "GET", "/v1/backups")
-RESTORE: Final = AdminCommand(
-    "restore a control state backup into a new server or cluster", "POST", "/v1/restore", ("file",), sends="file"
-)
 IMPORT: Final = AdminCommand(
     "import users, groups, policies and keys from a MinIO, SeaweedFS or AWS export",
     "POST",

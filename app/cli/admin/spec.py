@@ -38,6 +38,7 @@ class AdminCommand:
     - `query`: options that go into the query string.
     - `columns`: of a list; () for all.
     - `sends`, `saves`: the argument that names the file to send as the body, or in which to save the response.
+    - `reads`: reads the file to send; raises OSError and ValueError.
     - `settled`: progress of the work that continues after the response, for --wait.
     - `outcome`: for --wait, what remains to be done for the command with this response. Raises WorkFailed.
     - `check`: raises ValueError for arguments that do not go together.
@@ -62,6 +63,7 @@ class AdminCommand:
     columns: tuple[str, ...] = ()
     sends: str = ""
     saves: str = ""
+    reads: Callable[[Path], bytes] = Path.read_bytes
     settled: ProgressOf | None = None
     outcome: Callable[[SendRequest, Any], ProgressReport] = lambda _send, _response: None
     check: Callable[[Arguments], object] = lambda _: None
@@ -78,6 +80,7 @@ class AdminCommand:
         """The path of the request with its query string."""
         named = {name: quote(str(value), ":") for name, value in given.items() if value and isinstance(value, str)}
         values = {name: given.get(name) for name in (*(("account",) if self.account else ()), *self.query)}
+        values = {name: ",".join(value) if isinstance(value, list) else value for name, value in values.items()}
         query = "&".join(
             f"{name}={quote('true' if value is True else str(value), '')}" for name, value in values.items() if value
         )

@@ -17,7 +17,7 @@ from app.adapters.backup.repository import MARKER, BackupListing, Repository
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.mysql_restore import DatabaseInUse
 from app.adapters.remotes import RemoteClients
-from app.cli.output import format_size, format_table, format_time, print_error, print_lines
+from app.cli.output import format_harm, format_size, format_table, format_time, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.destination import BackupDestination, parse_destination
@@ -34,6 +34,7 @@ from app.operations.remotes import CLOCKS
 from app.operations.storage import stores
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
+from app.services.cluster.restore_harm import older_database_harm
 from migrations.run import MigrationError
 
 
@@ -132,12 +133,16 @@ def _restore(given: argparse.Namespace, settings: Settings, destination: BackupD
     archive = DatabaseArchive(repository.files, _sealer(settings), offload.call)
     with _suggesting_older_backups():
         database_backups.restore_database(settings, archive, manifest)
+    with closing(stores.open_metadata(settings)) as store:
+        harm = [each.to_json() for each in older_database_harm(store)]
     lines = [
         f"restored backup {manifest.name} of {format_time(manifest.created_ms)}: {manifest.versions} versions",
-        "The gateways accept this database automatically. Garbage collection and lifecycle rules are paused.",
+        *format_harm(harm),
+        "The gateways accept this database automatically, unless one of them still serves another database.",
+        "Garbage collection and lifecycle rules are paused.",
         "Run `zapfs fsck` on a gateway, then `zapfs admin gc resume`.",
     ]
-    print_lines([json.dumps({"restored": True, **_row(manifest)}, indent=1)] if given.json else lines)
+    print_lines([json.dumps({"restored": True, **_row(manifest), "harm": harm}, indent=1)] if given.json else lines)
     return 0
 
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.remotes import Remote, Tier
 from app.core.cluster.state import (
     NO_LIMITS,
@@ -231,6 +232,7 @@ class RestoredLayout:
     automatic: bool
     numbered: int
     conversions: tuple[Conversion, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
+    reserved: int = field(default=0, metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,7 +251,7 @@ class BeginRestore:
     """Starts a restore of the control state.
 
     `restore_id`: 32 hex digits, new for each restore. `version`: of the backup. `is_import`: the cluster keeps its
-    identity and layout; see merging.py. It and `silences` need the formats INCARNATIONS.
+    identity and layout; see merging.py. It, `silences` and `origin` need the formats INCARNATIONS.
     """
 
     command_id: str
@@ -260,6 +262,7 @@ class BeginRestore:
     layout: RestoredLayout
     is_import: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
     silences: tuple[Silence, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
+    origin: Origin = field(default=NO_ORIGIN, metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,7 +298,30 @@ class RestoreRemotes:
     tiers: tuple[Tier, ...]
 
 
-RestoreCommand = BeginRestore | RestorePiece | RestoreRemotes | EndRestore
+@dataclass(frozen=True, slots=True)
+class MergeSurvivor:
+    """Adds the parts of a replaced state that stored data depends on; see merging.py. `version`: of that state. From
+    format level INCARNATIONS."""
+
+    command_id: str
+    restore_id: str
+    version: int
+    layout: RestoredLayout
+    maps: tuple[RestoredMap, ...]
+    kms_keys: tuple[KmsKey, ...]
+    remotes: tuple[Remote, ...]
+    tiers: tuple[Tier, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ConfirmRestore:
+    """Records that this incarnation has replaced its original. From format level INCARNATIONS."""
+
+    command_id: str
+    restore_id: str
+
+
+RestoreCommand = BeginRestore | RestorePiece | RestoreRemotes | EndRestore | MergeSurvivor | ConfirmRestore
 
 
 # Accounts, their entities, KMS keys and limits.

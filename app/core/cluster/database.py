@@ -7,7 +7,17 @@ makes every earlier copy an older one. Manual: docs/database.md.
 
 from typing import Final, NamedTuple
 
+from app.core.cluster.state import ClusterState
+
 ACCEPT_COMMAND: Final = "zapfs admin cluster accept-database"
+ISOLATION_NOTE: Final = "backup/isolated"
+"""Its document is the name of the restored backup, the directory of the copied server, or ISOLATED_COPY."""
+ISOLATED_COPY: Final = b"a restored control state"
+"""Only this isolation ends by itself, when the control state is no longer a copy."""
+AWAITING_ACCEPTANCE: Final = (
+    "the metadata database was restored, and is accepted once the managers confirm that no gateway serves another one. "
+    f"If one did, stop it and run `{ACCEPT_COMMAND}`; for a drill, use separate managers"
+)
 ERA_POSITIONS: Final = 10**13  # 30 years of 10,000 changes per second
 
 
@@ -20,11 +30,14 @@ class DatabaseMark(NamedTuple):
 
 class FoundDatabase(NamedTuple):
     """What a database says of itself. `missed`: a position that a gateway found it to lack, 0 for none. It keeps the
-    database refused even if gateways that know less have written to it since."""
+    database refused even if gateways that know less have written to it since. `claim`: the incarnation that
+    accepted it as a copy, "" for none. `is_restored`: it has not been accepted since its restore."""
 
     database_id: str
     position: int
     missed: int = 0
+    claim: str = ""
+    is_restored: bool = False
 
 
 def next_era(position: int) -> int:
@@ -50,3 +63,26 @@ def wrong_database_reason(found: FoundDatabase, expected: DatabaseMark) -> str:
         f"the metadata database {what}. Restore the right database, or accept the loss of the missing changes by "
         f"running `{ACCEPT_COMMAND}` on a gateway"
     )
+
+
+def required_claim(state: ClusterState) -> str:
+    """A copy has the database id of its original, so it uses only a database that it has accepted; otherwise "".
+
+    A cluster that has only imported identities has a database of its own.
+    """
+    return state.restored if state.origin.is_copy and (state.origin.awaited or not state.imported) else ""
+
+
+def foreign_incarnation_reason(found: FoundDatabase, state: ClusterState) -> str:
+    """Why the database may belong to another incarnation of this cluster; "" when it does not."""
+    if found.claim not in ("", state.restored):
+        return (
+            "the metadata database belongs to another restored copy of this cluster. Correct metadata_url, or take the "
+            f"database over with `{ACCEPT_COMMAND}`"
+        )
+    if required_claim(state) and not found.claim:
+        return (
+            "the control state was restored, and the original may still use this database. In a recovery, start the "
+            f"file hosts or run `zapfs backup promote`. For a copy of the database, run `{ACCEPT_COMMAND}`"
+        )
+    return ""

@@ -253,7 +253,7 @@ def _move_devices(state: ClusterState, command: MoveDevices) -> ClusterState:
 def _put_profile(state: ClusterState, command: PutProfile) -> ClusterState:
     placement, profile = state.placement, command.profile
     _check_profile(profile)
-    if number_for_profile(placement.profiles, profile) is None:
+    if number_for_profile(placement, profile) is None:
         check_limit(PROFILES_MAX + 1, PROFILES_MAX, "Profiles")
     automatic = placement.automatic and profile.storage_class != STANDARD
     changed = with_profile(placement, profile)

@@ -1,9 +1,12 @@
-"""Combines two control states without losing the keys that stored data depends on."""
+"""Combines two control states without losing the keys, profiles and layout that stored data depends on."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 
+from app.core.cluster.origin import awaited_devices
 from app.core.cluster.state import DELETED, SSE_S3_KEY, Account, ClusterState, KmsKey, Refused, build_state
+from app.core.placement.cluster_map import WAITING, Placement
+from app.core.placement.group_assignment import with_missing_maps
 
 
 def is_same_key(one: KmsKey, other: KmsKey) -> bool:
@@ -51,6 +54,7 @@ def with_imported(state: ClusterState, contents: ClusterState) -> ClusterState:
         limits={**state.limits, **contents.limits},
         remotes={**state.remotes, **contents.remotes},
         tiers={**state.tiers, **contents.tiers},
+        origin=replace(state.origin, is_copy=True),
     )
 
 
@@ -58,3 +62,53 @@ def _with_root_keys(root: Account, state: ClusterState) -> Account:
     """The keys of the managers' settings stay in force, so a restart has no reason to replace those of the backup."""
     own = [key for account in state.accounts.values() if account.root for key in account.keys]
     return replace(root, keys=tuple({key.access_key: key for key in (*root.keys, *own)}.values()))
+
+
+def with_survivor(state: ClusterState, survivor: ClusterState) -> ClusterState:
+    """A restored state with the keys and profiles of a surviving one.
+
+    If that one is newer, its remotes and tiers are added too. Its layout is adopted unless the restored layout has been
+    changed in the meantime.
+    """
+    keys = merged_keys(state.kms_keys, survivor.kms_keys.values())
+    state = replace(state, kms_keys=keys, kms_aliases=build_state(0, (), keys.values(), {}).kms_aliases)
+    origin, own, theirs = state.origin, state.placement, survivor.placement
+    if survivor.version > origin.version:
+        origin = replace(origin, version=survivor.version)
+        remotes = {**survivor.remotes, **state.remotes}
+        tiers = {name: tier for name, tier in survivor.tiers.items() if tier.remote in remotes}
+        state = replace(state, remotes=remotes, tiers={**tiers, **state.tiers})
+        is_unchanged = own.current.epoch == origin.epoch and own.profiles.items() <= theirs.profiles.items()
+        if is_unchanged and theirs.current.epoch >= origin.epoch:
+            own = _adopted(own, theirs)
+            origin = replace(origin, epoch=own.current.epoch, awaited=origin.awaited and awaited_devices(own))
+    if theirs.profiles.keys() - own.profiles.keys():
+        profiles = dict(sorted({**theirs.profiles, **own.profiles}.items()))
+        own = with_missing_maps(replace(own, profiles=profiles, classes={**theirs.classes, **own.classes}))
+    return replace(state, placement=own, origin=origin)
+
+
+def _adopted(own: Placement, newer: Placement) -> Placement:
+    """Devices that have registered since the restore get new numbers, because `newer` may use theirs."""
+    nodes, devices, number = dict(newer.nodes), dict(newer.devices), max(own.numbered, newer.numbered)
+    known = {one.device_id for one in devices.values()}
+    for _, device in sorted(own.devices.items()):
+        if device.state == WAITING and device.device_id not in known:
+            number += 1
+            devices[number] = replace(device, number=number)
+            nodes.setdefault(device.node_id, own.nodes[device.node_id])
+    reserved = max(own.reserved, newer.reserved)
+    return replace(newer, nodes=nodes, devices=devices, numbered=number, reserved=reserved, retired=())
+
+
+def conflicts(state: ClusterState, survivor: ClusterState, sealing_key_of: Callable[[bytes], str]) -> Iterator[str]:
+    """The keys and profiles of `survivor` that cannot be merged, because `state` has others under their names."""
+    for key_id, key in survivor.kms_keys.items():
+        own = state.kms_keys.get(key_id, key)
+        pairs = zip(own.versions, key.versions, strict=False)
+        differs = any(one != other and sealing_key_of(one) == sealing_key_of(other) for one, other in pairs)
+        if key.versions and (differs or not is_same_key(own, key)):
+            yield f"KMS key {key_id}"
+    for number, profile in survivor.placement.profiles.items():
+        if state.placement.profiles.get(number, profile) != profile:
+            yield f"profile {number}"

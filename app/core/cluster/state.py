@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeVar
 
+from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.remotes import Remote, Tier
 from app.core.health.silences import Silence
 from app.core.limits import ROLE_SESSION_SECONDS
@@ -451,6 +452,7 @@ class ClusterState:
 
     `restored`: id of the restore that this state began with, "" without one. `staged`: the contents received by a
     restore under way, not in force. `imported`: id of the last restore that replaced only identities and keys.
+    `restored` also names the incarnation, and `origin` says whether it has replaced its original.
 
     `formats`: the newest level that every node of a cluster reads; see `written_formats`.
 
@@ -480,6 +482,7 @@ class ClusterState:
     database_position: int = 0
     silences: tuple[Silence, ...] = ()
     imported: str = ""
+    origin: Origin = NO_ORIGIN
 
     @property
     def written_formats(self) -> int:

@@ -7,6 +7,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import reduce
 from typing import Any, Final
 
 from app.core import limits
@@ -26,7 +27,7 @@ from app.core.cluster.commands import (
 )
 from app.core.cluster.key_deletion import KEY_DELETION_TRANSITIONS, destroyed_key_count, existing_kms_key
 from app.core.cluster.layout_transitions import with_staged_epoch_begun
-from app.core.cluster.merging import with_imported
+from app.core.cluster.merging import with_imported, with_survivor
 from app.core.cluster.remotes import SEALED_AS
 from app.core.cluster.state import (
     BUILT_IN_POLICIES,
@@ -159,6 +160,7 @@ def _begin_restore(state: ClusterState, command: BeginRestore) -> ClusterState:
         database_id=command.database_id,
         placement=_restored_placement(command.layout),
         silences=command.silences,
+        origin=command.origin,
         imported=command.restore_id if command.is_import else "",
     )
     return replace(state, staged=Staged(command.restore_id, 0, contents))
@@ -184,6 +186,7 @@ def _restored_placement(layout: RestoredLayout) -> Placement:
         numbered=layout.numbered,
         healing=layout.healing,
         conversions=layout.conversions,
+        reserved=layout.reserved,
     )
 
 
@@ -267,7 +270,30 @@ def _end_restore(state: ClusterState, command: EndRestore) -> ClusterState:
         remotes=contents.remotes,
         tiers=contents.tiers,
         silences=contents.silences,
+        origin=contents.origin,
     )
+
+
+def _check_incarnation(state: ClusterState, restore_id: str) -> None:
+    if restore_id != state.restored:
+        raise Refused("RestoreSuperseded", "The command is for another restore of this control state.")
+
+
+def _merge_survivor(state: ClusterState, command: commands.MergeSurvivor) -> ClusterState:
+    _check_incarnation(state, command.restore_id)
+    survivor = ClusterState(
+        version=command.version,
+        kms_keys={key.key_id: key for key in command.kms_keys},
+        placement=reduce(_with_restored_map, command.maps, _restored_placement(command.layout)),
+        remotes={remote.name: remote for remote in command.remotes},
+        tiers={tier.storage_class: tier for tier in command.tiers},
+    )
+    return with_survivor(state, survivor)
+
+
+def _confirm_restore(state: ClusterState, command: commands.ConfirmRestore) -> ClusterState:
+    _check_incarnation(state, command.restore_id)
+    return replace(state, origin=replace(state.origin, is_copy=False, awaited=()))
 
 
 RESTORE_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] = {
@@ -275,6 +301,8 @@ RESTORE_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterSt
     RestorePiece: _restore_piece,
     RestoreRemotes: _restore_remotes,
     EndRestore: _end_restore,
+    commands.MergeSurvivor: _merge_survivor,
+    commands.ConfirmRestore: _confirm_restore,
 }
 
 

@@ -307,6 +307,12 @@ SERVER_ISOLATED: Final = ConditionKind(
     "this restored server is isolated",
     "run `zapfs backup promote` only if this server replaces the original",
 )
+STATE_ROLLED_BACK: Final = ConditionKind(
+    "state_rolled_back",
+    WARNING,
+    "a restore has undone changes that this node still has",
+    "revoke the keys again with `zapfs admin key delete`, or delete the named file to accept the rollback",
+)
 CLOCK_JUMPED: Final = ConditionKind(
     "clock_jumped", WARNING, "the clock has jumped ahead", "correct the clock; see docs/garbage-collection.md"
 )

@@ -178,6 +178,7 @@ class Placement:
     - `healing`: kind -> settings; HealSettings() for kinds without an entry.
     - `conversions`: the latest one of each storage class.
     - `retired`: former profiles that are known to have no chunks.
+    - `reserved`: profile numbers up to this one may have been assigned in a state that a restore replaced.
     """
 
     groups: int = DEFAULT_GROUP_COUNT
@@ -195,6 +196,7 @@ class Placement:
     interim: Mapping[int, GroupMap] = field(default_factory=dict)
     conversions: tuple[Conversion, ...] = ()
     retired: tuple[int, ...] = ()
+    reserved: int = 0
 
     def profiles_in_use(self) -> list[Profile]:
         """The profiles that may have chunks."""
@@ -389,6 +391,7 @@ class NodeReport:
     `database_report`: its members and backups. `savings`: of the whole cluster, as the gateway last measured them.
     `snapshot_warning`: about overdue snapshots, "" if there are none. `conditions`: of any node, since 0.4.0.
     `census`: of a gateway. `damaged`: some blobs that a file host cannot repair, in hexadecimal. Both since 0.4.0.
+    `uses_database`: the gateway accepts its database, even if it is not ready for another reason; since 0.4.0.
 
     `node_tls`: the setting with which the node runs; "" for release 0.2.0 and earlier.
     """
@@ -415,6 +418,7 @@ class NodeReport:
     conditions: tuple[Condition, ...] = ()
     census: CensusReport | None = None
     damaged: tuple[str, ...] = ()
+    uses_database: bool = False
 
 
 class NodeRelease(NamedTuple):

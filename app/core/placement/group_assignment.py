@@ -566,7 +566,7 @@ def _losses(share: tuple[int, ...], spare: int) -> int:
 
 def with_profile(placement: Placement, profile: Profile) -> Placement:
     """The placement with this profile for its storage class. Unchanged when no profile number is left."""
-    number = number_for_profile(placement.profiles, profile)
+    number = number_for_profile(placement, profile)
     if number is None:
         return placement
     profiles = {**placement.profiles, number: replace(profile, number=number)}
@@ -575,10 +575,14 @@ def with_profile(placement: Placement, profile: Profile) -> Placement:
     return replace(placement, profiles=profiles, classes=classes, retired=retired)
 
 
-def number_for_profile(profiles: Mapping[int, Profile], profile: Profile) -> int | None:
-    """The number of an otherwise equal profile, else the next one; None when none is left."""
+def number_for_profile(placement: Placement, profile: Profile) -> int | None:
+    """The number of an otherwise equal profile, else the next one; None when none is left. A profile that a restore
+    has lost gets its own reserved number again."""
+    profiles = placement.profiles
+    if 0 < profile.number <= placement.reserved and profile.number not in profiles:
+        return profile.number
     equal = next((n for n, one in profiles.items() if one == replace(profile, number=n)), None)
     if equal is not None:
         return equal
-    next_number = max(profiles, default=0) + 1
+    next_number = max([placement.reserved, *profiles]) + 1
     return next_number if next_number <= PROFILES_MAX else None

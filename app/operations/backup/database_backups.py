@@ -45,6 +45,7 @@ from app.runtime.telemetry.log import Log
 from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
 from app.services.backup.independence import require_other_installation
+from app.services.backup.isolation import ISOLATED, is_isolated
 from app.services.leases import Lease
 from app.services.lookups import read_note
 from migrations import run as migrations
@@ -104,6 +105,8 @@ class DatabaseBackups:
 
     def back_up(self, destination: BackupDestination) -> DatabaseManifest:
         """Write and verify a backup. At the scheduled destination, also record the result and apply the retention."""
+        if is_isolated(self._deps.store):
+            raise Conflict(ISOLATED)
         try:
             return self._back_up(destination)
         except StoreError as error:

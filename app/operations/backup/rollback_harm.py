@@ -20,6 +20,7 @@ from app.core.s3 import acl
 from app.core.s3.encryption import SSE_C, SSE_S3, default_encryption_of
 from app.core.s3.object_lock import COMPLIANCE, lock_of_new_version
 from app.services.auth.acls import is_public
+from app.services.cluster.restore_harm import identity_harm
 from app.services.jobs.guards import access_harm, encryption_harm, lifecycle_rules
 from app.services.snapshots.schedules import schedules_of
 
@@ -45,7 +46,8 @@ class Rollback(NamedTuple):
 
 
 def control_state_harm(present: ClusterState, restored: ClusterState) -> Iterator[Harm]:
-    """The key material that only the present state has."""
+    """The key material and the access restrictions that only the present state has."""
+    yield from identity_harm(present, restored)
     for key_id, key in present.kms_keys.items():
         kept = restored.kms_keys.get(key_id)
         if len(key.versions) > (0 if kept is None else len(kept.versions)):

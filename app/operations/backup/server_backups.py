@@ -35,7 +35,7 @@ from app.operations.backup.published_holds import PublishedHolds, place_of, sett
 from app.operations.backup.safeguards import Safeguards
 from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.source import CACHE_FOLDER, MetadataSource
-from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.clock import CLOCK_AND_IDS, new_id, now_ms
 from app.operations.node.data_dir import tolerating_full_disk
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
@@ -49,7 +49,7 @@ from app.services.background.holds import BackupHold, was_released
 from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
 from app.services.backup.independence import require_other_installation
-from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, is_isolated
+from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, confirm_restore, is_isolated
 from app.services.backup.jobs import BackupJob, BackupJobs
 from app.services.backup.shared_jobs import SharedBackupJobs
 from app.services.storage.reader import ChunkOpener
@@ -112,6 +112,7 @@ class ServerBackups:
 
     def promote(self) -> None:
         """End the isolation and the pause of a restore, durably."""
+        confirm_restore(self._source.cluster, new_id().hex())
         if is_isolated(self._source.store):
             self._state.record_success()  # what failed before concerns the original, or was refused as isolated
         pause = read_pause(self._source.store)

@@ -11,7 +11,7 @@ from typing import Final
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqlStore
 from app.core.cluster import ClusterState
-from app.core.cluster.database import ACCEPT_COMMAND, DatabaseMark, wrong_database_reason
+from app.core.cluster.database import ACCEPT_COMMAND, DatabaseMark, foreign_incarnation_reason, wrong_database_reason
 from app.core.errors import Missing, WrongDatabase
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
@@ -54,7 +54,7 @@ def open_verified(settings: StorageOptions, state: Callable[[], ClusterState]) -
     """The metadata store, which raises WrongDatabase while it has the wrong database. Raises StoreError."""
     store, remembered = stores.open_metadata(settings), RememberedMark(settings)
     return store, store.verify_against(
-        lambda: remembered.expected(state()), time.monotonic, int.from_bytes(os.urandom(2))
+        lambda: remembered.expected(state()), time.monotonic, int.from_bytes(os.urandom(2)), state
     )
 
 
@@ -67,7 +67,8 @@ def refusal_reason(settings: StorageOptions) -> str:
     expected = RememberedMark(settings).expected(state)
     store, database = open_verified(settings, lambda: state)
     with closing(store):
-        return wrong_database_reason(database.find(), expected)
+        found = database.find()
+        return foreign_incarnation_reason(found, state) or wrong_database_reason(found, expected)
 
 
 def refuse_empty_database(settings: StorageOptions, override: str) -> None:

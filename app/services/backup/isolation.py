@@ -8,14 +8,16 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from app.core.cluster.commands import ConfirmRestore
+from app.core.cluster.database import ISOLATED_COPY
+from app.core.cluster.database import ISOLATION_NOTE as ISOLATION_NOTE
 from app.core.cluster.remotes import Remote
 from app.core.errors import Unavailable
+from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, Remotes, RemoteStore
 from app.services.lookups import has_note
 
-ISOLATION_NOTE: Final = "backup/isolated"
-"""Its document is the name of the backup that was restored, or the directory of the server that was copied."""
 ISOLATED: Final = (
     "this server was restored from a backup or a file copy and is isolated: it does not write to tiers, replication "
     "targets, notification targets or backup destinations. If it replaces the original, run "
@@ -29,6 +31,20 @@ _READS: Final = ("get_", "head_", "list_", "restore_object")
 def is_isolated(store: MetadataStore) -> bool:
     """Raises StoreError."""
     return has_note(store, ISOLATION_NOTE)
+
+
+def isolate_copy(store: MetadataStore, cluster: Cluster) -> None:
+    """For a server on SQLite; other databases are isolated when they are accepted. Raises StoreError."""
+    # The state is read twice, because a promotion may finish while the database is read.
+    if cluster.state().origin.is_copy and not is_isolated(store) and cluster.state().origin.is_copy:
+        store.note_put(ISOLATION_NOTE, ISOLATED_COPY)
+
+
+def confirm_restore(cluster: Cluster, command_id: str) -> None:
+    """The first step of a promotion: the control state is no longer a copy. Raises StoreError."""
+    state = cluster.state()
+    if state.origin.is_copy and (outcome := cluster.submit(ConfirmRestore(command_id, state.restored))).error:
+        raise Unavailable(outcome.message)
 
 
 class IsolatedRemotes:

@@ -6,7 +6,7 @@ docs/control-state-backups.md.
 """
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
@@ -23,15 +23,18 @@ from app.core.cluster.commands import (
     RestoreRemotes,
 )
 from app.core.cluster.key_deletion import with_unconfirmed_deletions
+from app.core.cluster.origin import NO_ORIGIN, awaited_devices
 from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS, INCARNATIONS
 from app.core.cluster.transitions import why_not_empty
 from app.core.errors import CommandRefused, Corrupt, StoreError
+from app.core.harm import Harm, require_consent, summarize
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX, RESTORE_PIECE_BYTES
 from app.core.placement.cluster_map import Layout, Placement
-from app.ports.cluster import BackupTarget
+from app.ports.cluster import BackupTarget, Survivors
 from app.runtime.outage_retries import OutageRetries
+from app.services.cluster.restore_plan import newest_survivors, plan_restore
 from app.services.context import CommandSubmitter
 
 _SINGLE: Final = "a single server"
@@ -41,15 +44,19 @@ _CLUSTER: Final = "a cluster"
 @dataclass(frozen=True, slots=True)
 class BackupCodec:
     """The format of backups. `encode(state, now_ms)` returns an encrypted document, and `decode` its state; it raises
-    Corrupt. `size_of`: bytes that a value takes in a command."""
+    Corrupt. `size_of`: bytes that a value takes in a command. `sealing_key_of`: the master key of a secret."""
 
     encode: Callable[[ClusterState, int], bytes]
     decode: Callable[[bytes], ClusterState]
     size_of: Callable[[Any], int]
+    sealing_key_of: Callable[[bytes], str] = lambda _: ""
 
 
 class RestoreResult(NamedTuple):
-    """The number of restored entries, and the version of the control state that has them."""
+    """The number of restored entries, and the version of the control state that has them.
+
+    `nodes`: those whose states were considered. `is_copy`: see Origin.
+    """
 
     cluster_id: str
     version: int
@@ -58,6 +65,9 @@ class RestoreResult(NamedTuple):
     access_keys: int
     kms_keys: int
     devices: int
+    nodes: tuple[str, ...]
+    harm: tuple[Harm, ...]
+    is_copy: bool
 
 
 class Backups:
@@ -65,7 +75,7 @@ class Backups:
 
     `secrets_problem(state)`: why the secrets of a state cannot be decrypted with the master keys here, "" when they
     can. `owns_buckets`: whether the account with a canonical id owns buckets. Managers cannot know that, and check
-    instead that no gateway has bound a database.
+    instead that no gateway has bound a database. `survivors()`: the states that have outlived the one to be restored.
     """
 
     def __init__(
@@ -74,9 +84,11 @@ class Backups:
         codec: BackupCodec,
         secrets_problem: Callable[[ClusterState], str],
         owns_buckets: Callable[[str], bool] = lambda _: False,
+        survivors: Callable[[], Sequence[Survivors]] = tuple,
     ) -> None:
         self._commands = commands
         self._codec = codec
+        self._survivors = survivors
         self._secrets_problem = secrets_problem
         self._owns_buckets = owns_buckets
 
@@ -84,28 +96,39 @@ class Backups:
         """A backup of the control state, as of the newest version known here."""
         return self._codec.encode(self._commands.cluster.state(), self._commands.now_ms())
 
-    def restore(self, document: bytes) -> RestoreResult:
-        """Restore a backup; durable on return. Raises CommandRefused (NotEmpty when this control state is in use,
-        InvalidInput for a document that cannot be restored), Unavailable, Full."""
+    def restore(
+        self, document: bytes | None, allow: Collection[str] = (), *, dry_run: bool = False, has_data: bool = False
+    ) -> RestoreResult:
+        """Restore a backup, or without one the newest surviving state; durable on return.
+
+        `has_data`: this server has the objects of the original, so it is not a copy. Raises CommandRefused (NotEmpty,
+        HarmNotAllowed, InvalidInput for a document that cannot be restored), Unavailable, Full.
+        """
         state = self._commands.cluster.state()
         self._require_empty(why_not_empty(state))
         # Objects may be encrypted with keys of this control state, which a restore would replace.
         self._require_empty("root owns buckets" if any(map(self._owns_buckets, state.by_canonical_id)) else "")
         try:
-            contents = with_unconfirmed_deletions(self._codec.decode(document))
+            backup = None if document is None else self._codec.decode(document)
+            survivors = newest_survivors(self._survivors(), backup)
         except Corrupt as error:
             raise CommandRefused("InvalidInput", str(error)) from error
+        contents, found = plan_restore(backup, survivors, self._commands.now_ms(), self._codec.sealing_key_of)
+        contents, harm = _as_restored_into(state, contents, has_data), summarize(found, allow)
         self._check_kind(contents)
         problem = self._secrets_problem(contents)
         if problem:
             raise CommandRefused(
                 "InvalidInput", f"The configured master keys cannot decrypt the backup's secrets: {problem}"
             )
+        if dry_run:
+            return self._restore_result(contents, survivors, harm)
+        require_consent(harm)
         submit_restore(self._commands, contents, self._codec.size_of, self._commands.identities.random(16).hex())
         if contents.database_position and state.written_formats >= DATABASE_POSITIONS:
             mark = contents.database_id, contents.database_position
             self._commands.submit(lambda command_id: RecordDatabase(command_id, *mark))
-        return self._restore_result(contents)
+        return self._restore_result(contents, survivors, harm)
 
     @staticmethod
     def _require_empty(reason: str) -> None:
@@ -118,7 +141,7 @@ class Backups:
             theirs, ours = (_CLUSTER if cluster_id else _SINGLE for cluster_id in (contents.cluster_id, own))
             raise CommandRefused("InvalidInput", f"The backup is from {theirs}, but this is {ours}.")
 
-    def _restore_result(self, contents: ClusterState) -> RestoreResult:
+    def _restore_result(self, contents: ClusterState, survivors: Survivors, harm: tuple[Harm, ...]) -> RestoreResult:
         accounts = contents.accounts.values()
         return RestoreResult(
             contents.cluster_id,
@@ -128,7 +151,20 @@ class Backups:
             len(contents.by_access_key),
             len(contents.kms_keys),
             len(contents.placement.devices),
+            tuple(sorted(survivors.versions)),
+            harm,
+            contents.origin.is_copy,
         )
+
+
+def _as_restored_into(state: ClusterState, contents: ClusterState, has_data: bool) -> ClusterState:
+    """A cluster that never had devices has nothing to protect, and no file host could confirm its recovery."""
+    contents = with_unconfirmed_deletions(contents)
+    if state.written_formats < INCARNATIONS:
+        return replace(contents, origin=NO_ORIGIN, placement=replace(contents.placement, reserved=0))
+    awaited = awaited_devices(contents.placement) if state.managers else ()
+    is_copy = bool(awaited) if state.managers else not has_data
+    return replace(contents, origin=replace(contents.origin, is_copy=is_copy, awaited=awaited))
 
 
 def submit_restore(
@@ -149,7 +185,8 @@ def submit_restore(
     piece_bytes = RESTORE_PIECE_BYTES if state.cluster_id else BACKUP_BYTES_MAX
     pieces: list[RestoreCommand] = [*split_into_pieces(contents, size_of, piece_bytes), *remote_pieces(contents)]
     silences = contents.silences if state.written_formats >= INCARNATIONS else ()
-    submit(replace(begin_restore_command(contents, restore_id), is_import=is_import, silences=silences))
+    begin = begin_restore_command(contents, restore_id)
+    submit(replace(begin, is_import=is_import, silences=silences, origin=contents.origin))
     for piece in pieces:
         submit(piece)
     submit(EndRestore("", restore_id, len(pieces)))
@@ -171,6 +208,7 @@ def begin_restore_command(contents: ClusterState, restore_id: str) -> BeginResto
         automatic=placement.automatic,
         numbered=placement.numbered,
         conversions=placement.conversions,
+        reserved=placement.reserved,
     )
     return BeginRestore("", restore_id, contents.version, contents.cluster_id, contents.database_id, layout)
 
@@ -220,10 +258,11 @@ def _items(contents: ClusterState) -> Iterator[RestoreItem]:
                 yield replace(bare, keys=(), **entities)
     yield from contents.kms_keys.values()
     yield from contents.limits.items()
-    yield from _maps(contents.placement)
+    yield from restored_maps(contents.placement)
 
 
-def _maps(placement: Placement) -> Iterator[RestoredMap]:
+def restored_maps(placement: Placement) -> Iterator[RestoredMap]:
+    """The maps of both epochs, as commands contain them."""
     for width, groups in placement.current.maps.items():
         yield RestoredMap(
             width, False, groups, tuple(sorted(placement.pending.get(width, ()))), placement.interim.get(width, ())

@@ -200,7 +200,10 @@ class ClusterChanges:
         data, parity = (options.get("data", 0), options.get("parity", 0)) if erasure else (1, options["copies"] - 1)
         compression = options.get("compression", NO_COMPRESSION)
         inline_bytes = options.get("inline_bytes", INLINE_BYTES_MAX)
-        profile = Profile(0, storage_class, data, parity, erasure, compression, inline_bytes)
+        number, placement = options.get("number", 0), self._placement()
+        if number and (number in placement.profiles or not 0 < number <= placement.reserved):
+            raise CommandRefused("InvalidInput", f"profile {number} was not lost in a restore: omit the number")
+        profile = Profile(number, storage_class, data, parity, erasure, compression, inline_bytes)
         inside = sum(device.state == IN for device in self._placement().devices.values())
         if profile.width > inside and not self._wide:
             text = f"{redundancy_text(profile)} needs {profile.width} disks, and there are {inside}: add disks first"

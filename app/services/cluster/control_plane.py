@@ -5,7 +5,7 @@ docs/internals/cluster.md.
 """
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import astuple, dataclass, replace
 from typing import Final
 
@@ -42,6 +42,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.database_report import DatabaseReport
 from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, QuorumStatus, ReplicatedLog
+from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.changes import change_effects
 from app.services.cluster.last_copies import risk_of_loss
 
@@ -330,6 +331,21 @@ def _check_same_node(known: NodeReport, report: NodeReport) -> None:
     if (known.role, known.address) != (report.role, report.address):
         who = f"{report.node_id} is up at {known.address} ({known.role})"
         raise Conflict(f"{who}, so {report.address} ({report.role}) needs a different node_id")
+
+
+def is_recovery_evident(state: ClusterState, health: Iterable[NodeHealth]) -> bool:
+    """Whether half of the original's devices follow these managers. At another address, a device may be a clone."""
+    devices = state.placement.devices
+    addresses = {
+        devices[device.number].device_id: node.report.address
+        for node in health
+        if node.up and node.report
+        for device in node.report.devices
+        if device.status != DEVICE_DOWN and device.number in devices and devices[device.number].node_id == node.node_id
+    }
+    awaited = state.origin.awaited
+    found = sum(one.device_id in addresses and one.address in ("", addresses[one.device_id]) for one in awaited)
+    return 0 < len(awaited) <= 2 * found
 
 
 class SilentNodeMonitor:

@@ -5,28 +5,35 @@ Runs in the agent process of every gateway. The rules are in app/core/cluster/da
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.cluster.commands import BindDatabase, RecordDatabase
-from app.core.cluster.database import DatabaseMark
+from app.core.cluster.database import DatabaseMark, foreign_incarnation_reason
 from app.core.cluster.state import DATABASE_POSITIONS
 from app.core.errors import CommandRefused, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import Pause
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
+from app.services.cluster.serving_gateways import SETTLE_SECONDS, Observation
 from app.services.context import ClockAndIds
+
+_ACTIVITY_SECONDS: Final = 3 * limits.HEARTBEAT_SECONDS  # every gateway checks its readiness within this time
 
 
 class BindingHooks(NamedTuple):
     """The callbacks of the database identity check.
 
     `remember(mark)`: stores it durably on this gateway. `log(level, event, reason)`. `monotonic()`: seconds.
+    `other_gateways()`: ServingGateways.observe; a server has none.
     """
 
     remember: Callable[[DatabaseMark], object]
     log: Callable[[str, str, str], object]
     monotonic: Callable[[], float]
+    sleep: Callable[[float], object] = do_nothing
+    other_gateways: Callable[[], Observation | None] = lambda: Observation((), is_settled=True)
 
 
 class Acceptance(NamedTuple):
@@ -64,13 +71,15 @@ class DatabaseBinding:
         if not self._cluster.state().database_id:
             return
         if self._database.is_acceptance_requested():
-            self._accept("the database was restored")
+            self._accept_restored()
         try:
             self._current = self._database.verify()
         except WrongDatabase as error:
+            self._current = DatabaseMark()
             self._report(str(error))
             return
         self._report("")
+        self._end_isolation()
         self._hooks.remember(self._current)
 
     def remember_last(self) -> None:
@@ -100,6 +109,7 @@ class DatabaseBinding:
             raise CommandRefused("InvalidInput", "The cluster has no database yet; the first gateway binds its own.")
         with suppress(WrongDatabase):
             return Acceptance(False, self._database.verify())
+        self._require_no_other_users()
         return Acceptance(True, self._accept("an empty, older or foreign database was accepted"))
 
     def require_bound(self) -> None:
@@ -116,6 +126,39 @@ class DatabaseBinding:
         except StoreError as error:
             return f"the metadata database does not respond: {type(error).__name__}"
         return "" if self._cluster.state().database_id else "the cluster is not bound to this database yet"
+
+    def _accept_restored(self) -> None:
+        """A declined request stays declined: otherwise a spare gateway would take over when the others restart."""
+        others = self._hooks.other_gateways()
+        if others is None or not others.is_settled:
+            return
+        if others.serving:
+            self._database.decline_acceptance()
+            self._hooks.log("error", "database not accepted", f"another one is in use by {', '.join(others.serving)}")
+        else:
+            self._accept("the database was restored")
+
+    def _require_no_other_users(self) -> None:
+        """Without managers the other gateways are unknown, and the operator decides. Raises CommandRefused."""
+        for remaining_s in range(int(SETTLE_SECONDS), -1, -1):
+            others = self._hooks.other_gateways()
+            if others is None or not others.serving:
+                break
+            if others.is_settled or not remaining_s:
+                text = f"The cluster's current database is in use by {', '.join(others.serving)}."
+                raise CommandRefused("InvalidInput", f"{text} To replace it by this one, stop those gateways first.")
+            self._hooks.sleep(1)
+        if foreign_incarnation_reason(self._database.find(), self._cluster.state()):
+            before = self._database.activity()
+            self._hooks.sleep(_ACTIVITY_SECONDS)
+            if self._database.activity() != before:
+                text = "This database is in use by gateways that follow other managers."
+                raise CommandRefused("InvalidInput", f"{text} Set metadata_url to a copy of it, or stop them first.")
+
+    def _end_isolation(self) -> None:
+        state = self._cluster.state()
+        if state.restored and not state.origin.is_copy and self._database.find().claim == state.restored:
+            self._database.release_claim()
 
     def _accept(self, reason: str) -> DatabaseMark:
         state = self._cluster.state()

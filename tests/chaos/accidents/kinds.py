@@ -14,7 +14,7 @@ _SERVER = {
     "server record": r"server\.json(\.spare)?",
     "control state": r"cluster/state",
     "control journal": r"cluster/state\.journal",
-    "previous control state": r"cluster/state\.previous",
+    "previous control state": r"cluster/state(\.previous|-[\w-]+\.replaced)",
     "master key": r"secrets/master\.key",
     "root history": r"secrets/root\.history",
     "marker": r"zapfs\.json",
