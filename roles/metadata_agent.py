@@ -72,7 +72,7 @@ def build(config: InheritedConfig) -> Application:
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)
     opened = cluster_stores.open_cluster_stores(running, cluster.state, cluster.health)
-    database = start_binding(running, verified, cluster, cluster.fetch_health)
+    database = start_binding(running, verified, cluster, partial(cluster_client.fetch_health, cluster))
     rate_limits.count_gateways(running, cluster)
     sealer = build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)

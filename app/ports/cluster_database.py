@@ -32,8 +32,12 @@ class ClusterDatabase(Protocol):
         """Withdraw that request. The database stays refused until an operator accepts it."""
         ...
 
-    def activity(self) -> object:
-        """A value that changes every few seconds while any gateway uses the database."""
+    def suspend(self, reason: str) -> None:
+        """Make this process refuse a database that is otherwise the right one; "" ends that."""
+        ...
+
+    def activity(self) -> dict[str, object]:
+        """For each gateway, a value that changes every few seconds while it uses the database."""
         ...
 
     def release_claim(self) -> None:

@@ -1,6 +1,6 @@
 """Builds what the admin APIs of all roles have in common: authentication, backups, limits, diagnostics."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -17,6 +17,7 @@ from app.api.admin.probes import MetricsAccess
 from app.api.admin.remotes import remote_endpoints
 from app.config.settings import OLD_NAMES, SETTINGS, Settings
 from app.core import limits
+from app.core.callbacks import empty_tuple
 from app.core.errors import Unavailable
 from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_CHECK_SECONDS
@@ -99,7 +100,7 @@ def start_backups(
     sealer: Sealer,
     leads: Callable[[], bool] = lambda: True,
     store: MetadataStore | None = None,
-    survivors: Callable[[], list[Survivors]] = list,
+    survivors: Callable[[], Sequence[Survivors]] = empty_tuple,
 ) -> Component:
     """Start scheduled backups, and build the endpoints. `leads`: whether this process makes the scheduled backups.
     `survivors`: see Backups. `store`: None on a manager, which cannot recognize a bucket of its own cluster."""

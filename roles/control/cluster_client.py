@@ -6,6 +6,7 @@ from time import monotonic
 from app.adapters.cluster.client import ManagerAccess, RemoteCluster
 from app.adapters.cluster.local import StateFileMirror
 from app.config.settings import Settings
+from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import NodeHealth
@@ -36,6 +37,13 @@ def connection_conditions(cluster: RemoteCluster) -> Iterator[Condition]:
 def current_health(cluster: RemoteCluster) -> Mapping[str, NodeHealth]:
     """The last heartbeats of all nodes; none without a manager, because they are then out of date."""
     return {} if int(cluster.unconfirmed_s()) else cluster.health()
+
+
+def fetch_health(cluster: RemoteCluster) -> Mapping[str, NodeHealth]:
+    """The heartbeats that the leader has now. Raises Unavailable, without waiting for unreachable managers."""
+    if not cluster.is_current():
+        raise Unavailable("no manager is reachable")
+    return cluster.fetch_health()
 
 
 def manager_access(settings: Settings, addresses: Iterable[str], cluster_id: str = "") -> ManagerAccess:

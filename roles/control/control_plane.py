@@ -14,6 +14,7 @@ from app.adapters.cluster.seed_file import SeedFile
 from app.adapters.kms.local import Sealer, sealing_key_id
 from app.config.secret_files import read_secret_file
 from app.config.settings import Settings
+from app.core.callbacks import empty_tuple
 from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, build_state
 from app.core.cluster.transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
@@ -115,7 +116,7 @@ def control_state_backups(
     sealer: Sealer,
     rotation: MasterKeyRotation,
     owns: Callable[[str], bool] = lambda _: False,
-    survivors: Callable[[], Sequence[Survivors]] = tuple,
+    survivors: Callable[[], Sequence[Survivors]] = empty_tuple,
 ) -> Backups:
     """Backup and restore of the control state. `owns`, `survivors`: see Backups."""
     form = BackupFormat(sealer)

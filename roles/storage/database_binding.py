@@ -9,6 +9,7 @@ from app.core import limits
 from app.core.placement.cluster_map import NodeHealth
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.database.gateway_database import RememberedMark
+from app.operations.storage import stores
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
@@ -31,7 +32,9 @@ def start_binding(
         gevent.sleep,
     )
     if fetch_health is not None:
-        others = ServingGateways(running.config.settings.node_id, fetch_health, time.monotonic)
+        settings = running.config.settings
+        address = str(stores.database_address(settings)) if settings.metadata_url else f"SQLite on {settings.node_id}"
+        others = ServingGateways(settings.node_id, address, fetch_health, time.monotonic)
         hooks = hooks._replace(other_gateways=others.observe)
     binding = DatabaseBinding(database, cluster, CLOCK_AND_IDS, hooks)
     running.run_every("database", limits.POSITION_REMEMBER_SECONDS, binding.check).run_now()

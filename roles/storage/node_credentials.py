@@ -13,7 +13,7 @@ from app.operations.clock import now_ms
 
 
 def node_identity(
-    settings: Settings, on_plaintext: Callable[[str], object], restored: Callable[[], str] = str
+    settings: Settings, on_plaintext: Callable[[str], object], restored: Callable[[], str]
 ) -> NodeIdentity:
     """Signs and encrypts the requests of this node. `on_plaintext`: see ClientTls; used with node_tls = prefer."""
     context = tls_context(settings, server=False)

@@ -32,7 +32,7 @@ from app.core.cluster import (
 from app.core.cluster.commands import BindDatabase, FoundCluster, PutRemote, PutTier, RegisterNode, SetDeviceState
 from app.core.cluster.remotes import RateWindow, Remote, Tier
 from app.core.cluster.transitions import RESTORED_VERSION_STEP
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, Unavailable
 from app.core.limits import CONTROL_COMMAND_BYTES_MAX
 from app.core.placement.cluster_map import IN
 from app.services.cluster.backups import BackupCodec, Backups, begin_restore_command, split_into_pieces
@@ -209,3 +209,15 @@ def test_unusable_backup_changes_nothing(manager: Manager, admin: RemoteCluster,
         backups(admin, unopened).restore(document)
     assert caught.value.status == 400
     assert manager.book.state() is before
+
+
+def test_a_running_gateway_cannot_bind_a_manager_that_is_not_bootstrapped_yet() -> None:
+    manager = Manager()
+    gateway = follower(manager, cluster_id=LOST)
+    try:
+        with pytest.raises(Unavailable, match="does not belong to a cluster yet"):
+            gateway.submit(BindDatabase("early", DATABASE))
+        assert manager.book.state().version == 0
+    finally:
+        gateway.close()
+        manager.stop()

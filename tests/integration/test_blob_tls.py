@@ -90,7 +90,7 @@ def round_trip(host: InProcessFileHost, client: FileHostClient) -> None:
 def test_adjacent_modes_exchange_data_and_every_fallback_is_reported(tmp_path: Path, client, server, encrypted):
     fallbacks: list[str] = []
     with hosting(tmp_path, settings=node(server)) as host, closing(Relay(host.port)) as relay:
-        round_trip(host, FileHostClient(relay.address, node_identity(node(client), fallbacks.append)))
+        round_trip(host, FileHostClient(relay.address, node_identity(node(client), fallbacks.append, lambda: "")))
     assert relay.seen.count(MARK) == (0 if encrypted else 3)
     assert fallbacks == ([relay.address] if (client, server) == ("prefer", "off") else [])
 
@@ -98,7 +98,7 @@ def test_adjacent_modes_exchange_data_and_every_fallback_is_reported(tmp_path: P
 def test_client_that_prefers_tls_follows_a_host_that_changes_its_mode(tmp_path: Path):
     fallbacks: list[str] = []
     with closing(Relay(0)) as relay:
-        client = FileHostClient(relay.address, node_identity(node("prefer"), fallbacks.append))
+        client = FileHostClient(relay.address, node_identity(node("prefer"), fallbacks.append, lambda: ""))
         for number, mode in enumerate(("off", "prefer", "require", "off")):
             with hosting(tmp_path / str(number), settings=node(mode)) as host:
                 relay.port, relay.seen = host.port, bytearray()
@@ -110,7 +110,7 @@ def test_client_that_prefers_tls_follows_a_host_that_changes_its_mode(tmp_path: 
 def test_host_that_requires_tls_refuses_plaintext_except_health_probes(tmp_path: Path):
     with hosting(tmp_path, settings=node("require")) as host:
         with pytest.raises(Unavailable, match="403 this file host requires TLS"):
-            round_trip(host, FileHostClient(host.address, node_identity(node("off"), print)))
+            round_trip(host, FileHostClient(host.address, node_identity(node("off"), print, lambda: "")))
         for path in ("/health", "/ready"):
             with closing(http.client.HTTPConnection(host.address)) as probe:
                 probe.sock = gevent.socket.create_connection(("127.0.0.1", host.port))
@@ -122,7 +122,7 @@ def test_client_that_requires_tls_sends_nothing_to_a_host_without_it(tmp_path: P
     monkeypatch.setattr(limits, "BLOB_STALL_SECONDS_MAX", 0.3)
     with hosting(tmp_path, settings=node("off")) as host:
         with pytest.raises(Unavailable, match=r"TLS handshake failed.*node_tls"):
-            round_trip(host, FileHostClient(host.address, node_identity(node("require"), print)))
+            round_trip(host, FileHostClient(host.address, node_identity(node("require"), print, lambda: "")))
         assert not host.reports
 
 
@@ -130,7 +130,7 @@ def test_client_that_requires_tls_sends_nothing_to_a_host_without_it(tmp_path: P
 def test_certificate_of_another_cluster_is_no_reason_to_use_plaintext(tmp_path: Path, mode):
     with hosting(tmp_path, settings=node("prefer", (NEW, b""))) as host:
         with pytest.raises(Unavailable, match="different cluster secrets"):
-            round_trip(host, FileHostClient(host.address, node_identity(node(mode), pytest.fail)))
+            round_trip(host, FileHostClient(host.address, node_identity(node(mode), pytest.fail, lambda: "")))
         assert {record.what for record in host.reports} <= {"health"}
 
 
@@ -138,14 +138,16 @@ def test_host_refuses_a_client_certificate_of_another_cluster(tmp_path: Path):
     foreign = ClientTls(tls_context(node("require", (NEW, OLD)), server=False))
     with hosting(tmp_path, settings=node("require")) as host:
         with pytest.raises(Unavailable):
-            round_trip(host, FileHostClient(host.address, replace(node_identity(node("off"), print), tls=foreign)))
+            round_trip(
+                host, FileHostClient(host.address, replace(node_identity(node("off"), print, lambda: ""), tls=foreign))
+            )
         assert not host.reports
 
 
 def test_refusal_of_a_large_upload_arrives_over_tls(tmp_path: Path):
     with hosting(tmp_path, settings=node("require")) as host:
         host.unready = "it is starting"
-        with closing(FileHostClient(host.address, node_identity(node("require"), print))) as client:
+        with closing(FileHostClient(host.address, node_identity(node("require"), print, lambda: ""))) as client:
             target = f"/blob/v1/{next(iter(host.devices))}/{NAME.blob_id.hex()}"
             with pytest.raises(Unavailable, match="503 it is starting"):
                 client.call("PUT", target, bytes(limits.FRAGMENT_BYTES_MAX))
@@ -155,13 +157,13 @@ def test_refusal_of_a_large_upload_arrives_over_tls(tmp_path: Path):
 def test_nodes_at_adjacent_steps_of_a_rotation_exchange_data(tmp_path: Path, mode):
     for number, (client, server) in enumerate([*pairwise(ROTATION), *pairwise(reversed(ROTATION))]):
         with hosting(tmp_path / str(number), settings=node(mode, server)) as host:
-            round_trip(host, FileHostClient(host.address, node_identity(node(mode, client), print)))
+            round_trip(host, FileHostClient(host.address, node_identity(node(mode, client), print, lambda: "")))
 
 
 @pytest.mark.parametrize("mode", ["off", "require"])
 def test_old_secret_is_refused_after_a_rotation(tmp_path: Path, mode):
     with hosting(tmp_path, settings=node(mode, ROTATION[-1])) as host, pytest.raises(Unavailable, match="secrets"):
-        round_trip(host, FileHostClient(host.address, node_identity(node(mode), print)))
+        round_trip(host, FileHostClient(host.address, node_identity(node(mode), print, lambda: "")))
 
 
 @pytest.mark.parametrize(("text", "mode"), [("true", "require"), ("On", "require"), ("false", "off"), ("prefer",) * 2])

@@ -87,7 +87,7 @@ class BlobHost:
         return self
 
     def peer(self) -> FileHostClient:
-        me = node_identity(self.settings, print)
+        me = node_identity(self.settings, print, lambda: "")
         return FileHostClient(f"127.0.0.1:{self.port}", NodeIdentity(me.key, "n2", me.now_ms, time.monotonic))
 
     def kill(self) -> None:

@@ -181,6 +181,22 @@ def test_a_lost_control_state_begins_again_with_its_backup_and_old_keys_read_old
     server.start()
     for key in ("plain", "kms"):
         assert server.client(alice).get_object(Bucket="kept", Key=key)["Body"].read() == BODY
+    assert not is_isolated(server)
+
+
+def is_isolated(server: Server) -> bool:
+    return b"zapfs_server_isolated 1" in ask(server, "GET", "/metrics")[1]
+
+
+def test_a_copy_leaves_the_backups_of_its_original_alone_until_it_is_promoted(ground: Any, tmp_path: Path) -> None:
+    _, server, _ = ground
+    (tmp_path / "control").write_bytes(ask(server, "POST", "/v1/backup")[1])
+    settings = {"ZAPFS_RESTORE_FROM": str(tmp_path / "control"), "ZAPFS_BACKUP_DIR": str(tmp_path / "backups")}
+    with Server(tmp_path / "copy", dev=True, workers=1, environment={**server.environment, **settings}).start() as copy:
+        assert is_isolated(copy)
+        assert not (tmp_path / "backups").exists()
+        assert ask(copy, "POST", "/v1/server-backups/promote")[0] == 204
+        assert eventually((tmp_path / "backups").exists)
 
 
 def test_a_backup_is_restored_into_an_empty_server_and_nothing_else_is(ground: Any, tmp_path: Path) -> None:

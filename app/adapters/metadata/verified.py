@@ -77,6 +77,7 @@ class VerifiedDatabase:
         self._monotonic = monotonic
         self._slots = count(first_slot)
         self._seen = DatabaseMark()  # a lower bound of the right database's position
+        self._suspension = ""
         self._checks = 0
         self._valid_until = 0.0
         self._connections: WeakSet[Any] = WeakSet()
@@ -141,7 +142,11 @@ class VerifiedDatabase:
         """See ClusterDatabase."""
         self._database.change(_decline)
 
-    def activity(self) -> object:
+    def suspend(self, reason: str) -> None:
+        """See ClusterDatabase."""
+        self._suspension, self._valid_until = reason, 0.0
+
+    def activity(self) -> dict[str, object]:
         """See ClusterDatabase."""
         return self._database.read(_readiness_leases)
 
@@ -173,6 +178,8 @@ class VerifiedDatabase:
             if found.database_id == expected.database_id and found.position and not found.missed:
                 raise _OlderDatabase(reason, expected)
             raise WrongDatabase(reason)
+        if self._suspension:
+            raise WrongDatabase(self._suspension)
         mark = DatabaseMark(found.database_id, found.position)
         if expected.database_id:
             self._seen = max(mark, self._seen) if mark.database_id == self._seen.database_id else mark
@@ -230,8 +237,9 @@ def _find(db: SqlSession) -> FoundDatabase:
     return FoundDatabase(database_id, int(position or 0), int(missed or 0), claim, bool(restored))
 
 
-def _readiness_leases(db: SqlSession) -> object:
-    return db.execute("SELECT * FROM lease WHERE name > ? AND name < ? ORDER BY name", ("ready/", "ready0")).fetchall()
+def _readiness_leases(db: SqlSession) -> dict[str, object]:
+    query = "SELECT holder, expires_ms FROM lease WHERE name > ? AND name < ?"
+    return {row[0]: row[1] for row in db.execute(query, ("ready/", "ready0")).fetchall()}
 
 
 def _decline(db: SqlSession) -> None:

@@ -26,6 +26,7 @@ from app.core.blob_protocol import (
     SIZE_HEADER,
     transfer_checksum,
 )
+from app.core.callbacks import empty_text
 from app.core.checksums import block_checksums
 from app.core.errors import Conflict, Corrupt, Overloaded, StoreError, Unavailable
 from app.core.limits import BLOCK_BYTES
@@ -266,7 +267,7 @@ class NodeIdentity:
     now_ms: Callable[[], int]
     clock: Callable[[], float]
     tls: ClientTls | None = None
-    restored: Callable[[], str] = str
+    restored: Callable[[], str] = empty_text
 
 
 class RepeatedPut(Conflict):

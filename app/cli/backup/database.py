@@ -34,7 +34,7 @@ from app.operations.remotes import CLOCKS
 from app.operations.storage import stores
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
-from app.services.cluster.restore_harm import older_database_harm
+from app.services.backup.database_harm import older_database_harm
 from migrations.run import MigrationError
 
 

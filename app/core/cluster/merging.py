@@ -15,7 +15,7 @@ def is_same_key(one: KmsKey, other: KmsKey) -> bool:
 
 
 def merged_keys(keys: Mapping[str, KmsKey], others: Iterable[KmsKey]) -> dict[str, KmsKey]:
-    """`keys` with the keys and versions that only `others` have. A destroyed key stays destroyed."""
+    """Add the keys and versions that only `others` have. A destroyed key stays destroyed."""
     merged = dict(keys)
     aliases = {alias for key in keys.values() for alias in key.aliases}
     for other in others:

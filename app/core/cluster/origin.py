@@ -16,7 +16,9 @@ class AwaitedDevice(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """`is_copy`: the original may still be running. That ends with a promotion, or once half of the `awaited` devices
+    """The relation of a restored state to its original.
+
+    `is_copy`: the original may still be running. That ends with a promotion, or once half of the `awaited` devices
     follow these managers.
 
     `version`, `epoch`: of the newest state of the original that has been merged. `compared_version`: of the newest one

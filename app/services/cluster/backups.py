@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
+from app.core.callbacks import empty_tuple
 from app.core.cluster import Account, ClusterState, KmsKey, Limits
 from app.core.cluster.commands import (
     BeginRestore,
@@ -84,7 +85,7 @@ class Backups:
         codec: BackupCodec,
         secrets_problem: Callable[[ClusterState], str],
         owns_buckets: Callable[[str], bool] = lambda _: False,
-        survivors: Callable[[], Sequence[Survivors]] = tuple,
+        survivors: Callable[[], Sequence[Survivors]] = empty_tuple,
     ) -> None:
         self._commands = commands
         self._codec = codec

@@ -16,7 +16,7 @@ from app.core.errors import CommandRefused, StoreError, Unavailable, WrongDataba
 from app.core.garbage_collection import Pause
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
-from app.services.cluster.serving_gateways import SETTLE_SECONDS, Observation
+from app.services.cluster.serving_gateways import SETTLE_SECONDS, OtherGateways, SharedDatabaseCheck
 from app.services.context import ClockAndIds
 
 _ACTIVITY_SECONDS: Final = 3 * limits.HEARTBEAT_SECONDS  # every gateway checks its readiness within this time
@@ -33,7 +33,7 @@ class BindingHooks(NamedTuple):
     log: Callable[[str, str, str], object]
     monotonic: Callable[[], float]
     sleep: Callable[[float], object] = do_nothing
-    other_gateways: Callable[[], Observation | None] = lambda: Observation((), is_settled=True)
+    other_gateways: Callable[[], OtherGateways | None] = lambda: OtherGateways((), is_settled=True)
 
 
 class Acceptance(NamedTuple):
@@ -54,6 +54,7 @@ class DatabaseBinding:
         self._cluster = cluster
         self._sources = sources
         self._hooks = hooks
+        self._shared = SharedDatabaseCheck(database, hooks.other_gateways)
         self._refusal = ""
         self._current = DatabaseMark()
         self._recorded = DatabaseMark()
@@ -73,6 +74,7 @@ class DatabaseBinding:
         if self._database.is_acceptance_requested():
             self._accept_restored()
         try:
+            self._shared.step()
             self._current = self._database.verify()
         except WrongDatabase as error:
             self._current = DatabaseMark()
@@ -166,6 +168,7 @@ class DatabaseBinding:
         if foreign and state.written_formats < DATABASE_POSITIONS:
             raise CommandRefused("InvalidInput", "Upgrade every node before accepting a database with another id.")
         mark = self._database.accept(Pause(reason, self._sources.now_ms(), lifecycle=True))
+        self._shared.end()
         self._hooks.log("warning", "database accepted", f"{reason}; garbage collection and lifecycle rules are paused")
         if foreign:
             outcome = self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark, replace=True))

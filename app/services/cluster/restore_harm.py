@@ -1,4 +1,4 @@
-"""The harm of replacing a control state or a cluster's database by an older one. Manual: docs/recovery.md#previews"""
+"""The harm of replacing a control state by an older one. Manual: docs/recovery.md#previews"""
 
 from collections.abc import Iterator
 
@@ -10,16 +10,13 @@ from app.core.cluster.state import (
     principal_of_role,
     principal_of_user,
 )
-from app.core.harm import DELETED, PUBLIC, UNLOCKED, UNRESTRICTED, Harm, summarize
+from app.core.harm import DELETED, UNRESTRICTED, Harm
 from app.core.policy.document import Principal
-from app.ports.metadata import MetadataStore
-from app.services.auth.acls import is_public
-from app.services.lookups import all_buckets
 
 
 def working_keys(state: ClusterState) -> dict[str, AccessKey]:
     """The access keys that are accepted, each under the name "KEY of HOLDER"."""
-    found = {}
+    found: dict[str, AccessKey] = {}
     for account in (one for one in state.accounts.values() if not one.disabled):
         users = (one for one in account.users.values() if is_user_enabled(account, one))
         for name, keys in ((account.name, account.keys), *((f"{account.name}/{one.name}", one.keys) for one in users)):
@@ -74,14 +71,3 @@ def _may_allow_more(newer: Principal, restored: Principal) -> bool:
     now, then = ({policy.text for policy in each.identity} for each in (newer, restored))
     bounds = [(each.boundary, each.session, each.tags) for each in (newer, restored)]
     return bool(then - now) or any('"Deny"' in text for text in now - then) or bounds[0] != bounds[1]
-
-
-def older_database_harm(store: MetadataStore) -> tuple[Harm, ...]:
-    """The harm that can be stated without the newer database. Raises StoreError."""
-    undone = "newer object locks, legal holds, snapshots and access restrictions, which are undone"
-    public = (
-        Harm(PUBLIC, "buckets that are public", examples=(bucket.name,))
-        for bucket in all_buckets(store)
-        if is_public(bucket)
-    )
-    return summarize((Harm(UNLOCKED, undone, 0, complete=False), *public), (PUBLIC, UNLOCKED))

@@ -1,37 +1,47 @@
-"""Finds the gateways that serve a database while this gateway refuses its own. Accepting it would stop them."""
+"""Finds the other gateways that serve a database. A gateway on a copy of it must neither stop them nor delete data."""
 
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.errors import Unavailable
 from app.core.limits import HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX
 from app.core.placement.cluster_map import NodeHealth
+from app.ports.cluster_database import ClusterDatabase
 
 SETTLE_SECONDS: Final = HEARTBEAT_SECONDS_MAX + 2 * HEARTBEAT_SECONDS
 """After this time, heartbeats show that a gateway has stopped or has lost its database."""
 _QUIET_SECONDS: Final = 2 * HEARTBEAT_SECONDS  # a new leader has heard all gateways by then
 
 
-class Observation(NamedTuple):
-    """`is_settled`: the result has lasted too long to come from outdated or missing heartbeats."""
+class OtherGateways(NamedTuple):
+    """The other gateways that use a database. `has_same_address`: one of them has this gateway's database address.
+
+    `is_settled`: the result has lasted too long to come from outdated or missing heartbeats."""
 
     serving: tuple[str, ...]
     is_settled: bool
+    has_same_address: bool = False
 
 
 class ServingGateways:
-    """`fetch_health` asks the managers, and raises Unavailable."""
+    """Reads heartbeats. `database`: as in this gateway's NodeReport. `fetch_health` raises Unavailable."""
 
     def __init__(
-        self, node_id: str, fetch_health: Callable[[], Mapping[str, NodeHealth]], monotonic: Callable[[], float]
+        self,
+        node_id: str,
+        database: str,
+        fetch_health: Callable[[], Mapping[str, NodeHealth]],
+        monotonic: Callable[[], float],
     ) -> None:
         self._node_id = node_id
+        self._database = database
         self._fetch_health = fetch_health
         self._monotonic = monotonic
         self._any_serving: bool | None = None
         self._since_s = self._last_s = 0.0
 
-    def observe(self) -> Observation | None:
+    def observe(self) -> OtherGateways | None:
         """Call it about every second. None while the managers are unreachable."""
         try:
             health = self._fetch_health()
@@ -39,10 +49,51 @@ class ServingGateways:
             self._any_serving = None
             return None
         reports = (one.report for one in health.values() if one.up and one.report and one.node_id != self._node_id)
-        serving = [one.node_id for one in reports if one.role == "metadata" and (one.uses_database or not one.unready)]
+        serving = {
+            one.node_id: one.database
+            for one in reports
+            if one.role == "metadata" and (one.uses_database or not one.unready)
+        }
         now_s = self._monotonic()
         if bool(serving) != self._any_serving or now_s - self._last_s > HEARTBEAT_SECONDS_MAX:
             self._any_serving, self._since_s = bool(serving), now_s
         self._last_s = now_s
         needed_s = SETTLE_SECONDS if serving else _QUIET_SECONDS
-        return Observation(tuple(sorted(serving)), now_s - self._since_s >= needed_s)
+        return OtherGateways(
+            tuple(sorted(serving)), now_s - self._since_s >= needed_s, self._database in serving.values()
+        )
+
+
+class SharedDatabaseCheck:
+    """Verifies once after a start that this gateway shares its database with those that are already serving.
+
+    The dump of an idle cluster has the right id and position. Only the missing activity shows that it is a copy.
+    """
+
+    def __init__(self, database: ClusterDatabase, other_gateways: Callable[[], OtherGateways | None]) -> None:
+        self._database = database
+        self._other_gateways = other_gateways
+        self._leases: dict[str, object] = {}
+        self._is_copy = False
+        self._has_passed = False
+
+    def step(self) -> None:
+        """Suspend or resume the use of the database by this process. Raises StoreError."""
+        if self._has_passed or (others := self._other_gateways()) is None:
+            return
+        if others.has_same_address or not (others.serving or self._is_copy):
+            self.end()
+        elif others.serving:
+            self._database.suspend(
+                f"the metadata database shows no activity of the other gateways, so it may be a copy. Correct "
+                f"metadata_url, or stop them and run `{ACCEPT_COMMAND}`"
+            )
+            leases = self._database.activity()
+            self._is_copy |= others.is_settled
+            if any(self._leases.setdefault(name, leases.get(name)) != leases.get(name) for name in others.serving):
+                self.end()
+
+    def end(self) -> None:
+        """Use the database from now on."""
+        self._has_passed = True
+        self._database.suspend("")

@@ -10,7 +10,9 @@ _CLUSTERS_MAX: Final = 4  # that share one secret; each takes up to CONTROL_MESS
 
 @dataclass(slots=True)
 class OfferedState:
-    """`versions`: by node id. `document`: the newest state that has arrived, compressed; `version` is its version."""
+    """The offers of one cluster.
+
+    `versions`: by node id. `document`: the newest state that has arrived, compressed; `version` is its version."""
 
     versions: dict[str, int] = field(default_factory=dict)
     version: int = 0

@@ -5,6 +5,7 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,11 +16,15 @@ from app.core import limits
 from app.core.cluster import ClusterState, Command, Outcome, apply
 from app.core.cluster.commands import FoundCluster, RaiseFormats, RecordDatabase
 from app.core.cluster.database import DatabaseMark
+from app.core.cluster.origin import Origin
 from app.core.cluster.state import DATABASE_POSITIONS
 from app.core.errors import CommandRefused, Unavailable, WrongDatabase
 from app.core.model import Bucket
+from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.services.background.pauses import read_pause
+from app.services.backup.isolation import ISOLATION_NOTE, confirm_restore, is_isolated
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
+from app.services.cluster.serving_gateways import ServingGateways
 from app.services.context import ClockAndIds
 from migrations.run import migrate_sqlite
 
@@ -32,6 +37,8 @@ class Managers:
     def __init__(self, formats: int = DATABASE_POSITIONS) -> None:
         self._state = ClusterState()
         self.now_s = 0.0
+        self.serving: list[str] | None = []  # other gateways; None: the managers are unreachable
+        self.meanwhile = lambda: None
         self.submit(FoundCluster("1", "c" * 32, 16))
         self.submit(RaiseFormats("2", formats))
 
@@ -43,6 +50,20 @@ class Managers:
         return outcome
 
     def close(self) -> None: ...
+
+    def fetch_health(self) -> dict[str, NodeHealth]:
+        if self.serving is None:
+            raise Unavailable("no manager")
+        return {name: NodeHealth(name, True, 0, NodeReport(name, "metadata", 0)) for name in self.serving}
+
+    def advance(self, seconds: float) -> None:
+        self.now_s += seconds
+        self.meanwhile()
+
+    def restored(self) -> "Managers":
+        copy = Managers()
+        copy._state = replace(self._state, restored="r" * 32, origin=Origin(is_copy=True))
+        return copy
 
 
 class Gateway:
@@ -57,8 +78,11 @@ class Gateway:
             ),
             itertools.count().__next__,
             0,
+            managers.state,
         )
-        hooks = BindingHooks(self._remember, lambda *_: None, lambda: managers.now_s)
+        self.managers = managers
+        others = ServingGateways("own", path.name, managers.fetch_health, lambda: managers.now_s)
+        hooks = BindingHooks(self._remember, lambda *_: None, lambda: managers.now_s, managers.advance, others.observe)
         self.binding = DatabaseBinding(self.database, managers, SOURCES, hooks)
 
     def _remember(self, mark: DatabaseMark) -> None:
@@ -67,6 +91,14 @@ class Gateway:
     def step(self) -> None:
         self.binding.check()
         self.binding.record()
+
+    def run(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.step()
+            self.managers.advance(1)
+
+    def check_readiness(self, now_s: float) -> None:
+        self.store.lease_take("ready/live", "live", int(now_s * 1000), 1_000)
 
     def write(self) -> None:
         self.store.bucket_create(Bucket(os.urandom(16), os.urandom(8).hex(), "o" * 64, 1))
@@ -191,7 +223,74 @@ def test_restore_procedure_can_request_the_acceptance(copies: Copies, tmp_path: 
     with closing(SqliteStore(tmp_path / "old.db")) as restored:
         restored.note_put("cluster/accept-database", b"")
     gateway = copies.start("old.db")
-    gateway.step()
+    gateway.run(5)
     assert gateway.binding.unbound_reason() == ""
     assert read_pause(gateway.store) is not None
     assert not gateway.database.is_acceptance_requested()
+
+
+@pytest.mark.parametrize("made_by", ["database restore", "an SQL dump"])
+def test_a_spare_gateway_on_a_copy_neither_stops_the_others_nor_collects(
+    copies: Copies, tmp_path: Path, made_by: str
+) -> None:
+    if made_by == "database restore":
+        with closing(SqliteStore(tmp_path / "old.db")) as restored:
+            restored.note_put("cluster/accept-database", b"")
+    spare = copies.start("old.db")  # it has the last recorded position
+    copies.managers.serving = ["live"]
+    spare.run(60)
+    with pytest.raises(CommandRefused, match="in use by live"):
+        spare.binding.accept()
+    copies.managers.serving = []  # a restart
+    spare.run(60)
+    with pytest.raises(WrongDatabase):
+        spare.store.blobs_due(1, 1)
+    assert copies.current.binding.unbound_reason() == ""
+    assert spare.binding.accept().accepted
+    spare.write()
+
+
+def test_acceptance_waits_for_the_managers_and_outlasts_stale_heartbeats(copies: Copies, tmp_path: Path) -> None:
+    with closing(SqliteStore(tmp_path / "old.db")) as restored:
+        restored.note_put("cluster/accept-database", b"")
+    gateway = copies.start("old.db")
+    for serving, seconds in ((None, 60), (["stopped"], 10), ([], 5)):
+        assert "was restored" in gateway.binding.unbound_reason()
+        copies.managers.serving = serving
+        gateway.run(seconds)
+    gateway.write()
+
+
+def test_a_gateway_may_reach_the_shared_database_at_another_address(copies: Copies) -> None:
+    managers, gateway = copies.managers, copies.start("new.db")
+    managers.serving, managers.meanwhile = ["live"], lambda: copies.current.check_readiness(managers.now_s)
+    gateway.run(2)
+    gateway.write()
+
+
+def test_a_drill_refuses_the_database_of_its_original_and_a_recovery_uses_it(copies: Copies) -> None:
+    managers = copies.managers.restored()
+    managers.meanwhile = lambda: copies.current.check_readiness(managers.now_s)
+    gateway = copies.start("new.db", managers)
+    gateway.run(30)
+    with pytest.raises(WrongDatabase, match="the original may still use"):
+        gateway.write()
+    with pytest.raises(CommandRefused, match="follow other managers"):
+        gateway.binding.accept()
+    confirm_restore(managers, "confirmed")
+    gateway.write()
+    assert not is_isolated(gateway.store)
+
+
+@pytest.mark.parametrize("note", [None, b"name of a backup"])
+def test_a_dump_is_isolated_until_the_recovery_is_confirmed(copies: Copies, tmp_path: Path, note: bytes | None) -> None:
+    with closing(SqliteStore(tmp_path / "old.db")) as restored:
+        restored.note_put(ISOLATION_NOTE, note)
+    drill = copies.start("old.db", copies.managers.restored())
+    assert drill.binding.accept().accepted
+    drill.run(5)
+    assert is_isolated(drill.store)
+    assert "another restored copy" in copies.start("old.db").binding.unbound_reason()
+    confirm_restore(drill.managers, "confirmed")
+    drill.step()
+    assert is_isolated(drill.store) == bool(note)
