@@ -185,7 +185,7 @@ def test_a_lost_control_state_begins_again_with_its_backup_and_old_keys_read_old
 
 
 def is_isolated(server: Server) -> bool:
-    return b"zapfs_server_isolated 1" in ask(server, "GET", "/metrics")[1]
+    return b"\nzapfs_server_isolated 1" in ask(server, "GET", "/metrics")[1]
 
 
 def test_a_copy_leaves_the_backups_of_its_original_alone_until_it_is_promoted(ground: Any, tmp_path: Path) -> None:

@@ -144,8 +144,8 @@ def test_blob_port_serves_only_requests_signed_by_members(faces: Faces) -> None:
     now = time.time_ns() // 1_000_000
     status, suspects = ("GET", f"{BLOBS}/status"), ("POST", f"{BLOBS}/suspects?why=missing")
 
-    def asked(proof: str, method: str, target: str, body: bytes = b"") -> int:
-        said = {"zapfs-checksum": transfer_checksum(body)} if body else {}
+    def asked(proof: str, method: str, target: str, body: bytes = b"", incarnation: str = "first") -> int:
+        said = {"zapfs-checksum": transfer_checksum(body), "zapfs-incarnation": incarnation} if body else {}
         return faces.ask(
             "file-1.blob_bind", method, target, {"zapfs-protocol": "1", "zapfs-proof": proof} | said, body
         ).status
@@ -166,6 +166,7 @@ def test_blob_port_serves_only_requests_signed_by_members(faces: Faces) -> None:
         assert asked(proof, *status) == 401, proof
     proof = blob_protocol.sign_request(key, "n", now, (*suspects, transfer_checksum(b"a" * 16)))
     assert asked(proof, *suspects, b"a" * 16) == 204
+    assert [asked(proof, *suspects, b"a" * 16, other) for other in ("", "0" * 32)] == [403, 403]
     assert asked(proof, *suspects, b"b" * 16) == 401
     for target in ("/metrics", "/v1/cluster", "/", "/blob/v1/../health", "/_internal"):
         assert asked("", "GET", target) == 401, target

@@ -82,7 +82,7 @@ def foreign_incarnation_reason(found: FoundDatabase, state: ClusterState) -> str
         )
     if required_claim(state) and not found.claim:
         return (
-            "the control state was restored, and the original may still use this database. In a recovery, start the "
-            f"file hosts or run `zapfs backup promote`. For a copy of the database, run `{ACCEPT_COMMAND}`"
+            "the control state was restored, and the original may still use this database. If the original is lost, "
+            f"start its file hosts or run `zapfs backup promote`. For a copy of the database, run `{ACCEPT_COMMAND}`"
         )
     return ""
