@@ -83,7 +83,7 @@ def _run_command(given: argparse.Namespace) -> int:
         return local_cluster.run(given)
     try:
         minio = minio_form.translate(given, os.environ) if given.command == SERVER else minio_form.MinioForm()
-        environment = _environment(given.command, given.config)
+        environment = _environment("database" if vars(given).get("from_sqlite") else given.command, given.config)
         settings = resolve_settings(_flags(given), environment, given.config, minio.settings)
     except SettingsError as error:
         for mistake in error.mistakes:
@@ -94,16 +94,22 @@ def _run_command(given: argparse.Namespace) -> int:
     if given.command in ROLES:
         return _serve(given.command, settings)
     if given.command in ("fsck", "migrate"):
-        from app.cli import maintenance
-
-        if given.command == "migrate":
-            return maintenance.migrate(settings, new_database=given.new_database)
-        return maintenance.fsck(settings, resume=given.resume)
+        return _maintain(given, settings)
     if given.command == "health":
         from app.cli import health
 
         return health.run(settings.data_dir, live=given.live)
     return _administer(given, settings)
+
+
+def _maintain(given: argparse.Namespace, settings: Settings) -> int:
+    from app.cli import maintenance
+
+    if given.command == "fsck":
+        return maintenance.fsck(settings, resume=given.resume)
+    if given.from_sqlite:
+        return maintenance.move_from_sqlite(settings)
+    return maintenance.migrate(settings, new_database=given.new_database)
 
 
 def _administer(given: argparse.Namespace, settings: Settings) -> int:
@@ -283,6 +289,9 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     migrate.add_argument(
         "--new-database", action="store_true", help="create an empty database even if the store previously had one"
+    )
+    migrate.add_argument(
+        "--from-sqlite", action="store_true", help="move the database of a stopped server or gateway to metadata_url"
     )
     _add_settings(migrate, ["data_dir"])
     fsck = commands.add_parser("fsck", help="read all objects and report missing, damaged and orphaned data")

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from app.core import limits
 from app.core.model import BlobId, FoundBlob
 
+RESTORED_DATABASE: Final = "the database was restored"  # the reason of a pause
 PAUSE_NOTE: Final = "gc/pause"
 READS_NOTE_PREFIX: Final = "reads/"
 """Followed by a gateway's node id: its oldest read in progress. Gateways of every release write it."""

@@ -7,7 +7,7 @@ keys. See docs/internals/encryption.md.
 import uuid
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -37,6 +37,7 @@ from app.core.cluster.state import (
     KEY_SERVICES,
     PENDING_DELETION,
 )
+from app.core.cluster.transitions import reseal
 from app.core.encryption import derive_key
 from app.core.errors import CommandRefused, Corrupt, S3Error, Unavailable
 from app.core.key_services import HeldMaterial, held_material
@@ -363,6 +364,18 @@ def unopenable_reason(
     except Corrupt as error:
         return str(error)
     return ""
+
+
+def resealed_state(
+    state: ClusterState, secret: Callable[[str, bytes], bytes], material: Callable[[str, int, bytes], bytes]
+) -> ClusterState:
+    """A state that is not in force yet, with each secret and material replaced by the result of these functions."""
+    state = reseal(state, Reseal("", tuple(Resealed(*each, secret(*each)) for each in sealed_secrets(state))))
+    kms_keys = {}
+    for key_id, key in state.kms_keys.items():
+        new = {version: material(key_id, version, sealed) for version, sealed in _sealed_versions(key)}
+        kms_keys[key_id] = replace(key, versions=tuple(new.get(*each) for each in enumerate(key.versions)))
+    return replace(state, kms_keys=kms_keys)
 
 
 def sealed_secrets(state: ClusterState) -> Iterator[SealedSecret]:

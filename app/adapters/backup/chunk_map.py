@@ -46,6 +46,10 @@ _HELD: Final = (
     "SELECT b.name, v.key, 'snapshot', v.size FROM {0}.obj_held v "
     "CROSS JOIN {0}.bucket b ON b.bucket_id = v.bucket_id WHERE "
 )
+_NOTES_OF_ORIGINAL: Final = (
+    *("database", "server/*", "cluster/*", "formats/*", "totals/gateway/*"),  # its identity and its nodes
+    *("gc/quarantine*", "gc/scan", "conversion", "relinking"),  # the state of its devices
+)
 _SEQ_MAX: Final = 2**63 - 1
 
 
@@ -88,6 +92,17 @@ class ChunkMap:
     def forget_lost(self) -> None:
         """Before another attempt to restore them."""
         self._db.execute("DELETE FROM moved WHERE lost")
+
+    def forget(self, new: ChunkId) -> None:
+        """Before a chunk is stored again."""
+        self._db.execute("DELETE FROM moved WHERE new = ?", (new,))
+
+    def stored(self) -> Iterator[ChunkEntry]:
+        """The recorded blobs that should exist. The map may change during the iteration."""
+        query, after = "SELECT new, blob, length FROM moved WHERE new > ? AND NOT lost ORDER BY new LIMIT ?", b""
+        while page := self._db.execute(query, (after, SWEEP_ROWS)).fetchall():
+            yield from map(ChunkEntry._make, page)
+            after = page[-1][0]
 
     def find(self, old: ChunkId) -> ChunkEntry | None:
         row = self._db.execute("SELECT new, blob, length FROM moved WHERE old = ?", (old,)).fetchone()
@@ -188,11 +203,12 @@ def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server
         db.execute("PRAGMA journal_mode=WAL").fetchall()
         db.execute("BEGIN")
         db.execute("DELETE FROM lease")
+        db.execute("DELETE FROM note WHERE name = 'backup/jobs' OR name GLOB 'reads/*'")
         if is_new_server:
             db.execute("DELETE FROM blob_gc")
             db.execute("DELETE FROM note WHERE name GLOB ?", (f"{TOTALS_NOTE}*/{BLOB_QUEUE}",))
             db.execute("DELETE FROM blob_quarantine")
-            db.execute("DELETE FROM note WHERE name = 'database' OR name GLOB 'server/*' OR name GLOB 'gc/quarantine*'")
+            db.executemany("DELETE FROM note WHERE name GLOB ?", ((name,) for name in _NOTES_OF_ORIGINAL))
         db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes.items())
         db.execute("COMMIT")
         # The file is moved without its log, and closing the connection would not report a failed checkpoint.

@@ -8,6 +8,7 @@ import json
 from base64 import b64decode
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import groupby
 from typing import Final
 
 import gevent
@@ -18,9 +19,9 @@ from app.adapters.metadata.mysql_dump import NOT_COPIED, existing_tables, query
 from app.adapters.metadata.verified import ACCEPT_NOTE, RESTORING_NOTE
 from app.core.errors import Conflict, Corrupt, Unavailable
 from app.core.garbage_collection import PAUSE_NOTE, Pause
-from app.core.limits import DATABASE_RESTORE_BATCH_BYTES, POSITION_CHECK_SECONDS
+from app.core.limits import DATABASE_RESTORE_BATCH_BYTES, POSITION_CHECK_SECONDS, SWEEP_ROWS
 
-_USER_TABLES: Final = ("bucket", "obj_version", "obj_head", "upload")
+_USER_TABLES: Final = ("bucket", "obj_version", "obj_head", "upload", "snapshot")
 _DENIED: Final = frozenset({1044, 1142})
 _CHECKING: Final = b"checking "  # the note while a gateway may still be writing; rows under it are not discarded
 _LOADING: Final = b"loading "
@@ -34,9 +35,11 @@ class Restore:
     """The steps of one restore, in the order of the methods. They raise StoreError and the driver's errors.
 
     `token`: unique to this run. A later run takes the note over, and this one then fails with Conflict.
+    `expendable`: the names of buckets that may be discarded if they are empty.
     """
 
-    def __init__(self, cursor: Cursor, token: bytes) -> None:
+    def __init__(self, cursor: Cursor, token: bytes, expendable: Sequence[str] = ()) -> None:
+        self._expendable = expendable
         self._cursor = cursor
         self._token = token
         self._steps = 0
@@ -85,19 +88,17 @@ class Restore:
         self._replace_note(mine[1])
 
     def load(self, lines: Iterable[bytes]) -> None:
-        """Insert the rows, in small transactions."""
-        head, batch, size = "", list[str](), 0
-        for line in lines:
-            entry = json.loads(line)
-            if isinstance(entry, dict) or size + len(line) > DATABASE_RESTORE_BATCH_BYTES:
-                self._insert(head, batch)
-                batch, size = [], 0
-            if isinstance(entry, dict):
-                head = self._begin_table(entry["table"], entry["columns"])
+        """Insert the lines of a database backup."""
+        for is_header, entries in groupby(map(json.loads, lines), lambda entry: isinstance(entry, dict)):
+            if is_header:
+                for header in entries:
+                    head = self._begin_table(header["table"], header["columns"])
             else:
-                batch.append(f"({','.join(map(self._literal, entry))})")
-                size += len(line)
-        self._insert(head, batch)
+                self._insert_rows(head, entries)
+
+    def load_table(self, table: str, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+        """Replace the rows of a table."""
+        self._insert_rows(self._begin_table(table, columns), rows)
 
     def require_rows(self, expected: Mapping[str, int]) -> None:
         """Raises Corrupt unless each table has the number of rows of the backup."""
@@ -106,24 +107,35 @@ class Restore:
             if found - (table == "note") != rows:
                 raise Corrupt(f"the table {table} does not have the backup's {rows} rows; run the restore again")
 
-    def finish(self, pause: Pause) -> None:
-        """Hand the database over to the gateways, with garbage collection paused."""
+    def finish(self, pause: Pause | None) -> None:
+        """Hand the database over to the gateways. With a `pause`, they are also asked to accept it."""
         with self._transaction():
             self._advance()
-            self._put_note(PAUSE_NOTE, pause.encode())
-            self._put_note(ACCEPT_NOTE, b"")
+            if pause is not None:
+                self._put_note(PAUSE_NOTE, pause.encode())
+                self._put_note(ACCEPT_NOTE, b"")
             self._cursor.execute("DELETE FROM note WHERE name = %s", (RESTORING_NOTE,))
 
     def _begin_table(self, table: str, columns: Sequence[str]) -> str:
         if table in NOT_COPIED or not all(name.isidentifier() for name in (table, *columns)):
             raise Corrupt(f"the backup has an unexpected table: {table}")
-        with self._transaction():  # a gateway may have written bookkeeping rows before the claim
-            self._advance()
-            if table == "note":
-                self._cursor.execute("DELETE FROM note WHERE name <> %s", (RESTORING_NOTE,))
-            else:
-                self._cursor.execute(f"DELETE FROM `{table}`")
+        others, deleted = f"name <> '{RESTORING_NOTE}'" if table == "note" else "1 = 1", SWEEP_ROWS
+        while deleted == SWEEP_ROWS:  # the bookkeeping of gateways, or the rows of an interrupted restore
+            with self._transaction():
+                self._advance()
+                deleted = self._cursor.execute(f"DELETE FROM `{table}` WHERE {others} LIMIT {SWEEP_ROWS}")
         return f"INSERT INTO `{table}` (`{'`, `'.join(columns)}`) VALUES "
+
+    def _insert_rows(self, head: str, rows: Iterable[Sequence[object]]) -> None:
+        batch, size = list[str](), 0
+        for row in rows:
+            values = f"({','.join(map(self._literal, row))})"
+            if size + len(values) > DATABASE_RESTORE_BATCH_BYTES:
+                self._insert(head, batch)
+                batch, size = [], 0
+            batch.append(values)
+            size += len(values)
+        self._insert(head, batch)
 
     def _insert(self, head: str, batch: Sequence[str]) -> None:
         if batch:
@@ -132,13 +144,17 @@ class Restore:
                 self._cursor.execute(head + ",".join(batch))
 
     def _literal(self, value: object) -> str:
-        if isinstance(value, list):
-            return f"x'{b64decode(value[0]).hex()}'"
+        if isinstance(value, list | bytes):
+            return f"x'{(b64decode(value[0]) if isinstance(value, list) else value).hex()}'"
         return str(self._cursor.connection.escape(value))
 
     def _require_empty(self, tables: set[str]) -> None:
         for table in tables.intersection(_USER_TABLES):
-            if query(self._cursor, f"SELECT 1 FROM {table} LIMIT 1"):
+            column, limit = "name" if table == "bucket" else "1", len(self._expendable) + 1
+            if any(
+                row[0] not in self._expendable
+                for row in query(self._cursor, f"SELECT {column} FROM {table} LIMIT {limit}")
+            ):
                 raise DatabaseInUse(
                     "the database has buckets or objects, so nothing was restored. Restore into an empty database"
                 )

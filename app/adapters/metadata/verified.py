@@ -38,14 +38,16 @@ ACCEPT_NOTE: Final = "cluster/accept-database"  # written by a restore
 _DECLINED: Final = b"declined"  # its document once only an operator may accept the database
 _CLAIM_NOTE: Final = "cluster/incarnation"
 RESTORING_NOTE: Final = "database/restoring"
-RESTORING: Final = (
-    "the metadata database is being restored. If `zapfs database restore` was interrupted, run that command again"
-)
+RESTORING: Final = "the metadata database is being restored. If the restore was interrupted, run that command again"
 MISSED_SLOT: Final = -1  # in the table of the position, so that loading a dump replaces both together
 _FIND: Final = (
     "SELECT (SELECT document FROM note WHERE name = ?), (SELECT sum(changes) FROM write_position WHERE slot >= 0), "
     "(SELECT changes FROM write_position WHERE slot = ?), (SELECT count(*) FROM note WHERE name = ?), "
     "(SELECT document FROM note WHERE name = ?), (SELECT count(*) FROM note WHERE name = ?)"
+)
+MARK_QUERY: Final = (
+    f"SELECT (SELECT document FROM note WHERE name = '{ID_NOTE}'), "
+    "(SELECT sum(changes) FROM write_position WHERE slot >= 0)"
 )
 _ADD_NOTE: Final = "INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _ADVANCE: Final = (

@@ -20,7 +20,9 @@ def add_commands(commands: Any, connection: argparse.ArgumentParser, add_setting
     `commands`: the subparsers of `zapfs`. `connection`: has the flags for reaching the admin API.
     """
     _add_backup(
-        _verbs(commands, "backup", "back up or restore a server, including its objects"), connection, add_settings
+        _verbs(commands, "backup", "back up or restore a server or cluster, including its objects"),
+        connection,
+        add_settings,
     )
     _add_checkpoint(
         _verbs(commands, "checkpoint", "manage point-in-time copies of a server's metadata"), connection, add_settings
@@ -38,7 +40,7 @@ def _parser(commands: Any, name: str, text: str, *parents: argparse.ArgumentPars
 
 
 def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
-    create = _parser(verbs, "create", "back up the running server; only new data is copied", connection)
+    create = _parser(verbs, "create", "back up the running server or cluster; only new data is copied", connection)
     create.add_argument("--initialize", action="store_true", help="start over at a destination that lost its backups")
     _parser(verbs, "status", "show all kinds of backup, the running backup and the latest results", connection)
     _parser(verbs, "cancel", "stop the running backup or prune; the next backup reuses what was copied", connection)
@@ -47,8 +49,13 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     verify = _parser(verbs, "verify", "read backups and verify every checksum")
     verify.add_argument("--name", help="verify this backup only")
     prune = _parser(verbs, "prune", "delete backups that are outside the server's retention settings", connection)
-    restore = _parser(verbs, "restore", "restore a backup into an empty data directory and empty devices")
+    restore = _parser(verbs, "restore", "restore a backup as a server, or into a cluster whose database is empty")
     restore.add_argument("--name", help="the backup to restore (default: the newest complete one)")
+    # These two also apply without --bucket, to the rollback of a server by a metadata-only backup.
+    restore.add_argument("--dry-run", action="store_true", help="only show what would be replaced or lost")
+    restore.add_argument(
+        "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
+    )
     _parser(
         verbs,
         "promote",

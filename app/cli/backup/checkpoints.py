@@ -44,7 +44,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         raise Missing(f"there is no checkpoint {given.name}; `zapfs checkpoint list` shows the names")
     if given.verb == "verify":
         return _verify(chosen) or int(bool(problems) and not given.name)
-    return _restore(given, settings, chosen)
+    return restore(
+        given, settings, chosen, master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
+    )
 
 
 def _list(found: Sequence[Checkpoint], *, as_json: bool) -> None:
@@ -79,7 +81,8 @@ def _verify(chosen: Sequence[Checkpoint]) -> int:
     return int(bool(damaged) or any(each.manifest.database.damaged_objects for each in chosen))
 
 
-def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Checkpoint]) -> int:
+def restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Checkpoint], keys: Sequence[bytes]) -> int:
+    """Restore the first intact checkpoint. Returns and raises as `run`."""
     if len({each.manifest.database.database_id for each in chosen}) > 1:
         raise CannotStart("the checkpoints belong to different databases; specify one from `zapfs checkpoint list`")
     allow, harms = parse_kinds(given.allow or ()), list[Harm]()
@@ -88,7 +91,6 @@ def _restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Che
         harms.extend(found)
         print_lines(format_harm(each.to_json() for each in found))
 
-    keys = master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
     settings = master_keys.with_keys_loaded(settings)
     owner = chosen[0].copies[0].stat()
     if not settings.data_dir.exists():

@@ -13,19 +13,20 @@ from app.adapters.backup import contents, inventory
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.repository import MARKER, BackupListing, Repository
-from app.cli.backup import keyless, recovery
-from app.cli.backup.reports import object_lines, shown_progress, tier_lines
-from app.cli.output import format_table, format_time, print_error, print_line, print_lines
+from app.cli.backup import keyless, recovery, restore
+from app.cli.backup.reports import shown_progress
+from app.cli.output import format_table, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.backup.manifests import BackupManifest
+from app.core.backup.progress import Progress
 from app.core.errors import Missing, StoreError
-from app.operations.backup import restore
 from app.operations.backup.published_holds import PublishedHolds
+from app.operations.backup.restore import unfinished_backup
+from app.operations.backup.restore_source import RestoreRequest
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
-from app.services.backup.isolation import ISOLATED
 
 _THREADS = 2
 
@@ -64,6 +65,7 @@ def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_
             "name": backup.name,
             "created_ms": backup.created_ms,
             "complete": backup.is_complete and not external(backup).may_be_lost,
+            "metadata_only": backup.metadata_only,
             "objects": backup.database.objects,
             "object_bytes": backup.database.object_bytes,
             "written_bytes": backup.counts.written_bytes,
@@ -129,7 +131,7 @@ def _restore(
     offload: ThreadPool,
 ) -> int:
     repository, keys = opened.repository, opened.keys
-    name = given.name or restore.unfinished_backup(settings)
+    name = given.name or unfinished_backup(settings)
     if not name and listing.unreadable:
         raise CannotStart("the newest backup is unknown because a manifest cannot be read: choose one with --name")
     manifest = _named(listing, name) if name else next((each for each in listing.backups if each.is_complete), None)
@@ -140,19 +142,4 @@ def _restore(
     if problem := PublishedHolds(repository).of(manifest, now_ms()).problem:
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings)
-    with shown_progress("restore") as progress:
-        request = restore.RestoreRequest(repository, manifest, keys, progress, print_error)
-        lost = restore.restore_backup(settings, request, offload)
-    summary = manifest.database
-    print_line(f"restored backup {manifest.name} of {format_time(manifest.created_ms)}: {summary.objects} objects")
-    print_lines(tier_lines(summary.tiered_objects))
-    print_line(f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}.")
-    print_line(f"Note: {ISOLATED}.")
-    print_line(
-        "Garbage collection and lifecycle rules are paused. Review the lifecycle rules, which were restored from the "
-        "backup. To end the pause, run `zapfs backup promote` or `zapfs admin gc resume`."
-    )
-    if lost.count:
-        print_lines(object_lines("objects whose data is missing from the backup", lost.count, lost.first, lost.file))
-        print_error("the restore is incomplete")
-    return int(bool(lost.count))
+    return restore.run(given, settings, RestoreRequest(repository, manifest, keys, Progress(), print_error), offload)

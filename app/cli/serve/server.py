@@ -87,6 +87,7 @@ def _serve(settings: Settings) -> int:
     sockets, failed, restarts = Sockets(), None, deque[float](maxlen=_RESTARTS_MAX)
     if settings.metadata_url:
         return _serve_with_sql_server(settings, sockets)
+    data_dir.require_unmoved_database(settings.data_dir)
     while True:
         with _long_start(settings, sockets):
             start, prepared = _choose_and_prepare(settings, failed, sockets)

@@ -831,7 +831,8 @@ def _set_limits(state: ClusterState, command: commands.SetLimits) -> ClusterStat
     return replace(state, limits=with_entry(state.limits, key, command.limits))
 
 
-def _reseal(state: ClusterState, command: commands.Reseal) -> ClusterState:
+def reseal(state: ClusterState, command: commands.Reseal) -> ClusterState:
+    """Replace the secrets that still have their old value."""
     for secret in command.secrets:
         if secret.name.startswith(SEALED_AS):
             state = remote_transitions.reseal_remote(state, secret)
@@ -865,7 +866,7 @@ _TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] 
     commands.SetDisabled: _set_disabled,
     commands.Rename: _rename,
     commands.SetLimits: _set_limits,
-    commands.Reseal: _reseal,
+    commands.Reseal: reseal,
     commands.ResealMaterial: _reseal_material,
     commands.CreateKmsKey: _create_kms_key,
     commands.RotateKmsKey: _rotate_kms_key,

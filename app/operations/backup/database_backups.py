@@ -31,7 +31,7 @@ from app.core.backup.retention import Retention
 from app.core.callbacks import do_nothing
 from app.core.cluster.database import DatabaseMark, wrong_database_reason
 from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
-from app.core.garbage_collection import Pause
+from app.core.garbage_collection import RESTORED_DATABASE, Pause
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.published_holds import place_of, settle_holds
 from app.operations.clock import CLOCK_AND_IDS, now_ms
@@ -293,7 +293,7 @@ def restore_database(settings: DatabaseBackupOptions, archive: DatabaseArchive, 
         restore.load(archive.lines(manifest))
         restore.require_rows(manifest.rows or {})
         migrations.migrate_mysql(cursor)
-        restore.finish(Pause("the database was restored", now_ms(), lifecycle=True))
+        restore.finish(Pause(RESTORED_DATABASE, now_ms(), lifecycle=True))
 
 
 def _require_known_schema(schema: int, subject: str) -> None:

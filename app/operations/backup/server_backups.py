@@ -26,6 +26,7 @@ from app.core.backup.holds import Hold
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.core.garbage_collection import RESTORED_DATABASE
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.operations.backup import destination_keys, master_keys
@@ -116,7 +117,7 @@ class ServerBackups:
         if is_isolated(self._source.store):
             self._state.record_success()  # what failed before concerns the original, or was refused as isolated
         pause = read_pause(self._source.store)
-        if pause is not None and pause.reason == RESTORE_PAUSE:
+        if pause is not None and pause.reason in (RESTORE_PAUSE, RESTORED_DATABASE):
             end_pause(self._source.store)
         self._source.store.note_put(ISOLATION_NOTE, None)
 

@@ -59,6 +59,11 @@ class DataDir:
         return self.root / "metadata" / "zapfs.db"
 
     @property
+    def database_moved(self) -> Path:
+        """Exists once the database has moved to an SQL server, and has its address."""
+        return self.root / "database-moved"
+
+    @property
     def device(self) -> Path:
         """The only device of `zapfs server`."""
         return self.root / "chunks" / "device-0"
@@ -171,6 +176,15 @@ def check_creation(name: str, path: Path, *, initialize: bool) -> None:
         raise CannotStart(
             f"{name} {path} is empty, and the setting initialize is false. Mount the volume that has the data. For a "
             "new installation, start once with ZAPFS_INITIALIZE=true"
+        )
+
+
+def require_unmoved_database(root: Path) -> None:
+    """Raise InvalidSetting if the SQLite database is outdated. Its garbage collection would delete newer data."""
+    if os.path.exists(path := DataDir(root).database_moved):
+        raise InvalidSetting(
+            f"the database of {root} was moved to MySQL or MariaDB, so its SQLite file is out of date. Set "
+            f"metadata_url to the database that {path} names. Only if no node has used that database, delete that file"
         )
 
 

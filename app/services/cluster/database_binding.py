@@ -13,7 +13,7 @@ from app.core.cluster.commands import BindDatabase, RecordDatabase
 from app.core.cluster.database import DatabaseMark, foreign_incarnation_reason
 from app.core.cluster.state import DATABASE_POSITIONS
 from app.core.errors import CommandRefused, StoreError, Unavailable, WrongDatabase
-from app.core.garbage_collection import Pause
+from app.core.garbage_collection import RESTORED_DATABASE, Pause
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
 from app.services.cluster.serving_gateways import SETTLE_SECONDS, OtherGateways, SharedDatabaseCheck
@@ -138,7 +138,7 @@ class DatabaseBinding:
             self._database.decline_acceptance()
             self._hooks.log("error", "database not accepted", f"another one is in use by {', '.join(others.serving)}")
         else:
-            self._accept("the database was restored")
+            self._accept(RESTORED_DATABASE)
 
     def _require_no_other_users(self) -> None:
         """Without managers the other gateways are unknown, and the operator decides. Raises CommandRefused."""

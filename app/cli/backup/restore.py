@@ -1,0 +1,128 @@
+"""`zapfs backup restore` of a whole backup. The settings say whether the target is a server or a cluster."""
+
+import argparse
+import os
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Final
+
+from app.adapters.cluster.local import StateFileWriter
+from app.adapters.metadata.verified import ACCEPT_NOTE
+from app.cli.backup import checkpoints
+from app.cli.backup.reports import object_lines, shown_progress, tier_lines
+from app.cli.output import format_harm, format_time, print_error, print_line, print_lines
+from app.config.settings import Settings
+from app.core.errors import WrongDatabase
+from app.core.harm import UNREADABLE
+from app.operations.backup import offline, restore
+from app.operations.backup.backup_checkpoint import as_checkpoint
+from app.operations.backup.cluster_restore import restore_into
+from app.operations.backup.offline import ObjectList
+from app.operations.backup.restore_source import RestoreRequest
+from app.operations.clock import now_ms
+from app.operations.node import data_dir
+from app.operations.node.data_dir import CannotStart, DataDir, DataDirInUse
+from app.operations.storage import stores
+from app.operations.storage.disk_preparation import recover_storage
+from app.ports.cluster import Cluster
+from app.ports.storage import ChunkStore
+from app.runtime.tasks import ThreadPool
+from app.services.backup.isolation import ISOLATED
+from app.services.lookups import has_note, read_note
+
+_ACCEPTANCE_SECONDS: Final = 60
+_PAUSED: Final = (
+    "Garbage collection and lifecycle rules are paused. Review the lifecycle rules, which were restored from the "
+    "backup. To end the pause, run `zapfs backup promote` or `zapfs admin gc resume`."
+)
+
+
+def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, offload: ThreadPool) -> int:
+    """Returns the exit code. Raises CannotStart, CommandRefused, MigrationError, StoreError, OSError, sqlite3.Error."""
+    owner = data_dir.read_owner(settings.data_dir)
+    if request.manifest.metadata_only and not (owner or settings.cluster_secret or settings.metadata_url):
+        with as_checkpoint(settings, request, offload) as checkpoint:
+            options = argparse.Namespace(**vars(given), with_control_state=False, keep_database=False)
+            return checkpoints.restore(options, settings, [checkpoint], request.keys)
+    if given.dry_run or given.allow:
+        raise ValueError("--dry-run and --allow need --bucket; a whole backup is restored only into an empty database")
+    with shown_progress("restore") as progress:
+        request = request._replace(progress=progress, declared_buckets=settings.buckets)
+        if owner or settings.cluster_secret or (settings.metadata_url and owner is not None):
+            return _restore_into_installation(settings, request, offload)
+        lost = restore.restore_backup(settings, request, offload)
+    start = f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}."
+    return _report(request, lost, [start, f"Note: {ISOLATED}."])
+
+
+def _restore_into_installation(settings: Settings, request: RestoreRequest, offload: ThreadPool) -> int:
+    is_cluster = bool(settings.cluster_secret or data_dir.read_owner(settings.data_dir))
+    with (_running_cluster if is_cluster else _stopped_server)(settings, offload) as (cluster, chunks):
+        report = restore_into(settings, request, cluster, chunks, offload)
+    lines = format_harm(each.to_json() for each in report.harm)
+    with data_dir.inspect_data_dir(settings.data_dir) as is_stopped:
+        lines += [f"Start the {'gateway' if is_cluster else 'server'}."] if is_stopped else []
+    code = _report(request, report.lost, lines + ([] if report.is_in_place else [f"Note: {ISOLATED}."]))
+    if not is_stopped:
+        _await_acceptance(settings)
+    return code or int(any(each.kind == UNREADABLE for each in report.harm))
+
+
+@contextmanager
+def _running_cluster(settings: Settings, offload: ThreadPool) -> Iterator[tuple[Cluster, ChunkStore]]:
+    from app.adapters.cluster.client import RemoteCluster  # a server does not need gRPC
+    from app.cli.maintenance import open_cluster_chunks
+    from roles.control.cluster_client import manager_access
+
+    owner, found = f"gateway {settings.node_id}", data_dir.read_owner(settings.data_dir)
+    if not (settings.cluster_secret and settings.node_id and settings.managers) or found not in (None, owner):
+        raise CannotStart("to restore a cluster, run this command on a gateway, with the --config of that gateway")
+    with ExitStack() as stack:
+        if found is None or not settings.metadata_url:
+            try:
+                stack.callback(os.close, data_dir.claim(settings.data_dir, "", now_ms(), owner))
+            except DataDirInUse as error:
+                raise CannotStart("this gateway uses SQLite: stop it, then repeat the command") from error
+            restore.give_to_owner(
+                settings.data_dir, [settings.data_dir / data_dir.MARKER, settings.data_dir / data_dir.LOCK]
+            )
+        cluster = stack.enter_context(
+            closing(RemoteCluster(manager_access(settings, settings.managers), time.monotonic))
+        )
+        cluster.start()
+        if not cluster.wait_known():
+            raise CannotStart(f"no manager responds at {', '.join(settings.managers)}: start or recover them first")
+        cluster.read_barrier()
+        yield cluster, stack.enter_context(open_cluster_chunks(settings, cluster.state, offload))
+
+
+@contextmanager
+def _stopped_server(settings: Settings, offload: ThreadPool) -> Iterator[tuple[Cluster, ChunkStore]]:
+    with ExitStack() as stack:
+        stack.callback(os.close, data_dir.take_lock(settings.data_dir))
+        stack.callback(restore.give_to_owner, settings.data_dir, [settings.data_dir, *map(Path, settings.devices)])
+        recover_storage(settings)
+        cluster = stack.enter_context(closing(StateFileWriter(DataDir(settings.data_dir).cluster)))
+        yield cluster, stack.enter_context(offline.open_chunks(settings, cluster.state(), offload))
+
+
+def _await_acceptance(settings: Settings) -> None:
+    """Return when a gateway serves the restored database. Raises WrongDatabase."""
+    deadline = time.monotonic() + _ACCEPTANCE_SECONDS
+    with closing(stores.open_metadata(settings)) as store:
+        while has_note(store, ACCEPT_NOTE):
+            if time.monotonic() > deadline or read_note(store, ACCEPT_NOTE, bool, False):
+                raise WrongDatabase("the gateways have not accepted the restored database; their /ready shows why")
+            time.sleep(0.2)
+
+
+def _report(request: RestoreRequest, lost: ObjectList, lines: list[str]) -> int:
+    manifest, summary = request.manifest, request.manifest.database
+    print_line(f"restored backup {manifest.name} of {format_time(manifest.created_ms)}: {summary.objects} objects")
+    print_lines([*tier_lines(summary.tiered_objects), *lines, _PAUSED])
+    if lost.count:
+        print_lines(object_lines("objects whose data is missing from the backup", lost.count, lost.first, lost.file))
+        print_error("the restore is incomplete")
+    return int(bool(lost.count))

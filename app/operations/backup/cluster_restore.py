@@ -1,0 +1,175 @@
+"""Restores a backup into an installation that has a control state and devices, but no objects in its database.
+
+That is a newly installed cluster, or the original after the loss of its database. Nothing is deleted from the devices.
+`restoring/` of the node's data directory has the progress, and the same command resumes. See docs/internals/backup.md.
+"""
+
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from app.adapters.backup.chunk_map import ChunkMap
+from app.adapters.cluster.backups import size_in_command
+from app.adapters.metadata.verified import ACCEPT_NOTE, ID_NOTE
+from app.core.cluster import ClusterState
+from app.core.cluster.database import wrong_database_reason
+from app.core.harm import Harm, summarize
+from app.core.placement.cluster_map import IN, STANDARD
+from app.operations.backup import offline
+from app.operations.backup.chunk_restore import ChunkRestore
+from app.operations.backup.offline import ObjectList
+from app.operations.backup.restore import PLAN, give_to_owner, read_plan
+from app.operations.backup.restore_source import (
+    LOST_OBJECTS,
+    OpenBackup,
+    RestoreRequest,
+    open_backup,
+    profile_command,
+    sealer_of,
+    without_object_data,
+)
+from app.operations.backup.rollback_harm import Rollback, database_harm
+from app.operations.backup.target_database import TargetDatabase
+from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.database.gateway_database import RememberedMark
+from app.operations.node import credentials, data_dir
+from app.operations.node.credentials import root_account
+from app.operations.node.data_dir import RESTORING, CannotStart, DataDir
+from app.operations.options import NodeOptions
+from app.ports.cluster import Cluster
+from app.ports.storage import ChunkStore
+from app.runtime.durable_files import write_durably
+from app.runtime.tasks import ThreadPool
+from app.services.cluster.state_import import import_refusal, import_state
+
+
+class ClusterRestoreReport(NamedTuple):
+    """The result of a restore. `is_in_place`: the installation is the one that was backed up.
+    `harm`: what the older database exposes."""
+
+    lost: ObjectList
+    is_in_place: bool
+    harm: tuple[Harm, ...]
+
+
+def restore_into(
+    settings: NodeOptions, request: RestoreRequest, cluster: Cluster, chunks: ChunkStore, offload: ThreadPool
+) -> ClusterRestoreReport:
+    """Raises CannotStart, CommandRefused, MigrationError, StoreError, OSError, sqlite3.Error."""
+    directory, target = DataDir(settings.data_dir), TargetDatabase(settings, request)
+    keys = credentials.master_keys(settings, directory, create=False)
+    if problem := credentials.undecryptable(cluster.state(), keys):
+        raise CannotStart(f"the master key of these settings is not that of the managers: {problem}")
+    target.require_unused()
+    with _workspace(settings) as work, open_backup(settings, request, work, offload) as backup:
+        is_known = _root_id(cluster.state()) == _root_id(backup.state)
+        is_in_place = is_known and (
+            backup.state.cluster_id == cluster.state().cluster_id or not settings.cluster_secret
+        )
+        _require_target(settings, backup, cluster.state(), is_in_place=is_in_place)
+        if not is_known:
+            _require_new_cluster(settings, backup, cluster.state(), target)
+        backup.fetch_database()
+        _begin_plan(settings, backup, cluster.state())
+        target.claim()
+        if not is_known:
+            commands = credentials.command_submitter(cluster, CLOCK_AND_IDS)
+            import_state(commands, backup.state_for(sealer_of(keys)), size_in_command, _restore_id(backup))
+        elif cluster.state().imported != _restore_id(backup):
+            request.say("the present accounts, keys and policies are kept")
+        _define_classes(backup, cluster)
+        report = _restore_chunks(backup, cluster.state(), chunks, directory.root, is_in_place=is_in_place)
+        database_id = cluster.state().database_id or os.urandom(16).hex()
+        notes = {ID_NOTE: database_id.encode(), ACCEPT_NOTE: b""}
+        backup.finish_database(sealer_of(keys), notes, is_new=not is_in_place)
+        target.install(backup.database)
+        give_to_owner(directory.root, list(directory.root.glob("metadata")) + list(directory.root.glob("set-aside")))
+    return report
+
+
+@contextmanager
+def _workspace(settings: NodeOptions) -> Iterator[Path]:
+    """The directory stays after a failure, once it has progress."""
+    work = settings.data_dir / RESTORING
+    work.mkdir(mode=0o700, exist_ok=True)
+    lock = data_dir.take_lock(work)
+    try:
+        yield work
+        (work / PLAN).unlink()
+    finally:
+        if not (work / PLAN).exists():
+            shutil.rmtree(work, ignore_errors=True)
+        os.close(lock)
+
+
+def _root_id(state: ClusterState) -> str:
+    root = root_account(state)
+    return "" if root is None else root.canonical_id
+
+
+def _restore_id(backup: OpenBackup) -> str:
+    return backup.request.manifest.database.digest[:32]
+
+
+def _require_target(settings: NodeOptions, backup: OpenBackup, state: ClusterState, *, is_in_place: bool) -> None:
+    if not (is_in_place or settings.cluster_secret):
+        raise CannotStart(f"{settings.data_dir} belongs to another server: a restore needs empty directories")
+    if backup.request.manifest.metadata_only and not is_in_place:
+        raise without_object_data(backup.request.manifest)
+    if settings.cluster_secret and not state.placement.profiles:
+        raise CannotStart("the cluster has no devices yet: run `zapfs admin cluster add-devices --waiting`")
+
+
+def _require_new_cluster(
+    settings: NodeOptions, backup: OpenBackup, state: ClusterState, target: TargetDatabase
+) -> None:
+    """Only the cluster's own database can prove that nothing depends on the accounts that an import replaces."""
+    if reason := import_refusal(state, _restore_id(backup)):
+        raise CannotStart(f"nothing was restored, because {reason}")
+    if wrong_database_reason(target.mark(), RememberedMark(settings).expected(state)):
+        raise CannotStart(
+            "nothing was restored: the backup is from another installation, and this cluster may have objects in "
+            "another database than the configured one. Restore into a newly installed cluster"
+        )
+
+
+def _begin_plan(settings: NodeOptions, backup: OpenBackup, state: ClusterState) -> None:
+    work = backup.database.parent
+    plan = {"backup": backup.request.manifest.name, "database": _restore_id(backup), "cluster": state.cluster_id}
+    if read_plan(settings) != plan:
+        for stale in work.glob("chunks.db*"):
+            stale.unlink()
+        write_durably(work / PLAN, json.dumps(plan).encode())
+
+
+def _define_classes(backup: OpenBackup, cluster: Cluster) -> None:
+    """The classes that the cluster has, STANDARD among them, keep their profiles."""
+    original, placement = backup.state.placement, cluster.state().placement
+    devices = sum(device.state == IN for device in placement.devices.values())
+    for name, number in original.classes.items():
+        if name not in placement.classes and (default := placement.profile_for(STANDARD)):
+            command = profile_command(original.profiles[number], devices, default, backup.request.say)
+            credentials.command_submitter(cluster, CLOCK_AND_IDS).submit(command)
+
+
+def _restore_chunks(
+    backup: OpenBackup, state: ClusterState, chunks: ChunkStore, root: Path, *, is_in_place: bool
+) -> ClusterRestoreReport:
+    work = backup.database.parent
+    with closing(ChunkMap(work / "chunks.db")) as moved:
+        copying = ChunkRestore(backup, moved, chunks, state.placement)
+        copying.resume_on_shared_devices()
+        copying.run(is_in_place=is_in_place)
+        backup.request.progress.begin("updating the database")
+        damaged = backup.request.manifest.database.damaged_objects
+        lost = offline.write_object_list(moved.lost_objects(backup.database, damaged), root / LOST_OBJECTS)
+        harm: tuple[Harm, ...] = ()
+        if state.imported != _restore_id(backup):
+            rollback = Rollback(work / "none", backup.database, state, moved.is_lost, now_ms())
+            harm = summarize(database_harm(rollback), ())
+        moved.rewrite(backup.database)
+    return ClusterRestoreReport(lost, is_in_place, harm)

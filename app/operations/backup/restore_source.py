@@ -1,0 +1,145 @@
+"""The steps that all restores of a whole backup share: its control state, its database and its storage classes."""
+
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from app.adapters.backup import contents
+from app.adapters.backup.blocks import BlockStore
+from app.adapters.backup.catalog import Catalog
+from app.adapters.backup.chunk_map import finish_database
+from app.adapters.backup.repository import Repository
+from app.adapters.backup.snapshot import SqliteSnapshot, file_digest
+from app.adapters.kms.local import Sealer
+from app.core.backup.manifests import BackupManifest
+from app.core.backup.progress import Progress
+from app.core.cluster import ClusterState
+from app.core.cluster.commands import PutProfile
+from app.core.errors import Corrupt
+from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.core.placement.cluster_map import Profile
+from app.operations.backup import master_keys
+from app.operations.backup.destination_keys import notes_for_restore
+from app.operations.backup.server_backups import OWNER_NOTE
+from app.operations.clock import now_ms
+from app.operations.node.data_dir import CannotStart
+from app.operations.options import NodeOptions
+from app.runtime.durable_files import sync_file
+from app.runtime.tasks import ThreadPool
+from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE
+from app.services.kms import resealed_state
+from migrations.run import migrate_sqlite
+
+LOST_OBJECTS: Final = "lost-objects.jsonl"
+
+
+class RestoreRequest(NamedTuple):
+    """The parameters of a restore.
+
+    `keys`: master keys that the operator gave besides those of the settings. `say` gets lines for the operator.
+    `declared_buckets`: those that a node creates at its start; the target may have them if they are empty.
+    """
+
+    repository: Repository
+    manifest: BackupManifest
+    keys: Sequence[bytes]
+    progress: Progress
+    say: Callable[[str], object]
+    declared_buckets: Sequence[str] = ()
+
+
+class OpenBackup(NamedTuple):
+    """A backup that is being restored. `keys`: the master keys of `state`. `database`: a file in the work directory.
+    Methods raise StoreError, OSError and sqlite3.Error."""
+
+    request: RestoreRequest
+    blocks: BlockStore
+    state: ClusterState
+    keys: list[bytes]
+    database: Path
+
+    def fetch_database(self) -> None:
+        """Write the database, unless an interrupted restore has left it unchanged."""
+        manifest, path = self.request.manifest, self.database
+        for stale in path.parent.glob(f"{path.name}-*"):
+            stale.unlink()
+        if path.exists() and file_digest(path) == manifest.database.digest:
+            return
+        self.request.progress.begin("restoring the database", manifest.database.file_bytes)
+        contents.assemble_file(self.blocks, manifest.database_blocks, path, self.request.progress)
+        if file_digest(path) != manifest.database.digest:
+            raise Corrupt(f"checksum mismatch after writing {path}")
+
+    def state_for(self, sealer: Sealer) -> ClusterState:
+        """The control state, encrypted for an installation with these master keys."""
+        old = sealer_of(self.keys)
+        if set(old.key_ids) <= set(sealer.key_ids):
+            return self.state
+        self.request.say(f"the secrets of the backup are encrypted again, with master key {sealer.key_ids[0]}")
+        return resealed_state(
+            self.state,
+            lambda name, sealed: sealer.seal(name, old.unseal(name, sealed)),
+            lambda key, version, sealed: sealer.seal_material(key, version, old.open_material(key, version, sealed)),
+        )
+
+    def finish_database(self, sealer: Sealer, notes: Mapping[str, bytes], *, is_new: bool) -> None:
+        """Migrate and verify the database, with deletions paused. A new installation also begins isolated. Raises
+        MigrationError too."""
+        repository = self.request.repository
+        notes = {**notes, **notes_for_restore(repository, sealer)}
+        notes[PAUSE_NOTE] = Pause(RESTORE_PAUSE, now_ms(), lifecycle=True).encode()
+        if is_new:
+            notes[ISOLATION_NOTE] = self.request.manifest.name.encode()
+            notes[OWNER_NOTE] = (repository.owner() or "").encode()
+        migrate_sqlite(self.database)
+        finish_database(self.database, notes, is_new_server=is_new)
+        sync_file(self.database)
+        with closing(SqliteSnapshot(self.database)) as snapshot:
+            snapshot.verify()
+
+
+@contextmanager
+def open_backup(
+    settings: NodeOptions, request: RestoreRequest, work: Path, offload: ThreadPool
+) -> Iterator[OpenBackup]:
+    """Read the indexes and decrypt the control state. Raises CannotStart, StoreError, OSError, sqlite3.Error."""
+    with (
+        closing(Catalog(work / "catalog.db")) as catalog,
+        closing(BlockStore(request.repository.files, catalog, offload.call, os.urandom)) as blocks,
+    ):
+        request.progress.begin("reading the destination")
+        blocks.load(request.progress)
+        document = contents.read_small_file(blocks, request.manifest.control_blocks)
+        keys = [*request.keys, *master_keys.available_keys(settings)]
+        state, keys = master_keys.decrypt_state(document, keys, request.manifest.master_keys)
+        yield OpenBackup(request, blocks, state, keys, work / "zapfs.db")
+
+
+def without_object_data(manifest: BackupManifest) -> CannotStart:
+    """The refusal of a metadata-only backup by another installation."""
+    return CannotStart(
+        f"backup {manifest.name} has only metadata, so it needs the devices of the original. Use the original's "
+        "settings, or choose a backup with object data with --name"
+    )
+
+
+def sealer_of(keys: Sequence[bytes]) -> Sealer:
+    """The first key encrypts."""
+    return Sealer(keys[0], os.urandom, keys[1:])
+
+
+def profile_command(
+    profile: Profile, devices: int, default: Profile, say: Callable[[str], object]
+) -> Callable[[str], PutProfile]:
+    """Define a storage class of the backup; with the default redundancy if the devices are too few."""
+    if profile.width > max(1, devices):
+        say(
+            f"the redundancy of storage class {profile.storage_class} needs {profile.width} devices; the default "
+            "redundancy is used instead"
+        )
+        profile = replace(profile, data=default.data, parity=default.parity, erasure=default.erasure)
+    return partial(PutProfile, profile=replace(profile, number=0))
