@@ -6,7 +6,10 @@ import tomllib
 
 import pytest
 
+from app.adapters.backup.repository import MARKER
+from app.core.backup.manifests import decode_document, encode_document
 from tests.support.admin_api import ask
+from tests.support.backup_cluster import cluster_at
 from tests.support.backups import BUCKET, MIB, metric, server_at, zapfs, zapfs_json
 from tests.support.server import DEVELOPMENT
 from tests.support.waiting import wait_until
@@ -39,6 +42,12 @@ def test_recovery_file_is_outdated_by_a_rotation_and_keeps_the_keys_of_older_bac
         assert first in zapfs(server, "backup", "recovery-file", other, destination, code=1).stderr
         zapfs(server, "backup", "recovery-file", file, destination)
         assert status(server)["recovery_file"] == "current"
+
+        (earlier := tmp_path / "format 1").mkdir()
+        owner = decode_document((destination / MARKER).read_bytes(), 2)["owner"]
+        (earlier / MARKER).write_bytes(encode_document({"owner": owner}))
+        zapfs(server, "backup", "create", earlier)
+        assert (status(server)["encrypted"], "another destination" in status(server)["recovery_file"]) == (False, True)
     zapfs(server_at(tmp_path, "new"), "backup", "restore", "--recovery-file", file, "--name", first)
 
 
@@ -59,3 +68,24 @@ def test_metadata_only_backup_is_complete_only_while_its_data_is_held(tmp_path):
         assert (status(server)["last_ms"], "operator" in status(server)["hold_warning"]) == (0, True)
         zapfs(server, "backup", "prune")
         assert "intact" not in zapfs(server, "backup", "verify", code=1).stdout
+
+
+def test_restored_cluster_database_reads_an_object_that_was_overwritten_and_collected(tmp_path):
+    settings = {"database_backup_to": str(tmp_path / "database"), "gc_grace_s": 0, "gc_interval_s": 1}
+    with cluster_at(tmp_path / "cluster", **settings) as cluster:
+        client, old = cluster.client(), os.urandom(MIB)
+        client.create_bucket(Bucket=BUCKET)
+        client.put_object(Bucket=BUCKET, Key="data", Body=old)
+        cluster.run("database", "backup")
+        client.put_object(Bucket=BUCKET, Key="data", Body=b"new")
+        cluster.run("backup", "create", tmp_path / "backup")
+        cluster.run("backup", "recovery-file", tmp_path / "recovery.toml", tmp_path / "backup")
+        assert tomllib.loads((tmp_path / "recovery.toml").read_text())["root_secret_key"] == cluster.plan.secret_key
+        assert cluster.json("backup", "status")["recovery_file"] == "current"
+        wait_until(lambda: cluster.json("admin", "gc", "status")["held"]["stored_bytes"] >= MIB)
+        cluster.run("admin", "gc", "run")
+        cluster.stop_node("gateway-1")
+        cluster.lose_database()
+        cluster.run("database", "restore")
+        cluster.start_node("gateway-1")
+        assert cluster.client().get_object(Bucket=BUCKET, Key="data")["Body"].read() == old
