@@ -46,6 +46,7 @@ class SharedBackupJobs(BackupJobs):
     def latest(self) -> list[BackupJob]:
         """The jobs of all gateways, newest first."""
         jobs = {each["job_id"]: self._decode(each) for each in self._published()}
+        self._await_release()
         jobs |= {job.job_id: job for job in self.recent}
         return sorted(jobs.values(), key=lambda job: (job.state != RUNNING, -job.started_ms))[:JOBS_REMEMBERED]
 
@@ -62,8 +63,7 @@ class SharedBackupJobs(BackupJobs):
     def start(self, kind: str, destination: str, work: Callable[[BackupJob], object]) -> BackupJob:
         """Raises Conflict while any gateway runs a job."""
         if self.running is None:
-            if self._greenlet is not None and self._greenlet is not gevent.getcurrent():
-                self._greenlet.join()  # it is about to release the lease
+            self._await_release()
             if not self._lease.take():
                 raise Conflict("another gateway is using the backups; `zapfs backup status` shows its progress")
         job = super().start(kind, destination, work)
@@ -80,6 +80,11 @@ class SharedBackupJobs(BackupJobs):
             self._store.note_put(_CANCEL_NOTE, running[0].job_id.encode())
             gevent.sleep(_PUBLISH_SECONDS)
         return False
+
+    def _await_release(self) -> None:
+        """A caller that has seen the end of a job can start the next one on any gateway."""
+        if self.running is None and self._greenlet not in (None, gevent.getcurrent()):
+            self._greenlet.join()
 
     def _run(self, job: BackupJob, work: Callable[[BackupJob], object]) -> None:
         done = Event()
