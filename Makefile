@@ -91,7 +91,7 @@ scale: $(TEST) ## count the cost of starts, recoveries and background jobs at tw
 chaos: $(TEST) ## inject faults into a cluster under load and verify the data: make chaos SEED=1 SEEDS=20
 	$(BIN)/python -m tests.chaos.cluster --seed $(SEED) --seeds $(SEEDS)
 
-operators: $(TEST) ## run 100 seeds of operator commands and faults; needs root
+operators: $(TEST) ## run 120 seeds of operator commands and faults; needs root
 	$(BIN)/python -m tests.chaos.operators
 
 rollout: $(TEST) ## test the playbooks on systemd containers: deploy, upgrade and replace a host; needs root

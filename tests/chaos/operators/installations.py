@@ -1,5 +1,6 @@
 """A server and a cluster of real processes in a sandbox, with the same operations on their units."""
 
+import copy
 import json
 import os
 import re
@@ -7,8 +8,8 @@ import shutil
 import signal
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -42,6 +43,7 @@ class Installation(ABC):
     keys = Credentials("AKOPERATOR000000", "secret-of-root".ljust(40, "0"))
     s3_at = control_at = gateway_at = ("127.0.0.1", 0)
     managers: tuple[str, ...] = ()
+    _config: tuple[str, ...] = ()
 
     def __init__(self, directory: Path, release: Path, plan: OperatorPlan, note: Callable[[str], None]) -> None:
         self.root, self.logs, self.release, self.plan, self.note = (
@@ -53,6 +55,7 @@ class Installation(ABC):
         )
         self.logs.mkdir()
         mount_tmpfs(self.root)
+        self.recovery_file = self.root / "recovery.toml"
         self.disks: dict[str, Path] = {}
         self.stopped: set[str] = set()
         self.destroyed: set[str] = set()
@@ -83,6 +86,27 @@ class Installation(ABC):
     def admin(self, *words: str, at_gateway: bool = False) -> bool:
         """Run `zapfs admin`; returns whether it succeeded."""
         return self.zapfs("admin", *words, at_gateway=at_gateway).returncode == 0
+
+    def backup(self, *words: str) -> bool:
+        """Run `zapfs backup` on the server or gateway; returns whether it succeeded."""
+        return self.zapfs("backup", *words, *self._config, at_gateway=True).returncode == 0
+
+    @contextmanager
+    def rehearsed(self) -> Iterator["Installation"]:
+        """The newest backup, restored as a server beside this installation."""
+        drill, directory = copy.copy(self), self.root / "drill"
+        drill.s3_at, drill.control_at, drill._config = (
+            ("127.0.0.1", 9900),
+            ("127.0.0.1", 9901),
+            ("--data-dir", str(directory)),
+        )
+        assert drill.backup("restore", "--recovery-file", str(self.recovery_file))
+        flags = [*drill._config, "--s3-bind", "127.0.0.1:9900", "--admin-bind", "127.0.0.1:9901", "--workers", "1"]
+        process = ClusterProcess("drill", [*program(self.release), "server", *flags], self.logs / "drill.log")
+        _start(process, drill.control_at)
+        yield drill
+        _shut_down(process)
+        shutil.rmtree(directory)
 
     def fill(self, unit: str) -> None:
         """Let another program use all free space of a disk."""
@@ -141,6 +165,14 @@ class Installation(ABC):
     @abstractmethod
     def restore_database(self) -> bool: ...
 
+    @abstractmethod
+    def lose_and_restore(self) -> None:
+        """Destroy a whole server, or the database of a cluster, and restore the newest backup."""
+
+    @abstractmethod
+    def recover_control_state(self) -> None:
+        """Destroy the control state of the server or the managers, and recover it from the other copies."""
+
 
 class OperatedServer(Installation):
     """A unit is named by its path. An empty file system over a disk makes it unavailable."""
@@ -149,6 +181,10 @@ class OperatedServer(Installation):
     control_at = gateway_at = ("127.0.0.1", 9001)
 
     def install(self) -> None:
+        self._configure()
+        _start(self._process, self.control_at)
+
+    def _configure(self) -> None:
         settings = {
             "data_dir": str(self.root / "data"),
             "devices": [self._connect_disk() for _ in range(self.plan.units)],
@@ -167,7 +203,6 @@ class OperatedServer(Installation):
         self._process = ClusterProcess(
             "server", [*program(self.release), "server", *self._config], self.logs / "server.log"
         )
-        _start(self._process, self.control_at)
 
     def states(self) -> dict[str, str]:
         return {row["path"]: row["state"] for row in wait_until(partial(self.get, "/v1/disks"))["disks"]}
@@ -213,6 +248,20 @@ class OperatedServer(Installation):
         _start(self._process, self.control_at)
         return wait_until(partial(self.get, "/v1/gc"))["safety"]["lifecycle_paused"]
 
+    def lose_and_restore(self) -> None:
+        _shut_down(self._process)
+        shutil.rmtree(self.root / "data")
+        self._configure()
+        assert self.backup("restore", "--recovery-file", str(self.recovery_file))
+        _start(self._process, self.control_at)
+        assert self.backup("promote")
+
+    def recover_control_state(self) -> None:
+        if not self.stopped and self.get("/v1/cluster")["health"]["state"] == "healthy":  # a standby is current
+            _shut_down(self._process)
+            shutil.rmtree(self.root / "data" / "cluster")
+            _start(self._process, self.control_at)
+
     def _wait_for_status(self, unit: str, *, is_up: bool) -> None:
         """Open files outlast a change of the mount. Each process checks the path itself, so the status must hold for
         longer than their interval."""
@@ -243,6 +292,7 @@ class OperatedCluster(Installation):
         self.keys, gateway = Credentials(plan.access_key, plan.secret_key), self._cluster.members[self._GATEWAY]
         first, *others = plan.of_kind(local_cluster.MANAGER)
         self.s3_at, self.gateway_at, self.control_at = gateway.bind("s3_bind"), gateway.ready_at, first.ready_at
+        self._config = "--config", str(gateway.config)
         self.managers = tuple(one.node_id for one in others)
         for name in (first.node_id, *self.managers):
             _start(self._cluster.processes[name], self._cluster.members[name].ready_at)
@@ -297,8 +347,26 @@ class OperatedCluster(Installation):
         assert self.admin("cluster", "accept-database", at_gateway=True)
         return wait_until(partial(is_ready, self.gateway_at), _START_SECONDS_MAX, interval_s=0.5)
 
+    def lose_and_restore(self) -> None:
+        _shut_down(self._cluster.processes[self._GATEWAY])
+        shutil.rmtree(self.root / self._GATEWAY)
+        assert self.backup("restore", "--recovery-file", str(self.recovery_file))
+        _start(self._cluster.processes[self._GATEWAY], self.gateway_at)
+
+    def recover_control_state(self) -> None:
+        self.stop("manager-1")
+        shutil.rmtree(self.root / "manager-1")
+        self.stopped.remove("manager-1")
+        _start(self._cluster.processes["manager-1"], self.control_at)
+        assert self.admin("restore", "--from-nodes")
+
+        def is_interrupted() -> bool:
+            return not is_ready(self.gateway_at) or self.s3().call("GET", "/").status != 200
+
+        wait_until(lambda: not eventually(is_interrupted, 10, 0.5), _START_SECONDS_MAX, interval_s=1)
+
     def _database(self) -> Path:
-        return next((self.root / self._GATEWAY).rglob("zapfs.db")).parent
+        return self.root / self._GATEWAY / "metadata"
 
     def _copy_database(self, source: Path, target: Path) -> None:
         _shut_down(self._cluster.processes[self._GATEWAY])

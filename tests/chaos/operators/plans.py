@@ -5,6 +5,8 @@ from typing import NamedTuple
 
 SERVER, CLUSTER = "server", "cluster"
 _STEPS = 6
+_FIRST_WITH_BACKUPS = 101
+_RESTORES = ["drill", "restore objects", "restore backup", "recover managers"]
 _WEIGHTS = {
     "add": 2,
     "drain": 3,
@@ -54,6 +56,11 @@ def plan_of(seed: int) -> OperatorPlan:
             steps.append(chance.choice(_SEQUELS[steps[-1]]))
         else:
             steps += chance.choices(list(weights), list(weights.values()))
+    if seed >= _FIRST_WITH_BACKUPS:
+        steps = [step for step in steps if step != "stop manager"][:3]
+        for step in _RESTORES:
+            steps.insert(chance.randint(0, len(steps)), step)
+        steps = ["back up", *steps, "repair"]
     if chance.random() < 0.25:
         return OperatorPlan(seed, layout, 4, "3", True, 900, steps)
     units, profile = chance.choice([(3, "2"), (3, "2"), (3, "3"), (4, "2"), (4, "2+1")])

@@ -77,6 +77,8 @@ class RemedyFollower:
             and self._site.back_up_database()
         ):
             return True
+        if is_persistent and any("`zapfs backup recovery-file" in one for one in remedies):
+            return self._site.backup("recovery-file", str(self._site.recovery_file), str(self._site.root / "backups"))
         for command in (found[0] for remedy in remedies for found in _CHANGES.finditer(remedy)):
             words = shlex.split(command)[2:]
             is_settled = not any(one["severity"] == "unknown" for one in claims.conditions)

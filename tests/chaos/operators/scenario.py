@@ -8,18 +8,14 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.accidents.sandbox import advance_clock, run_in_sandbox
+from tests.chaos.operators.backup_steps import BackupSteps
 from tests.chaos.operators.installations import TIGHT_MIB, OperatedCluster, OperatedServer
+from tests.chaos.operators.invariants import COMPLETED, GUARDED, QUIET, RECOVERABLE, TRUTHFUL
 from tests.chaos.operators.oracle import BUCKET, Claims, Ledger, claims_of
 from tests.chaos.operators.plans import CLUSTER, OperatorPlan
 from tests.chaos.operators.remedies import RemedyFollower
 from tests.support.waiting import eventually, wait_until
 
-TRUTHFUL = "the verdict is never better than the truth"
-GUARDED = "no command without an override makes an object unreadable"
-RECOVERABLE = "the printed remedies restore health"
-QUIET = "an undisturbed system raises no alarm"
-COMPLETED = "the scenario runs to its end"
-INVARIANTS = (TRUTHFUL, GUARDED, RECOVERABLE, QUIET, COMPLETED)
 DETECTION_SECONDS = 30  # as docs/health.md states
 _RECOVERY_SECONDS = 420
 _QUIET_SECONDS = 6
@@ -63,7 +59,8 @@ class Scenario:
             self.ledger.write(4 * (TIGHT_MIB - 4), 1 << 18)
         for step in self.plan.steps:
             self.note(f"--- {step}")
-            getattr(self, step.replace(" ", "_"))()
+            name = step.replace(" ", "_")
+            getattr(self if hasattr(self, name) else BackupSteps(self), name)()
             self.ledger.write(3)
             advance_clock(40)  # sweeps skip chunks that may still be being written
         self._recover()
@@ -80,32 +77,32 @@ class Scenario:
     # --- steps
 
     def add(self) -> None:
-        self._guarded(self.site.add)
+        self.guarded(self.site.add)
 
     def drain(self) -> None:
         for unit in self._some_running(1):
-            self._guarded(lambda unit=unit: self.site.drain(unit))
+            self.guarded(lambda unit=unit: self.site.drain(unit))
 
     def cancel(self) -> None:
-        self._guarded(lambda: self.site.admin("cluster", "cancel-change"))
+        self.guarded(lambda: self.site.admin("cluster", "cancel-change"))
 
     def remove(self) -> None:
         draining = [unit for unit, state in self.site.states().items() if state == "draining"]
-        self._guarded(lambda: self.site.remove(self._stopped_units() or draining or self._some_running(1)))
+        self.guarded(lambda: self.site.remove(self.stopped_units() or draining or self._some_running(1)))
 
     def replace(self) -> None:
-        for unit in self._stopped_units() or self._some_running(1):
-            self._guarded(lambda unit=unit: self.site.replace(unit))
+        for unit in self.stopped_units() or self._some_running(1):
+            self.guarded(lambda unit=unit: self.site.replace(unit))
 
     def give_up(self) -> None:
-        if self._stopped_units():
-            self.site.remove(self._stopped_units(), "--lost")
+        if self.stopped_units():
+            self.site.remove(self.stopped_units(), "--lost")
             self._check_detection()
             self.excused |= self.unreadable
 
     def profile(self) -> None:
         words = self.chance.choice(["2", "3", "2+1", "2 --convert", "3 --convert", "2+1 --convert"]).split()
-        self._guarded(lambda: self.site.admin("cluster", "profile", "STANDARD", *words))
+        self.guarded(lambda: self.site.admin("cluster", "profile", "STANDARD", *words))
 
     def restore_snapshot(self) -> None:
         name, before = f"s{self.chance.getrandbits(32)}", dict(self.ledger.hashes)
@@ -117,13 +114,13 @@ class Scenario:
             self.require(not self.ledger.unreadable(), TRUTHFUL, "a restore succeeded, but objects are unreadable")
         else:
             self.ledger.hashes = {key: digest for key, digest in before.items() if key not in changed}
-        self._guarded(lambda: None)
+        self.guarded(lambda: None)
 
     def restore_database(self) -> None:
         """The restored database refers to objects whose data was collected after the backup."""
         self.start()
         before = dict(self.ledger.hashes)
-        if self._stopped_units() or not self.site.back_up_database():
+        if self.stopped_units() or not self.site.back_up_database():
             return
         changed = self.ledger.change_some()
         for _ in range(2):
@@ -137,7 +134,7 @@ class Scenario:
     def fill(self) -> None:
         for unit in self._some_running(1):
             self.note(f"another program fills {unit}")
-            self._guarded(lambda unit=unit: self.site.fill(unit))
+            self.guarded(lambda unit=unit: self.site.fill(unit))
             is_reported = self._wait_for(lambda claims: claims.state not in ("healthy", "unknown"))
             self.require(
                 is_reported or self.site.states().get(unit) != "in", TRUTHFUL, f"no warning, but {unit} is full"
@@ -194,7 +191,7 @@ class Scenario:
             self.require(self.unreadable <= before, GUARDED, f"ok to stop {names}, but objects are unreadable")
             self.require(self.site.admin("cluster", "scrub", "--days", "30"), GUARDED, f"no majority without {names}")
 
-    def _guarded(self, command: Callable[[], object]) -> None:
+    def guarded(self, command: Callable[[], object]) -> None:
         before = self.unreadable
         command()
         self.unreadable = self.ledger.unreadable()
@@ -212,7 +209,7 @@ class Scenario:
         self._compare(claims)
 
     def _compare(self, claims: Claims) -> None:
-        stopped = [*self._stopped_units(), *self.site.stopped.intersection(self.site.managers)]
+        stopped = [*self.stopped_units(), *self.site.stopped.intersection(self.site.managers)]
         self.note(f"unreadable: {len(self.unreadable)} of {len(self.ledger.hashes)}")
         if self.unreadable:
             holds = claims.state in ("critical", "unknown") and not claims.is_whole
@@ -263,7 +260,7 @@ class Scenario:
         self._last_claims = line
         return claims
 
-    def _stopped_units(self) -> list[str]:
+    def stopped_units(self) -> list[str]:
         return [unit for unit, state in self.site.states().items() if unit in self.site.stopped and state != "out"]
 
     def _some_running(self, count: int) -> list[str]:

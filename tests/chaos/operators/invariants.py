@@ -1,0 +1,8 @@
+"""The invariants of the operator test."""
+
+TRUTHFUL = "the verdict is never better than the truth"
+GUARDED = "no command without an override makes an object unreadable"
+RECOVERABLE = "the printed remedies restore health"
+QUIET = "an undisturbed system raises no alarm"
+COMPLETED = "the scenario runs to its end"
+INVARIANTS = (TRUTHFUL, GUARDED, RECOVERABLE, QUIET, COMPLETED)
