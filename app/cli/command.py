@@ -108,7 +108,9 @@ def _maintain(given: argparse.Namespace, settings: Settings) -> int:
     if given.command == "fsck":
         return maintenance.fsck(settings, resume=given.resume)
     if given.from_sqlite:
-        return maintenance.move_from_sqlite(settings)
+        from app.cli.backup import database
+
+        return database.move_from_sqlite(settings)
     return maintenance.migrate(settings, new_database=given.new_database)
 
 

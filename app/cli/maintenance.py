@@ -14,13 +14,11 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.adapters.storage.remote_device import DeviceDirectory
 from app.adapters.storage.repair_queue import RemoteRepairQueue
-from app.cli.backup.reports import shown_progress
 from app.cli.database_commands import migrate_server, print_checks
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
 from app.core.errors import StoreError
-from app.operations.backup.master_keys import with_keys_loaded
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.database import gateway_database
 from app.operations.database.database_check import check_database, check_server
@@ -198,30 +196,3 @@ def migrate(settings: Settings, *, new_database: bool = False) -> int:
         return 1
     print_line(f"the metadata database is at schema migration {number}")
     return 0
-
-
-def move_from_sqlite(settings: Settings) -> int:
-    """Run `zapfs migrate --from-sqlite`. Returns the exit code."""
-    from app.operations.database.database_move import move_database  # loads the MySQL driver
-
-    if not settings.metadata_url:
-        print_error("set metadata_url or ZAPFS_METADATA_URL to the empty database that receives the rows")
-        return 2
-    try:
-        settings = with_keys_loaded(settings)
-        act_as_owner(settings.data_dir / MARKER)
-        with shown_progress("migrate") as progress:
-            summary = move_database(settings, progress)
-    except (CannotStart, MigrationError, StoreError) as error:
-        print_error(str(error))
-        return 1
-    except (OSError, sqlite3.Error) as error:
-        print_error(f"{settings.data_dir}: {error}")
-        return 1
-    print_line(f"moved {summary.objects} objects to {stores.database_address(settings)}, and compared every row")
-    print_line(
-        f"Set metadata_url, and start the server or the gateways. {DataDir(settings.data_dir).database} is kept."
-    )
-    if summary.damage:
-        print_error(f"the database is {summary.damage}")
-    return int(bool(summary.damage))

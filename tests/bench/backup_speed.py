@@ -24,6 +24,7 @@ from tests.bench.backup import BUCKET, KEYS, anonymous_mib, content, plan_sizes
 from tests.support.backup_cluster import cluster_at
 from tests.support.server import ROOT, ZAPFS, Server, clean_environment, temporary_directory
 from tests.support.shell import Shell
+from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
 OBJECT_BYTES = (5 << 30) // 100_000
@@ -31,7 +32,7 @@ OBJECT_BYTES = (5 << 30) // 100_000
 
 @contextmanager
 def installation(root: Path, *, is_cluster: bool, is_target: bool = False) -> Iterator[Any]:
-    """`flags` address it in commands. `agent` is the process that makes backups."""
+    """A server or cluster. `flags` address it in commands, and `agent` is the process that makes backups."""
     if is_cluster:
         with cluster_at(root) as cluster:
             yield SimpleNamespace(
@@ -53,8 +54,11 @@ def installation(root: Path, *, is_cluster: bool, is_target: bool = False) -> It
 
 
 def agent_of(log: Path, role: str) -> int:
-    lines = (json.loads(line) for line in log.read_text().splitlines() if '"worker started"' in line)
-    return next(int(line["pid"]) for line in lines if line["role"] == role)
+    def find() -> int:
+        lines = (json.loads(line) for line in log.read_text().splitlines() if '"worker started"' in line)
+        return next((int(line["pid"]) for line in lines if line["role"] == role), 0)
+
+    return wait_until(find)
 
 
 def write_files(root: Path, sizes: dict[str, int], generation: int) -> None:

@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -77,5 +78,4 @@ def cluster_at(
         cluster.stop()
 
 
-def _pause() -> None:
-    time.sleep(0.1)
+_pause = partial(time.sleep, 0.1)  # between two polls

@@ -98,7 +98,7 @@ def test_own_bucket_is_refused_behind_a_proxy_and_own_disk_gets_a_warning(tmp_pa
         assert "a bucket of this installation" in zapfs(server, "backup", "create", f"{url}/data", code=1).stderr
         assert server.client().list_objects_v2(Bucket=BUCKET, Prefix="data/")["KeyCount"] == 0
         wait_until(lambda: "of this installation" in zapfs_json(server, "backup", "status")["kinds"][2]["note"])
-        assert "no complete backup of its object data" in server.admin("status", "--json")
+        assert "no complete backup of the object data" in server.admin("status", "--json")
         assert "on the same disk as" in zapfs(server, "backup", "create", tmp_path / "backup").stderr
         wait_until(lambda: "on one of the server's own disks" in server.admin("status", "--json"))
 

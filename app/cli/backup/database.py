@@ -7,6 +7,7 @@ import argparse
 import json
 import os
 import socket
+import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -17,7 +18,8 @@ from app.adapters.backup.repository import MARKER, BackupListing, Repository
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.mysql_restore import DatabaseInUse
 from app.adapters.remotes import RemoteClients
-from app.cli.output import format_harm, format_size, format_table, format_time, print_error, print_lines
+from app.cli.backup.reports import shown_progress
+from app.cli.output import format_harm, format_size, format_table, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.destination import BackupDestination, parse_destination
@@ -26,6 +28,8 @@ from app.core.limits import BACKUP_LOCK_SECONDS
 from app.core.typed_text import decode_text
 from app.operations.backup import database_backups, destinations
 from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
+from app.operations.backup.database_move import move_database
+from app.operations.backup.master_keys import with_keys_loaded
 from app.operations.clock import now_ms
 from app.operations.database import gateway_database
 from app.operations.node import credentials, data_dir
@@ -201,3 +205,28 @@ def _row(backup: DatabaseManifest) -> dict[str, Any]:
         "schema": backup.schema,
         "master_key": backup.master_key,
     }
+
+
+def move_from_sqlite(settings: Settings) -> int:
+    """Run `zapfs migrate --from-sqlite`. Returns the exit code."""
+    if not settings.metadata_url:
+        print_error("set metadata_url or ZAPFS_METADATA_URL to the empty database that receives the rows")
+        return 2
+    try:
+        settings = with_keys_loaded(settings)
+        act_as_owner(settings.data_dir / data_dir.MARKER)
+        with shown_progress("migrate") as progress:
+            summary = move_database(settings, progress)
+    except (CannotStart, MigrationError, StoreError) as error:
+        print_error(str(error))
+        return 1
+    except (OSError, sqlite3.Error) as error:
+        print_error(f"{settings.data_dir}: {error}")
+        return 1
+    print_line(f"moved {summary.objects} objects to {stores.database_address(settings)}, and compared every row")
+    print_line(
+        f"Set metadata_url, and start the server or the gateways. {DataDir(settings.data_dir).database} is kept."
+    )
+    if summary.damage:
+        print_error(f"the database is {summary.damage}")
+    return int(bool(summary.damage))

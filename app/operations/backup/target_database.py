@@ -16,7 +16,7 @@ from app.operations.options import StorageOptions
 from app.runtime.durable_files import sync_directory
 
 if TYPE_CHECKING:
-    from app.operations.database.sql_loading import SqlTarget
+    from app.operations.backup.sql_loading import SqlTarget
 
 
 class TargetDatabase:
@@ -27,7 +27,7 @@ class TargetDatabase:
         self._directory = DataDir(settings.data_dir)
         self._shared: SqlTarget | None = None
         if settings.metadata_url:
-            from app.operations.database import sql_loading  # 11 MiB that SQLite does not need
+            from app.operations.backup import sql_loading  # 11 MiB that SQLite does not need
 
             self._shared = sql_loading.SqlTarget(settings, request.declared_buckets)
 

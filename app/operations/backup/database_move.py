@@ -6,9 +6,9 @@ from app.adapters.backup.snapshot import DatabaseRows
 from app.adapters.standby.inspection import read_only
 from app.core.backup.manifests import DatabaseSummary
 from app.core.backup.progress import Progress
+from app.operations.backup.sql_loading import SqlTarget
 from app.operations.database import gateway_database
 from app.operations.database.database_check import check_server
-from app.operations.database.sql_loading import SqlTarget
 from app.operations.node import data_dir, server_places
 from app.operations.node.data_dir import CannotStart, DataDir
 from app.operations.options import NodeOptions
