@@ -32,13 +32,18 @@ class ReplacedStates:
 
     def _step(self) -> None:
         settings, state = self._running.config.settings, self._cluster.state()
-        paths = replaced_states.paths_in(DataDir(settings.data_dir).cluster)
+        paths = replaced_states.paths_in(DataDir(settings.data_dir).cluster.absolute())
         inputs = paths, state.restored, state.kms_keys, state.accounts if self.conditions else None
         if inputs != self._checked:
             found = [condition for path in paths for condition in self._merge(path, state)]
             most = CONDITION_CHARS_MAX  # managers reject a heartbeat with longer texts
             self.conditions = [
-                replace(one, subject=settings.node_id, message=one.message[:most], remedy=one.remedy[:most])
+                replace(
+                    one,
+                    subject=settings.node_id,
+                    message=f"on {settings.node_id}, {one.message}"[:most],
+                    remedy=one.remedy[:most],
+                )
                 for one in found
             ]
             self._checked = inputs

@@ -219,3 +219,18 @@ def test_a_backup_is_restored_into_an_empty_server_and_nothing_else_is(ground: A
         assert (status, reported["accounts"], reported["access_keys"], reported["kms_keys"]) == (200, 2, 2, 2)
         assert eventually(lambda: fresh.raw(alice).call("GET", "/").status == 200)
         assert ask(fresh, "POST", "/v1/restore", document)[0] == 409
+
+
+def test_restore_from_keeps_the_newer_keys_of_a_standby(tmp_path: Path) -> None:
+    (tmp_path / "disk").mkdir()
+    server = Server(tmp_path / "data", dev=True, workers=1, environment={"ZAPFS_DEVICES": str(tmp_path / "disk")})
+    with server.start():
+        (tmp_path / "control").write_bytes(ask(server, "POST", "/v1/backup")[1])
+        assert ask(server, "POST", "/v1/kms/keys/aws/s3/rotate")[0] == 200
+        server.client().create_bucket(Bucket="kept")
+        server.client().put_object(Bucket="kept", Key="newer", Body=BODY, ServerSideEncryption="AES256")
+        server.stop()
+        shutil.rmtree(server.data_dir / "cluster")
+        server.environment = {**server.environment, "ZAPFS_RESTORE_FROM": str(tmp_path / "control")}
+        server.start()
+        assert server.client().get_object(Bucket="kept", Key="newer")["Body"].read() == BODY

@@ -1,6 +1,7 @@
 """The gateways of a cluster share one database, and no gateway serves from another."""
 
 import itertools
+import json
 import os
 import shutil
 from collections.abc import Iterator
@@ -21,7 +22,9 @@ from app.core.cluster.state import DATABASE_POSITIONS
 from app.core.errors import CommandRefused, Unavailable, WrongDatabase
 from app.core.model import Bucket
 from app.core.placement.cluster_map import NodeHealth, NodeReport
+from app.core.s3.acl import POLICY_CONFIG
 from app.services.background.pauses import read_pause
+from app.services.backup.database_harm import older_database_harm
 from app.services.backup.isolation import ISOLATION_NOTE, confirm_restore, is_isolated
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from app.services.cluster.serving_gateways import ServingGateways
@@ -294,3 +297,11 @@ def test_a_dump_is_isolated_until_the_recovery_is_confirmed(copies: Copies, tmp_
     confirm_restore(drill.managers, "confirmed")
     drill.step()
     assert is_isolated(drill.store) == bool(note)
+
+
+def test_the_public_buckets_of_an_older_database_are_listed(copies: Copies) -> None:
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::open/*"}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
+    copies.current.store.bucket_create(Bucket(os.urandom(16), "open", "o" * 64, 1, configs={POLICY_CONFIG: policy}))
+    harm = older_database_harm(copies.current.store)
+    assert [(one.kind, one.examples) for one in harm] == [("public", ("open",)), ("unlocked", ())]

@@ -12,8 +12,10 @@ from app.adapters.cluster.local import StateFileMirror
 from app.core.cluster import AccessKey, Account, ClusterState, Holder, KmsKey, User, apply, commands
 from app.core.cluster.state import DELETED, DISABLED, FORMATS
 from app.core.errors import CommandRefused
+from app.core.harm import consent_flag
 from app.core.health.silences import Silence
 from app.core.placement.cluster_map import IN, DeviceReport, NodeHealth, NodeReport, erasure_coded_profile
+from app.operations.backup.rollback_harm import control_state_harm
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.credentials import command_submitter
 from app.ports.cluster import Survivors
@@ -137,6 +139,7 @@ def test_the_state_of_a_drill_is_never_merged():
 )
 def test_undoing_a_known_restriction_needs_consent(restriction):
     newer = after(BACKUP, restriction)
+    assert consent_flag(control_state_harm(newer, BACKUP)) == "--allow unrestricted"  # of a checkpoint
     with pytest.raises(CommandRefused, match="--allow unrestricted"):
         restored(BACKUP, newer)
     assert warnings(restored(BACKUP, newer, allow=["unrestricted"]), newer) == ""
