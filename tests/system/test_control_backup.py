@@ -230,7 +230,8 @@ def test_restore_from_keeps_the_newer_keys_of_a_standby(tmp_path: Path) -> None:
         server.client().create_bucket(Bucket="kept")
         server.client().put_object(Bucket="kept", Key="newer", Body=BODY, ServerSideEncryption="AES256")
         server.stop()
-        shutil.rmtree(server.data_dir / "cluster")
+        # The server would create this copy itself only on a separate physical disk.
+        (server.data_dir / "cluster").rename(tmp_path / "disk" / "server" / "cluster")
         server.environment = {**server.environment, "ZAPFS_RESTORE_FROM": str(tmp_path / "control")}
         server.start()
         assert server.client().get_object(Bucket="kept", Key="newer")["Body"].read() == BODY

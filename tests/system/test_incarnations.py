@@ -132,7 +132,7 @@ def test_a_drill_deletes_nothing_of_its_original(original, tmp_path):
             assert "isolated copy" in drill.administer("restore", tmp_path / "control")
             drill.start_node("gateway-1")
             assert drill.serves(objects)
-            drill.administer("gc", "resume", node="gateway-1")
+            drill.administer("gc", "resume", "--release-holds", node="gateway-1")
             assert {drill.call("DELETE", path).status for path in objects} == {204}
             wait_until(lambda: original.has_logged("file-1", "follow different managers"), 90)
             wait_until(lambda: "is isolated" in drill.administer("tier", "list", "--json", node="gateway-1"), 60)
