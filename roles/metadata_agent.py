@@ -78,7 +78,8 @@ def build(config: InheritedConfig) -> Application:
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
     reads = HeldReads(FileReadTracker(DataDir(settings.data_dir).reads))
     process = BackupProcess(settings, running.log, running.offload, config.master_keys, cluster.read_barrier)
-    backups = ServerBackups(MetadataSource(process, store, cluster, sealer), opened.chunks, reads, deps.remotes)
+    source = MetadataSource(process, store, cluster, sealer)
+    backups = ServerBackups(source, opened.chunks, reads, deps.remotes)
     if settings.server_backup_to and not settings.database_backup_to:
         heartbeat.watch_backups(backups.record)
     _start_database_backups(running, deps, sealer, heartbeat)
@@ -97,7 +98,7 @@ def build(config: InheritedConfig) -> Application:
         conversion.start_relinking(running, store, opened.chunks),
         Component("database disks", conditions=heartbeat.space.conditions),
         agent_components.start_collection(running, deps, _track_reads(running, store, reads), database),
-        backup_schedules.start_backups(running, backups),
+        backup_schedules.start_backups(running, backups, source, deps),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
     ]
     endpoints = [
@@ -119,7 +120,7 @@ def _background_deps(
     encryption = background_encryption(sealer, cluster.state, build_key_services(running, cluster.state))
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
-    return BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles)
+    return BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles, sealer)
 
 
 def _readiness(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, database: DatabaseBinding) -> Readiness:

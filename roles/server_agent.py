@@ -69,7 +69,9 @@ def build(config: InheritedConfig) -> Application:
     encryption = background_encryption(sealer, cluster.state, key_services)
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
-    deps = BackgroundDeps(store, storage.chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles)
+    deps = BackgroundDeps(
+        store, storage.chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles, sealer
+    )
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, key_services)
@@ -89,7 +91,7 @@ def build(config: InheritedConfig) -> Application:
         agent_components.start_collection(running, deps, reads, binding),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
         backup_schedules.start_checkpoints(running, source, storage.disks),
-        backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, reads, remotes)),
+        backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, reads, remotes), source, deps),
         admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), store),
         *census.components(),
         Component("health", health_endpoints(health.verdict, Silences(submitter, CLOCK_AND_IDS.now_ms))),

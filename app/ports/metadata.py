@@ -445,6 +445,9 @@ class MetadataStore(SnapshotStore, Protocol):
         when the chunk is not live. Raises Conflict when `new` was collected as an orphan.
         """
 
+    def inline_replace(self, ref_id: RefId, data: bytes) -> None:
+        """Overwrite the damaged bytes of an inline content with verified ones. Does nothing if it is gone."""
+
     def chunk_move(self, move: ChunkMove) -> None:
         """Apply a ChunkMove in one transaction. Raises Missing when the content is gone; Conflict when it no longer
         names `old`, or as an unpinned commit does. Then nothing changed."""

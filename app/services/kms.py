@@ -436,6 +436,10 @@ class Keyring:
         self._open_material = open_material
         self._opened: OrderedDict[bytes, bytes] = OrderedDict()  # sealed material -> material
 
+    def of_state(self, state: ClusterState) -> "Keyring":
+        """A keyring with the keys of another control state."""
+        return Keyring(lambda: state, self._open_material, services=self._services)
+
     def _state(self) -> ClusterState:
         """The newest state. When its keys have changed, the cache is emptied: it may hold destroyed material."""
         state = self._newest_state()

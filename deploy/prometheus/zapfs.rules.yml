@@ -199,7 +199,7 @@ groups:
           zapfs_server_backup_failed > 0
           or (zapfs_server_backup_age_seconds > 2 * zapfs_server_backup_interval_seconds
           and zapfs_server_backup_interval_seconds > 0)
-          or on (job) max by (job, instance) (zapfs_condition{code="server_backup_failed"})
+          or on (job) max by (job, instance) (zapfs_condition{code=~"server_backup_failed|restore_drill_failed"})
         for: 30m
         labels: {severity: warning}
         annotations:

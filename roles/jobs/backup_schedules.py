@@ -4,9 +4,11 @@ from app.api.admin.backups import checkpoint_endpoints, server_backup_endpoints
 from app.config.recorded import recorded_settings
 from app.core.limits import BACKUP_CHECK_SECONDS, DATABASE_BACKUP_CHECK_SECONDS, MASTER_KEYS_CHECK_SECONDS
 from app.operations.backup.checkpoints import Checkpoints
+from app.operations.backup.drill_schedule import Drills
 from app.operations.backup.server_backups import ServerBackups
 from app.operations.backup.source import MetadataSource
 from app.operations.storage.server_disks import ServerDisks
+from roles.jobs.transfers import BackgroundDeps, live_stores
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
@@ -21,10 +23,13 @@ def start_checkpoints(running: WorkerProcess, source: MetadataSource, disks: Ser
     return Component("checkpoints", endpoints, checkpoints.gauges, checkpoints.conditions)
 
 
-def start_backups(running: WorkerProcess, backups: ServerBackups) -> Component:
+def start_backups(
+    running: WorkerProcess, backups: ServerBackups, source: MetadataSource, deps: BackgroundDeps
+) -> Component:
     """Start the schedule, if there is one."""
     settings = running.config.settings
     running.at_end(backups.jobs.close)
+    drills = Drills(backups, source, live_stores(running, deps), deps.sealing)
     safeguards = backups.safeguards(recorded_settings(settings))
     running.run_job("backup keys", MASTER_KEYS_CHECK_SECONDS, safeguards.step).run_now()
     if settings.server_backup_to:
@@ -32,9 +37,15 @@ def start_backups(running: WorkerProcess, backups: ServerBackups) -> Component:
         if settings.cluster_secret:  # a gateway's first steps find no database, and others may take their turn
             every_s = min(every_s, DATABASE_BACKUP_CHECK_SECONDS)
         running.run_every("server backups", every_s, backups.step).run_now()
+        running.run_job("restore drills", BACKUP_CHECK_SECONDS, drills.step)
     return Component(
         "backups",
-        server_backup_endpoints(backups, safeguards.status),
-        backups.gauges,
-        lambda: [*backups.conditions(), *backups.protection_conditions(), *safeguards.conditions()],
+        server_backup_endpoints(backups, lambda: {**safeguards.status(), **drills.status()}, drills.start),
+        lambda: {**backups.gauges(), **drills.gauges()},
+        lambda: [
+            *backups.conditions(),
+            *backups.protection_conditions(),
+            *safeguards.conditions(),
+            *drills.conditions(),
+        ],
     )

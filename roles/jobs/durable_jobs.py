@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+from app.api.admin.backup_objects import backup_object_endpoints
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.jobs import job_endpoints
 from app.operations.clock import now_ms
@@ -33,7 +34,10 @@ class DurableJobs:
         self._unfinished = 0
         self._wake: Callable[[], object] = running.run_job("jobs", _SECONDS, self._turn).run_now
         running.run_every_until_idle("job expiry", _EXPIRY_SECONDS, lambda: expire_jobs(deps.store, now_ms()))
-        self.endpoints: Sequence[Endpoint] = job_endpoints(lambda: self._services.jobs)
+        self.endpoints: Sequence[Endpoint] = [
+            *job_endpoints(lambda: self._services.jobs),
+            *backup_object_endpoints(lambda: self._services.jobs, running.config.settings.server_backup_to),
+        ]
 
     @cached_property
     def _services(self) -> "JobServices":

@@ -1,18 +1,21 @@
 """Builds the services that submit and run durable jobs."""
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple
 
 import gevent
 
 from app.core.callbacks import do_nothing
+from app.operations.backup.destinations import DestinationAccess
+from app.operations.backup.library import DestinationLibrary
 from app.operations.clock import CLOCK_AND_IDS
 from app.runtime.telemetry import metrics
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.jobs.admin import Jobs, JobsDeps
+from app.services.jobs.backup_access import BackupAccess
 from app.services.jobs.duplicates import Duplicator
 from app.services.jobs.queue import JobQueue
 from app.services.jobs.records import JobCounts
@@ -24,7 +27,7 @@ from app.services.s3.copy import ObjectCopier, ObjectRenamer
 from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
 from app.services.snapshots.admin import Snapshots
 from roles.jobs.read_through import CopierDeps, reading_through
-from roles.jobs.transfers import BackgroundDeps, Transfers
+from roles.jobs.transfers import BackgroundDeps, Transfers, live_stores
 from roles.node.process import WorkerProcess
 from roles.storage.declared_buckets import bucket_defaults
 
@@ -80,4 +83,12 @@ def _object_services(host: JobHost) -> ObjectServices:
         ObjectRenamer(objects, writer, reader, guard, deps.sealing),
         Duplicator(store, reader, writer, builder),
         CLOCK_AND_IDS,
+        cache(partial(_backup_access, host, guard)),
     )
+
+
+def _backup_access(host: JobHost, guard: Authorizer) -> BackupAccess:
+    settings, deps = host.running.config.settings, host.deps
+    library = DestinationLibrary(settings, deps.store, DestinationAccess(settings, deps.remotes), deps.sealer)
+    host.running.at_end(library.close)
+    return BackupAccess(library, live_stores(host.running, deps), guard)

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
+from app.adapters.kms.local import Sealer
 from app.adapters.shared_counters import FileReadTracker
 from app.core import limits
 from app.operations.clock import CLOCK_AND_IDS
@@ -15,12 +16,13 @@ from app.runtime.buffers import BufferPool
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
+from app.services.backup.objects import LiveStores
 from app.services.census.suspects import FailedReads
 from app.services.s3.objects import NewObjectBuilder, Objects
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.outgoing import OutgoingObjects
 from app.services.storage.reader import ObjectReader
-from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
+from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
 from roles.node.process import WorkerProcess
 
@@ -34,7 +36,8 @@ class BackgroundDeps(NamedTuple):
     sealing: ObjectEncryption
     remotes: Remotes
     own_store: Callable[[], RemoteStore]
-    profiles: ProfileSelector = NO_PROFILES
+    profiles: ProfileSelector
+    sealer: Sealer
 
 
 class Transfers(NamedTuple):
@@ -49,6 +52,11 @@ class Transfers(NamedTuple):
     remotes: Remotes
     reader: ObjectReader
     writer: ObjectWriter
+
+
+def live_stores(running: WorkerProcess, deps: BackgroundDeps) -> LiveStores:
+    """Collect the stores that readers of backups use."""
+    return LiveStores(deps.store, deps.chunks, deps.remotes, running.offload, CLOCK_AND_IDS)
 
 
 def build_reader(

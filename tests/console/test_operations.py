@@ -135,13 +135,31 @@ def test_a_kms_key_is_created_rotated_and_scheduled_for_deletion(root: Page, ser
     expect(row.get_by_text("Enabled", exact=True)).to_be_visible()
 
 
-def test_a_backup_shows_its_result(root: Page, accessible, tmp_path):
+def test_a_backup_is_made_tested_and_restored_from(server, root: Page, accessible, tmp_path):
+    (s3 := server.client()).create_bucket(Bucket="saved")
+    s3.put_object(Bucket="saved", Key="a/<b> %", Body=b"content")
     root.goto("/console/backups")
+    expect(root.get_by_text("No complete backup exists.")).to_be_visible()
     root.get_by_label("Destination").fill(str(tmp_path / "backup"))
     press(root, "Back up now")
     expect(root.get_by_role("region", name="Server backups")).to_contain_text("Completed Backup", timeout=60_000)
     assert list((tmp_path / "backup").iterdir())
     accessible(root)
+    press(root, "Test a restore")
+    expect(root.get_by_role("region", name="Server backups")).to_contain_text("Completed Drill", timeout=60_000)
+    expect(root.get_by_text("Not tested yet")).to_have_count(0)
+    s3.delete_object(Bucket="saved", Key="a/<b> %")
+    root.get_by_role("link", name="Browse and restore").click()
+    root.get_by_role("link", name="saved").click()
+    expect(root.get_by_role("rowheader")).to_have_text("a/<b> %")
+    accessible(root)
+    press(root, "Restore…")
+    press(root, "Restore")
+    expect(root.get_by_text("Job completed.")).to_be_visible()
+    assert s3.get_object(Bucket="saved", Key="a/<b> %")["Body"].read() == b"content"
+    root.goto("/console/backups")
+    press(root, "Repair damaged objects")
+    expect(root.get_by_text("Job completed.")).to_be_visible()
 
 
 def test_a_user_sees_only_the_pages_and_buttons_that_they_may_use(server, remote, page: Page, client):

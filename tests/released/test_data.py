@@ -207,3 +207,18 @@ def test_older_backups_and_checkpoints_pass_verification(release, tmp_path):
     for name in (full, incremental):
         assert zapfs(server, "backup", "verify", destination, "--name", name).stdout == f"{name}: intact\n"
     assert zapfs(server, "checkpoint", "verify").stdout.count("1 of 1 copies intact") == 2
+
+
+@pytest.mark.parametrize("release", WITH_BACKUPS, ids=lambda path: path.name)
+def test_objects_are_restored_from_older_backups(release, tmp_path):
+    stored, destination = Stored(release, "backup"), tmp_path / "backup/destination"
+    with serving(stored, tmp_path) as (server, _):
+        restore = "backup", "restore", destination, "--bucket", "plain", "--to-bucket", "again"
+        assert "Deny statements" in zapfs(server, *restore, code=1).stderr
+        zapfs(server, *restore, "--allow", "unrestricted")
+        client = server.client()
+        for name, digest in stored.expected()["objects"].items():
+            if name.startswith("plain/"):
+                body = client.get_object(Bucket="again", Key=name.removeprefix("plain/"))["Body"].read()
+                assert hashlib.sha256(body).hexdigest() == digest
+        zapfs(server, "backup", "drill", destination)

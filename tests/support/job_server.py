@@ -60,7 +60,9 @@ class JobServer:
         zapfs.drafts.quotas = Quotas(store, self.state, lambda *_: None)
         duplicator = Duplicator(store, zapfs.reading, zapfs.blobs, zapfs.drafts)
         changing = zapfs.deleting, zapfs.copying, zapfs.renaming, duplicator
-        self.services = ObjectServices(store, zapfs.guard, zapfs.drafts, zapfs.reading, *changing, zapfs.sources)
+        self.services = ObjectServices(
+            store, zapfs.guard, zapfs.drafts, zapfs.reading, *changing, zapfs.sources, self.backups
+        )
         self.snapshots = Snapshots(store, self.state, zapfs.sources, int)
         self.queue = JobQueue(store)
         self.jobs = Jobs(
@@ -68,6 +70,9 @@ class JobServer:
         )
         self.bugs: list[BaseException] = []
         self.runner = self.new_runner("first")
+
+    def backups(self) -> Any:
+        raise AssertionError("use BackedUpServer")
 
     def new_runner(self, holder: str) -> JobRunner:
         settings = RunnerSettings(holder, self.pause, self.bugs.append, JobCounts())

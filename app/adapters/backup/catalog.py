@@ -85,6 +85,12 @@ def _remove_cache(cache: Path) -> None:
         file.unlink(missing_ok=True)
 
 
+def find_copies(db: sqlite3.Connection, key: bytes) -> list[tuple[str, Block]]:
+    """As `Catalog.copies`, in a catalog or its cache."""
+    rows = db.execute(f"{_BLOCK}, p.path FROM block b JOIN pack p ON p.number = b.pack WHERE key = ?", (key,))
+    return [(path, Block(*fields)) for *fields, path in rows]
+
+
 class Catalog:
     """Used by one thread at a time. Methods raise sqlite3.Error."""
 
@@ -160,8 +166,7 @@ class Catalog:
 
     def copies(self, key: bytes) -> list[tuple[str, Block]]:
         """Every copy of a block, with the path of its pack."""
-        rows = self._db.execute(f"{_BLOCK}, p.path FROM block b JOIN pack p ON p.number = b.pack WHERE key = ?", (key,))
-        return [(path, Block(*fields)) for *fields, path in rows]
+        return find_copies(self._db, key)
 
     def last_pack(self) -> int:
         """The number of the pack that was added last."""

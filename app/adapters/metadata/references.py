@@ -212,6 +212,11 @@ def replace_blob(db: SqlSession, chunk_id: ChunkId, old: BlobId, new: BlobId) ->
     return bytes(row[0])
 
 
+def replace_inline(db: SqlSession, ref_id: RefId, data: bytes) -> None:
+    """See MetadataStore.inline_replace."""
+    db.execute("UPDATE content SET inline = ? WHERE ref_id = ? AND page = 0 AND inline IS NOT NULL", (data, ref_id))
+
+
 def live_blobs(db: SqlSession, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, BlobId]:
     """The blobs of those chunks that are live. Outside a transaction this is only a hint."""
     results = {chunk_id: db.execute(_LIVE, (chunk_id, STATE_LIVE)) for chunk_id in chunk_ids}

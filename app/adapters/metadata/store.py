@@ -372,6 +372,9 @@ class SqlStore:
     def chunk_replace(self, chunk_id: ChunkId, old: BlobId, new: BlobId) -> BlobId | None:
         return self._database.change(references.replace_blob, chunk_id, old, new)
 
+    def inline_replace(self, ref_id: RefId, data: bytes) -> None:
+        self._database.change(references.replace_inline, ref_id, data)
+
     def chunk_move(self, move: ChunkMove) -> None:
         self._database.change(background.chunk_move, move)
 

@@ -56,7 +56,7 @@ _ADVANCE: Final = (
 )
 # An idle cluster keeps its position, so that a dump taken then stays current: bookkeeping does not count.
 _BOOKKEEPING: Final = frozenset(module.__name__ for module in (background, holds, quarantine, references, totals))
-_CHUNK_CHANGES: Final = (background.chunk_move, references.replace_blob)
+_CHUNK_CHANGES: Final = (background.chunk_move, references.replace_blob, references.replace_inline)
 
 
 class VerifiedDatabase:

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, ExtraPermission, Shape, build_endpoints
-from app.core.backup.destination import BackupDestination
+from app.core.backup.destination import BackupDestination, destination_arn
 from app.core.errors import CommandRefused, Conflict
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined
@@ -56,8 +56,15 @@ class ServerBackupStatusShape(ScheduleShape):
     `encrypted`, `recovery_file`: of the scheduled destination, or else of the last one used; null and "" without one.
     `recovery_file` is "current", "not written", or "outdated" with the cause. `held_bytes`, `held_tiered_bytes`:
     deleted data that backups need, on the devices and in tiers. `hold_warning`: why a hold ended early.
+    `protected`: "everything", "metadata" or "nothing", by the complete backup of `protected_ms` at `protected_at`.
+    `restored_ms`: when a restore drill last succeeded there, 0 for never. `drill_warning`: it failed or is overdue.
     """
 
+    protected: str
+    protected_at: str
+    protected_ms: int
+    restored_ms: int
+    drill_warning: str
     encrypted: bool | None
     recovery_file: str
     held_bytes: int
@@ -126,7 +133,9 @@ def checkpoint_endpoints(schedule: ScheduledCopies, start: Callable[[], BackupJo
 
 
 def server_backup_endpoints(
-    backups: ServerBackupActions, safeguards: Callable[[], Mapping[str, Any]]
+    backups: ServerBackupActions,
+    safeguards: Callable[[], Mapping[str, Any]],
+    start_drill: Callable[[BackupDestination], BackupJob],
 ) -> list[Endpoint]:
     """A backup has the data of every account, so policies can limit its destination: the resource
     is arn:aws:zapfs:::server-backups/DESTINATION, and a remote needs admin:UseRemote too."""
@@ -138,18 +147,8 @@ def server_backup_endpoints(
     def prune(request: AdminRequest) -> JobShape:
         return _job_shape(backups.start_prune(backups.destination(request.body.destination)))
 
-    def named(body: Any) -> BackupDestination:
-        try:
-            return backups.destination(body.destination if body is not None else "")
-        except CommandRefused:  # the handler says why, after authorization
-            return BackupDestination(directory="/")
-
-    def resource(_account: str, _path: Mapping[str, str], body: Any) -> str:
-        return f"arn:aws:zapfs:::server-backups/{str(named(body)).lstrip('/')}"
-
-    def use_remote(_account: str, _path: Mapping[str, str], body: Any) -> Sequence[ExtraPermission]:
-        remote = named(body).remote
-        return [ExtraPermission(f"arn:aws:zapfs:::remotes/{remote}", "UseRemote")] if remote else []
+    def drill(request: AdminRequest) -> JobShape:
+        return _job_shape(start_drill(backups.destination(request.body.destination)))
 
     def status(_: AdminRequest) -> ServerBackupStatusShape:
         return ServerBackupStatusShape(**dict(_schedule_shape(backups)), **safeguards())
@@ -165,6 +164,7 @@ def server_backup_endpoints(
         SYSTEM_FIELDS,
         ("POST", _BACKUPS, "CreateServerBackup", "Start a server backup.", create, NewServerBackupShape, JobShape),
         ("POST", _BACKUPS + "/prune", "PruneServerBackups", "Start a prune.", prune, BackupDestinationShape, JobShape),
+        ("POST", _BACKUPS + "/drill", "StartRestoreDrill", "Start a drill.", drill, BackupDestinationShape, JobShape),
     )
     others = build_endpoints(
         SYSTEM_FIELDS,
@@ -172,7 +172,24 @@ def server_backup_endpoints(
         ("POST", _BACKUPS + "/cancel", "CancelServerBackup", "Stop the running backup or prune.", cancel, None, None),
         ("POST", _BACKUPS + "/promote", "PromoteServer", "End the isolation after a restore.", promote, None, None),
     )
-    return [*(replace(each, resource=resource, extra_permissions=use_remote) for each in writing), *others]
+    return [*_authorized_by_destination(backups, writing), *others]
+
+
+def _authorized_by_destination(backups: ServerBackupActions, endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    def named(body: Any) -> BackupDestination:
+        try:
+            return backups.destination(body.destination if body is not None else "")
+        except CommandRefused:  # the handler says why, after authorization
+            return BackupDestination(directory="/")
+
+    def resource(_account: str, _path: Mapping[str, str], body: Any) -> str:
+        return destination_arn(named(body))
+
+    def use_remote(_account: str, _path: Mapping[str, str], body: Any) -> Sequence[ExtraPermission]:
+        remote = named(body).remote
+        return [ExtraPermission(f"arn:aws:zapfs:::remotes/{remote}", "UseRemote")] if remote else []
+
+    return [replace(each, resource=resource, extra_permissions=use_remote) for each in endpoints]
 
 
 def _schedule_shape(schedule: ScheduledCopies) -> ScheduleShape:

@@ -32,8 +32,8 @@ from app.services.jobs.records import (
 if TYPE_CHECKING:
     from app.services.jobs.admin import Jobs
 
-_NAMES_MAX: Final = 10_000  # keys, and prefixes, of one job
-_RATE_MAX: Final = 1_000_000  # keys per second
+NAMES_MAX: Final = 10_000  # keys, and prefixes, of one job
+RATE_MAX: Final = 1_000_000  # keys per second
 _WAIT_SECONDS_MAX: Final = 30
 _OPTIONS: Final = {
     **dict.fromkeys(("target_bucket", "base", "to", "overwrite", "defaults"), (COPY, MOVE)),
@@ -61,9 +61,9 @@ class NewJobShape(Shape):
 
     operation: Literal["delete", "delete-versions", "undelete", "copy", "move", "tag"]
     bucket: str = Field(max_length=255)
-    keys: list[str] = Field([], max_length=_NAMES_MAX)
-    prefixes: list[str] = Field([], max_length=_NAMES_MAX)
-    rate: int = Field(0, ge=0, le=_RATE_MAX)
+    keys: list[str] = Field([], max_length=NAMES_MAX)
+    prefixes: list[str] = Field([], max_length=NAMES_MAX)
+    rate: int = Field(0, ge=0, le=RATE_MAX)
     target_bucket: str = Field("", max_length=255)
     base: str = ""
     to: str = ""
@@ -85,12 +85,12 @@ class BucketRestoreShape(Shape):
 
     snapshot: str = Field("", max_length=255)
     time: str = Field("", max_length=64)
-    keys: list[str] = Field([], max_length=_NAMES_MAX)
-    prefixes: list[str] = Field([], max_length=_NAMES_MAX)
+    keys: list[str] = Field([], max_length=NAMES_MAX)
+    prefixes: list[str] = Field([], max_length=NAMES_MAX)
     delete_newer: bool = False
     allow: list[str] = Field([])
     dry_run: bool = False
-    rate: int = Field(0, ge=0, le=_RATE_MAX)
+    rate: int = Field(0, ge=0, le=RATE_MAX)
 
 
 class CloneShape(Shape):
@@ -98,7 +98,7 @@ class CloneShape(Shape):
 
     snapshot: str = Field(min_length=1, max_length=255)
     target_bucket: str = Field(max_length=255)
-    rate: int = Field(0, ge=0, le=_RATE_MAX)
+    rate: int = Field(0, ge=0, le=RATE_MAX)
 
 
 class KeyOutcomeShape(Shape):
@@ -112,7 +112,8 @@ class KeyOutcomeShape(Shape):
 class JobSummaryShape(Shape):
     """A job. `state`: queued, running, succeeded, incomplete (some keys were skipped or failed), failed or cancelled.
     `total`: keys to process, null until they have been counted. `counts`: processed keys by outcome. `undo_snapshot`:
-    the bucket before a restore. `error`: why the job failed or is waiting. `finished`: "" until it has finished."""
+    the bucket before a restore. `error`: why the job failed or is waiting. `finished`: "" until it has finished.
+    `snapshot`: the snapshot or backup that is restored. `bucket`: "*" for a repair of all known losses."""
 
     id: str
     operation: str
@@ -154,7 +155,7 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
     """Nodes with the metadata database serve them. `jobs()` loads the service."""
 
     def create(request: AdminRequest) -> JobReportShape:
-        return _shape(jobs().submit(request.call, _job_request(request.body)))
+        return job_report(jobs().submit(request.call, _job_request(request.body)))
 
     def listed(request: AdminRequest) -> JobsShape:
         query = request.query
@@ -164,10 +165,10 @@ def job_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
         return JobsShape(jobs=[JobSummaryShape(**_summary(job)) for job in found], next=following)
 
     def get(request: AdminRequest) -> JobReportShape:
-        return _shape(jobs().get(request.call, request.path_parameters["job"], _wait_s(request.query)))
+        return job_report(jobs().get(request.call, request.path_parameters["job"], _wait_s(request.query)))
 
     def cancel(request: AdminRequest) -> JobReportShape:
-        return _shape(jobs().cancel(request.call, request.path_parameters["job"]))
+        return job_report(jobs().cancel(request.call, request.path_parameters["job"]))
 
     per_key = "the S3 permissions of the same requests for each key"
     filters = {
@@ -204,11 +205,13 @@ def _job_resource(_: str, __: Mapping[str, str], body: Any) -> str:
 
 def _restore_endpoints(jobs: Callable[[], "Jobs"]) -> list[Endpoint]:
     def restore(request: AdminRequest) -> JobReportShape:
-        return _shape(jobs().submit(request.call, _restore_request(request.path_parameters["bucket"], request.body)))
+        return job_report(
+            jobs().submit(request.call, _restore_request(request.path_parameters["bucket"], request.body))
+        )
 
     def clone(request: AdminRequest) -> JobReportShape:
         bucket, options = request.path_parameters["bucket"], request.body.model_dump()
-        return _shape(jobs().submit(request.call, JobRequest(CLONE, bucket, prefixes=("",), **options)))
+        return job_report(jobs().submit(request.call, JobRequest(CLONE, bucket, prefixes=("",), **options)))
 
     def resource(_: str, path_parameters: Mapping[str, str], body: Any) -> str:
         return restore_arn(path_parameters["bucket"], "" if body is None else body.snapshot)
@@ -303,7 +306,8 @@ def _summary(job: JobStatus) -> dict[str, Any]:
     }
 
 
-def _shape(job: JobStatus) -> JobReportShape:
+def job_report(job: JobStatus) -> JobReportShape:
+    """The response for one job."""
     return JobReportShape(
         **_summary(job),
         problems=_outcomes(job.problems),

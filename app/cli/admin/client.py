@@ -261,7 +261,7 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
         content = None if command.content is None else command.content(chosen)
         response = client.request_all_pages(command.method, target, content)
     if not chosen.get("detach"):
-        response = _final_response(client, command, response)
+        response = final_response(client, command, response)
     print_lines([json.dumps(response, indent=1)] if given.json else _format_response(command, given, response))
     if reason := command.failure(response):
         raise RequestRefused(reason)
@@ -270,7 +270,7 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
     return response
 
 
-def _final_response(client: AdminClient, command: AdminCommand, response: Any) -> Any:
+def final_response(client: AdminClient, command: AdminCommand, response: Any) -> Any:
     """Poll while the response is pending. Raises RequestRefused."""
     if command.progress is None:
         while path := command.pending(response):

@@ -120,7 +120,9 @@ def _format_job(job: Job) -> list[str]:
     lines += [f"{'dry run, nothing was changed: ' if job['dry_run'] else ''}{counts}"] if counts else []
     lines += [f"would be {each['outcome']}: {printable(each['key'])}" for each in job["changes"]]
     changes = (
-        sum(job["counts"].get(outcome, 0) for outcome in ("restored", "deleted", "undeleted")) if job["dry_run"] else 0
+        sum(job["counts"].get(outcome, 0) for outcome in ("restored", "deleted", "undeleted", "repaired"))
+        if job["dry_run"]
+        else 0
     )
     lines += [f"and {more} more changes"] if (more := changes - len(job["changes"])) > 0 else []
     lines += [f"{each['outcome']}: {printable(each['key'])}: {printable(each['reason'])}" for each in job["problems"]]

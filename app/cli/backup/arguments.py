@@ -8,9 +8,23 @@ from typing import Any, Final
 from app.core.backup.destination import FORMS
 
 AddSettings = Callable[[argparse.ArgumentParser, list[str]], None]
-ONLINE_VERBS: Final = frozenset({"create", "status", "cancel", "prune", "promote"})
+ONLINE_VERBS: Final = frozenset({"create", "status", "cancel", "prune", "promote", "drill"})
 """These send requests to the admin API of a running server. The others read files themselves."""
 DATABASE_VERBS: Final = frozenset({"backup", "backups", "verify", "restore"})
+OBJECT_OPTIONS: Final = (
+    "lists_buckets",
+    "bucket",
+    "prefix",
+    "key",
+    "to_bucket",
+    "versions",
+    "version_id",
+    "repair",
+    "no_wait",
+    "endpoint",
+    "profile",
+)
+"""With one of these, `list` and `restore` concern objects, and use the admin API."""
 _JSON: Final = "print JSON"
 
 
@@ -48,6 +62,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     listing.add_argument("--json", action="store_true", help=_JSON)
     verify = _parser(verbs, "verify", "read backups and verify every checksum")
     verify.add_argument("--name", help="verify this backup only")
+    drill = _parser(verbs, "drill", "test a restore of the newest backup without changing any data", connection)
     prune = _parser(verbs, "prune", "delete backups that are outside the server's retention settings", connection)
     restore = _parser(verbs, "restore", "restore a backup as a server, or into a cluster whose database is empty")
     restore.add_argument("--name", help="the backup to restore (default: the newest complete one)")
@@ -65,11 +80,12 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     recovery = _parser(verbs, "recovery-file", "write the file with the keys and credentials that a restore needs")
     recovery.add_argument("file", type=Path, metavar="FILE", help="the file to write; an existing one keeps its keys")
     add_settings(recovery, ["data_dir", "iam_master_key_file", "region", "backup_access_key"])
-    for parser in (create, listing, verify, prune, restore, recovery):
+    for parser in (create, listing, verify, drill, prune, restore, recovery):
         parser.add_argument(
             "destination", nargs="?", metavar="DESTINATION", help=f"{FORMS} (default: server_backup_to)"
         )
-    for parser in (create, prune):
+    _add_object_options(listing, restore)
+    for parser in (create, drill, prune, restore):
         parser.add_argument("--no-wait", action="store_true", help="start the job and do not wait for its result")
     for parser in (listing, verify, restore):
         parser.add_argument(
@@ -78,6 +94,29 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
         _add_key_file(parser, "the master key file of the server that was backed up")
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
         add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), "region", "backup_access_key"])
+
+
+def _add_object_options(listing: argparse.ArgumentParser, restore: argparse.ArgumentParser) -> None:
+    listing.add_argument(
+        "--buckets", dest="lists_buckets", action="store_true", help="list the buckets in a backup; the server must run"
+    )
+    listing.add_argument("--bucket", help="list the objects of this bucket in a backup; the server must run")
+    listing.add_argument("--prefix", help="only keys that begin with this")
+    listing.add_argument("--versions", action="store_true", help="also list old versions and delete markers")
+    listing.add_argument("--name", help="the backup whose contents to list (default: the newest)")
+    restore.add_argument("--bucket", help="restore only objects of this bucket, into the running installation")
+    restore.add_argument("--prefix", action="append", help="only keys that begin with this; can be repeated")
+    restore.add_argument("--key", action="append", help="only this key; can be repeated")
+    restore.add_argument("--to-bucket", metavar="BUCKET", help="restore into this bucket, and create it if necessary")
+    restore.add_argument("--versions", action="store_true", help="add all missing versions, with their IDs and dates")
+    restore.add_argument("--version-id", metavar="ID", help="make this version of the key the current object")
+    restore.add_argument(
+        "--repair", action="store_true", help="repair the known losses, or those of --bucket, in place"
+    )
+    restore.add_argument("--json", action="store_true", help="with --bucket or --repair: print JSON")
+    for parser in (listing, restore):
+        parser.add_argument("--endpoint", metavar="URL", help="address of the admin API, as for `zapfs admin`")
+        parser.add_argument("--profile", metavar="NAME", help="endpoint and credentials, as for `zapfs admin`")
 
 
 def _add_checkpoint(verbs: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:

@@ -6,7 +6,7 @@ Exit codes: 0 done, 1 failed or only partly successful, 2 wrong arguments, 3 no 
 import argparse
 import sqlite3
 
-from app.cli.backup.arguments import ONLINE_VERBS
+from app.cli.backup.arguments import OBJECT_OPTIONS, ONLINE_VERBS
 from app.cli.backup.reports import CLUSTER_REFUSALS
 from app.cli.output import print_error
 from app.config.settings import Settings
@@ -46,6 +46,11 @@ def _run_verb(given: argparse.Namespace, settings: Settings) -> int:
         from app.cli.backup import checkpoints
 
         return checkpoints.run(given, settings)
+    options = (*OBJECT_OPTIONS, "name" if given.verb == "list" else "json")
+    if given.verb in ("list", "restore") and any(vars(given).get(name) not in (None, False) for name in options):
+        from app.cli.backup import objects
+
+        return objects.run(given, settings)
     from app.cli.backup import stored
 
     return stored.run(given, settings)

@@ -46,7 +46,7 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
         named = given.destination is not None
         body = {"destination": str(parse_destination(given.destination, str(Path.cwd()))) if named else ""}
         body |= {"initialize": given.initialize} if given.verb == "create" else {}
-    job: Job = client.request("POST", path + ("/prune" if given.verb == "prune" else ""), body)
+    job: Job = client.request("POST", path + ("" if given.verb == "create" else f"/{given.verb}"), body)
     if given.no_wait:
         print_lines([json.dumps(job, indent=1) if given.json else "started; `zapfs backup status` shows the progress"])
         return 0
@@ -94,6 +94,13 @@ def _result_lines(job: Job) -> list[str]:
     result, lines = job["result"], []
     if job["kind"] == "checkpoint":
         return format_fields(result)
+    if job["kind"] == "drill" and not job["error"]:
+        sample = f"{result['restored_objects']} objects ({format_size(result['restored_bytes'])})"
+        lines.append(
+            f"drill of backup {result['backup']} passed: restored the database, the control state and {sample}"
+        )
+    if result.get("skipped_objects"):
+        lines.append(f"skipped {result['skipped_objects']} objects that are archived or whose KMS key is disabled")
     if "name" in result:
         lines += [
             f"backup {result['name']} at {job['destination']}: {result['objects']} objects",

@@ -4,6 +4,8 @@ import posixpath
 import re
 from typing import Final, NamedTuple
 
+from app.core.errors import CommandRefused
+
 _BUCKET: Final = r"/(?P<bucket>[a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?P<prefix>/[A-Za-z0-9_./=+-]{0,200})?"
 _URL: Final = re.compile(r"(?P<url>https?://[^/?#@\s]+)" + _BUCKET)
 _REMOTE: Final = re.compile(r"remote:(?P<remote>[^/\s]+)" + _BUCKET)
@@ -16,6 +18,8 @@ RETAINED_ADVICE: Final = (
 )
 WAITING: Final = "waiting for the destination"
 """Begins the status of a backup during an outage."""
+INDEXING: Final = "the indexes of the backup are still being read"
+"""The error of a request that should be repeated."""
 FORMS: Final = "a directory, remote:NAME/BUCKET[/PREFIX] or http(s)://HOST[:PORT]/BUCKET[/PREFIX]"
 
 
@@ -45,3 +49,18 @@ def parse_destination(text: str, working_directory: str = "") -> BackupDestinati
     if not text.startswith("/") and not working_directory:
         raise ValueError("a directory must be an absolute path")
     return BackupDestination(directory="/" + posixpath.normpath(posixpath.join(working_directory, text)).lstrip("/"))
+
+
+def requested_destination(text: str, scheduled: str) -> BackupDestination:
+    """The destination of a request; "" for the `scheduled` one. Raises CommandRefused."""
+    if not text and not scheduled:
+        raise CommandRefused("InvalidInput", "Specify a destination, or set server_backup_to.")
+    try:
+        return parse_destination(text or scheduled)
+    except ValueError as error:
+        raise CommandRefused("InvalidInput", f"destination: {error}") from error
+
+
+def destination_arn(destination: BackupDestination) -> str:
+    """The resource in policies."""
+    return f"arn:aws:zapfs:::server-backups/{str(destination).lstrip('/')}"

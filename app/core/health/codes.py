@@ -117,8 +117,8 @@ OBJECTS_UNREADABLE: Final = ConditionKind(
     "objects_unreadable",
     CRITICAL,
     "some objects are unreadable",
-    "bring unavailable disks and hosts back online, or restore or delete the objects that `zapfs admin loss list` "
-    "shows. To accept the loss, run `zapfs admin loss acknowledge --reason TEXT --all`",
+    "bring unavailable disks and hosts back online, run `zapfs backup restore --repair`, or delete the objects that "
+    "`zapfs admin loss list` shows. To accept the loss, run `zapfs admin loss acknowledge --reason TEXT --all`",
 )
 INTEGRITY_CHECK_FAILED: Final = ConditionKind(
     "integrity_check_failed",
@@ -288,6 +288,13 @@ RECOVERY_FILE_OUTDATED: Final = ConditionKind(
     "run `zapfs backup recovery-file FILE`",
     is_private=True,
 )
+RESTORE_DRILL_FAILED: Final = ConditionKind(
+    "restore_drill_failed",
+    WARNING,
+    "the restore drill has failed or is overdue",
+    "fix the cause that `zapfs backup status` shows, then run `zapfs backup create` and `zapfs backup drill`",
+    is_private=True,
+)
 CONTROL_BACKUP_FAILED: Final = ConditionKind(
     "control_backup_failed",
     WARNING,
@@ -431,7 +438,7 @@ LOSS_ACKNOWLEDGED: Final = ConditionKind(
     "loss_acknowledged",
     INFO,
     "the loss of some objects was acknowledged",
-    "restore or delete the objects that `zapfs admin loss list --acknowledged` shows",
+    "run `zapfs backup restore --repair`, or delete the objects that `zapfs admin loss list --acknowledged` shows",
 )
 CENSUS_RUNNING: Final = ConditionKind(
     "census_running", INFO, "a sample of the objects was checked, and the others are being checked", "wait"

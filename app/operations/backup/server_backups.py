@@ -21,11 +21,11 @@ from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord
-from app.core.backup.destination import RETAINED_ADVICE, BackupDestination, parse_destination
+from app.core.backup.destination import RETAINED_ADVICE, BackupDestination, requested_destination
 from app.core.backup.holds import Hold
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
-from app.core.errors import CommandRefused, Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.core.errors import Conflict, Corrupt, Missing, StoreError, Unavailable
 from app.core.garbage_collection import RESTORED_DATABASE
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -51,18 +51,19 @@ from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
 from app.services.backup.independence import require_other_installation
 from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, confirm_restore, is_isolated
-from app.services.backup.jobs import BackupJob, BackupJobs
+from app.services.backup.jobs import RUNNING, BackupJob, BackupJobs
 from app.services.backup.shared_jobs import SharedBackupJobs
 from app.services.storage.reader import ChunkOpener
 
 OWNER_NOTE: Final = "backup/owner"
 """Of a restored server, whose database has a new id: the id that owns the destination of the original."""
-_HISTORY_NOTE: Final = "backup/to/"
+HISTORY_NOTE: Final = "backup/to/"
 """Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began;
 `copied_ms`, the same for the newest one with all chunks; `same_disk`, 1 if it shared a disk with the server;
 `data_ms`, the same as `copied_ms` for backups with object data."""
 _DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 _BACKUP: Final = "backup"
+DRILL: Final = "drill"
 
 
 class _Session(NamedTuple):
@@ -96,20 +97,22 @@ class ServerBackups:
 
     def destination(self, text: str) -> BackupDestination:
         """The destination of a request; "" for the scheduled one."""
-        if not text and not self._settings.server_backup_to:
-            raise CommandRefused("InvalidInput", "Specify a destination, or set server_backup_to.")
-        try:
-            return parse_destination(text or self._settings.server_backup_to)
-        except ValueError as error:
-            raise CommandRefused("InvalidInput", f"destination: {error}") from error
+        return requested_destination(text, self._settings.server_backup_to)
 
     def start_backup(self, destination: BackupDestination, *, initialize: bool = False) -> BackupJob:
         """Raises Conflict while a backup or a prune is running."""
+        self.stop_scheduled_drill()
         return self.jobs.start(_BACKUP, str(destination), partial(self._back_up, destination, initialize))
 
     def start_prune(self, destination: BackupDestination) -> BackupJob:
         """Raises Conflict while a backup or a prune is running."""
+        self.stop_scheduled_drill()
         return self.jobs.start("prune", str(destination), partial(self._prune_only, destination))
+
+    def stop_scheduled_drill(self) -> None:
+        """A requested job takes precedence. The drill is repeated later."""
+        if any(job.state == RUNNING and job.result.get("scheduled") for job in self.jobs.latest()):
+            self.jobs.cancel(limits.BACKUP_CANCEL_SECONDS)
 
     def promote(self) -> None:
         """End the isolation and the pause of a restore, durably."""
@@ -172,16 +175,23 @@ class ServerBackups:
 
     def safeguards(self, recorded: Mapping[str, object]) -> Safeguards:
         """For the scheduled destination, or else the last one used. `recorded`: see RecoverySource."""
+        return Safeguards(self._source, recorded, self._main_destination)
 
-        def destination() -> str:
-            notes = self._source.store.notes_scan(_HISTORY_NOTE, "", _DESTINATIONS_MAX)
-            used = {
-                name.removeprefix(_HISTORY_NOTE): _decode_history(text).get("complete_ms", 0) for name, text in notes
-            }
-            name = self._settings.server_backup_to or max(used, key=used.__getitem__, default="")
-            return name if name in used else ""
+    def _main_destination(self) -> str:
+        notes = self._source.store.notes_scan(HISTORY_NOTE, "", _DESTINATIONS_MAX)
+        used = {name.removeprefix(HISTORY_NOTE): _decode_history(text).get("complete_ms", 0) for name, text in notes}
+        name = self._settings.server_backup_to or max(used, key=used.__getitem__, default="")
+        return name if name in used else ""
 
-        return Safeguards(self._source, recorded, destination)
+    def protection(self) -> dict[str, Any]:
+        """The fields `protected…` of ServerBackupStatusShape."""
+        name = self._main_destination()
+        history = self._history(name)
+        last_ms = history.get("complete_ms", 0)
+        has_data = history.get("data_ms", last_ms) >= last_ms
+        if not last_ms or was_released(self._source.store, name, last_ms, needs_blobs=not has_data):
+            return {"protected": "nothing", "protected_at": "", "protected_ms": 0}
+        return {"protected": "everything" if has_data else "metadata", "protected_at": name, "protected_ms": last_ms}
 
     def status(self) -> tuple[str, int, int]:
         """See Schedule."""
@@ -213,7 +223,7 @@ class ServerBackups:
     def protection_conditions(self) -> Iterator[Condition]:
         """Report if no backup would survive the loss of a disk."""
         with suppress(StoreError):  # readiness reports a database that cannot be read
-            notes = self._source.store.notes_scan(_HISTORY_NOTE, "", _DESTINATIONS_MAX)
+            notes = self._source.store.notes_scan(HISTORY_NOTE, "", _DESTINATIONS_MAX)
             known = [_decode_history(document) for _, document in notes]
             used = [each for each in known if each.get("complete_ms") or each.get("copied_ms")]
             has_metadata, used = bool(used), [each for each in used if each.get("data_ms", True)]
@@ -249,10 +259,10 @@ class ServerBackups:
         }
 
     def _history(self, name: str) -> dict[str, int]:
-        return _decode_history(self._source.note(_HISTORY_NOTE + name))
+        return _decode_history(self._source.note(HISTORY_NOTE + name))
 
     def _record(self, name: str, **fields: int) -> None:
-        self._source.store.note_put(_HISTORY_NOTE + name, json.dumps(self._history(name) | fields).encode())
+        self._source.store.note_put(HISTORY_NOTE + name, json.dumps(self._history(name) | fields).encode())
 
     def _report(self, job: BackupJob) -> None:
         if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
@@ -268,7 +278,7 @@ class ServerBackups:
         for text in job.result.get("warnings", ()):
             self._log.write("warning", "server backup needs attention", reason=f"{job.destination}: {text}")
         if job.error:
-            self._failures += 1
+            self._failures += job.kind != DRILL
             self._log.write("warning", f"server {job.kind} failed", reason=job.error)
         else:
             self._log.write("info", f"server {job.kind} finished", reason=job.destination)
@@ -436,11 +446,25 @@ class ServerBackups:
                 yield _Session(repository, lock, blocks, offload, damage_report)
 
     @contextmanager
+    def open_for_reading(
+        self, job: BackupJob, destination: BackupDestination, offload: ThreadPool
+    ) -> Iterator[Repository]:
+        """A destination of this installation, without its lock. Writes nothing. Raises StoreError."""
+        name = str(destination)
+        watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
+        retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=bool(self._history(name)))
+        with self._access.open(destination, watchdog, offload.call, create=False, retries=retries) as repository:
+            if repository is None or repository.owner() != self._owner():
+                raise Missing(f"{name} has no backups of this installation: check the name, and that it is mounted")
+            destination_keys.unlock_for_reading(repository, self._source.store, self._source.sealer)
+            yield repository
+
+    @contextmanager
     def _open(
         self, job: BackupJob, destination: BackupDestination, offload: ThreadPool, initialize: bool | None
     ) -> Iterator[Repository]:
         name = str(destination)
-        was_used = bool(self._source.note(_HISTORY_NOTE + name))
+        was_used = bool(self._source.note(HISTORY_NOTE + name))
         may_begin = bool(initialize) or (initialize is not None and not was_used)
         watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
         retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=was_used)

@@ -1,10 +1,10 @@
 """Submits, shows and cancels jobs. Manual: docs/jobs.md"""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from app.core import limits
 from app.core.cluster import ClusterState
@@ -17,6 +17,8 @@ from app.core.snapshot_model import ORIGIN_RESTORE, Snapshot
 from app.core.snapshot_rules import ALIAS_SUFFIX, snapshot_arn
 from app.services.auth.authorization import AuthorizationRequest, evaluate, require_allowed, require_snapshot_read
 from app.services.context import RequestContext
+from app.services.jobs.backup_access import ContentsQuery
+from app.services.jobs.backup_restores import prepare_restore
 from app.services.jobs.queue import KEPT_MS, UNFINISHED_MAX, JobQueue, QueuedJob
 from app.services.jobs.records import (
     CANCELLED,
@@ -25,6 +27,7 @@ from app.services.jobs.records import (
     DELETE,
     DELETE_VERSIONS,
     MOVE,
+    REPAIR,
     RESTORE,
     TAG,
     UNDELETE,
@@ -32,6 +35,7 @@ from app.services.jobs.records import (
     JobRequest,
     JobStatus,
 )
+from app.services.jobs.repairs import prepare_repair
 from app.services.jobs.restores import authorize_restore
 from app.services.jobs.sources import KeySelection, authorize_listing
 from app.services.jobs.submitters import owner_of, submitter_of
@@ -73,19 +77,10 @@ class Jobs:
     def submit(self, call: RequestContext, request: JobRequest) -> JobStatus:
         """Queue a job. A restore takes its undo snapshot, and a clone creates its bucket, before this returns."""
         _check_request(request)
-        bucket, submitter = self._guard.bucket_get(request.bucket), submitter_of(call, self._deps.state())
-        job_id = self._sources.new_id().hex()
-        job = JobDefinition(request, submitter, self._sources.now_ms(), bucket.bucket_id.hex())
+        job_id, submitter = self._sources.new_id().hex(), submitter_of(call, self._deps.state())
+        job = JobDefinition(request, submitter, self._sources.now_ms(), "")
         self._require_room(job)
-        self._authorize(call, request, bucket)
-        if request.operation in (RESTORE, CLONE):
-            job = self._prepare_restore(call, job, bucket)
-        if request.operation in (COPY, MOVE):
-            job = replace(job, target_bucket_id=self._guard.bucket_get(request.target_bucket).bucket_id.hex())
-        if request.overwrite or (request.operation in (DELETE, DELETE_VERSIONS) and not request.dry_run):
-            job = self._with_epoch(job)
-        if request.operation == RESTORE or request.keep_undo_ms:
-            job = self._with_undo(call, job_id, job, bucket)
+        job = (self._prepare_backup_job if request.destination else self._prepare)(call, job_id, job)
         status = JobStatus(
             job_id,
             request.operation,
@@ -95,13 +90,38 @@ class Jobs:
             submitter.arn,
             job.created_ms,
             request.target_bucket,
-            request.snapshot,
+            request.snapshot or job.request.backup,
             job.undo_snapshot,
             request.dry_run,
         )
         self._queue.add(job, status)
         self._deps.wake()
         return status
+
+    def backup_contents(self, call: RequestContext, query: Mapping[str, Any]) -> dict[str, Any]:
+        """A page of what can be restored from a backup. `query`: the fields of ContentsQuery."""
+        return self._deps.services.backups().contents(call, ContentsQuery(**query))
+
+    def _prepare_backup_job(self, call: RequestContext, job_id: str, job: JobDefinition) -> JobDefinition:
+        if job.request.operation == REPAIR:
+            return prepare_repair(call, job, self._deps.services)
+        accounts = frozenset(account.canonical_id for account in self._deps.state().accounts.values())
+        job, existing = prepare_restore(call, job, self._deps.services, self._deps.buckets, accounts)
+        return job if existing is None else self._with_undo(call, job_id, job, existing)
+
+    def _prepare(self, call: RequestContext, job_id: str, job: JobDefinition) -> JobDefinition:
+        request, bucket = job.request, self._guard.bucket_get(job.request.bucket)
+        job = replace(job, bucket_id=bucket.bucket_id.hex())
+        self._authorize(call, request, bucket)
+        if request.operation in (RESTORE, CLONE):
+            job = self._prepare_restore(call, job, bucket)
+        if request.operation in (COPY, MOVE):
+            job = replace(job, target_bucket_id=self._guard.bucket_get(request.target_bucket).bucket_id.hex())
+        if request.overwrite or (request.operation in (DELETE, DELETE_VERSIONS) and not request.dry_run):
+            job = self._with_epoch(job)
+        if request.operation == RESTORE or request.keep_undo_ms:
+            job = self._with_undo(call, job_id, job, bucket)
+        return job
 
     def _authorize(self, call: RequestContext, request: JobRequest, bucket: Bucket) -> None:
         """Reject at once a job that could not even list its keys. Each key is authorized when its turn comes."""

@@ -6,7 +6,7 @@ transaction grows with its size.
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
@@ -16,7 +16,7 @@ from gevent.lock import BoundedSemaphore
 
 from app.core import limits
 from app.core.encryption import xor_ids
-from app.core.errors import Missing, StoreError
+from app.core.errors import Missing, PlaceTaken, StoreError
 from app.core.model import Attributes, Bucket, BucketId, ChunkId, Content, Part, RefId, Upload, Version
 from app.core.s3.inheritance import Write
 from app.core.s3.versions import least_seq
@@ -36,7 +36,8 @@ _INITIATOR: Final = "arn:aws:zapfs:::jobs/"
 class Duplicate(NamedTuple):
     """The version to write. `attributes`: complete except for the encryption, which follows from the source's.
     `check`: the precondition on the key. `ignores_quota`: the write is allowed above a quota. `is_verified`: the
-    caller has read the source's local data."""
+    caller has read the source's local data. `placed`: the version keeps the source's id, place and time, and replaces
+    no other."""
 
     bucket: Bucket
     key: bytes
@@ -46,6 +47,7 @@ class Duplicate(NamedTuple):
     check: VersionCheck
     ignores_quota: bool = False
     is_verified: bool = False
+    placed: bool = False
 
 
 class Duplicator:
@@ -57,6 +59,8 @@ class Duplicator:
         reader: ObjectReader,
         writer: ObjectWriter,
         new_objects: NewObjectBuilder,
+        *,
+        shares_chunks: bool = True,
     ) -> None:
         self._store = store
         self._reader = reader
@@ -64,13 +68,23 @@ class Duplicator:
         self._new_objects = new_objects
         self._fetcher = TierFetcher(reader, writer, new_objects.sealing)
         self.transfers = BoundedSemaphore(_TRANSFERS_MAX)
+        self._shares_chunks = shares_chunks
+
+    def copying_from(self, reader: ObjectReader) -> "Duplicator":
+        """A duplicator for the versions of another store, whose bytes are all verified and written again."""
+        other = Duplicator(self._store, reader, self._writer, self._new_objects, shares_chunks=False)
+        other.transfers = self.transfers
+        return other
 
     def duplicate(self, call: RequestContext, source: Version, wanted: Duplicate) -> None:
         """Durable and visible on return; the caller has authorized it. Raises Missing or Conflict when the source's
         bytes were released meanwhile, QuotaExceeded, Full, KMS.*, and what the check raises."""
         self._writer.require_space()
-        if source.part_count or not source.attributes.is_here:  # before work that the check would waste
+        is_copied = not (self._shares_chunks and source.attributes.is_here)
+        if source.part_count or is_copied:  # before work that the check would waste
             wanted.check(self._current(wanted))
+        if not self._shares_chunks:
+            self._new_objects.quotas.check(call, wanted.bucket, source.size, 1)
         if source.part_count:
             self._duplicate_parts(call, source, wanted)
             return
@@ -78,10 +92,10 @@ class Duplicator:
         with self._content(call, source, content, wanted) as pending:
             version = self._version(call, source, wanted, pending.ref_id, xor_ids(pending.ref_id, source.ref_id))
             self._reserve_quota(call, source, wanted)
-            unlocked, announce = replacing_check(call, wanted.bucket), write_tasks(call, wanted.bucket, wanted.write)
+            unlocked, announce = _replaced_check(call, wanted), write_tasks(call, wanted.bucket, wanted.write)
             pending.commit(
                 lambda written, uploaded, pinned: self._store.commit(
-                    Commit(version, written, wanted.check, uploaded, pinned, unlocked, announce)
+                    Commit(version, written, wanted.check, uploaded, pinned, unlocked, announce, placed=wanted.placed)
                 )
             )
 
@@ -101,10 +115,10 @@ class Duplicator:
         return source._replace(
             bucket_id=bucket.bucket_id,
             key=wanted.key,
-            version_id=version_id,
-            seq=least_seq(bucket, call.now_ms, version_id),
+            version_id=source.version_id if wanted.placed else version_id,
+            seq=source.seq if wanted.placed else least_seq(bucket, call.now_ms, version_id),
             ref_id=ref_id,
-            modified_ms=call.now_ms,
+            modified_ms=source.modified_ms if wanted.placed else call.now_ms,
             owner=wanted.owner,
             attributes=attributes
             if encryption is attributes.encryption
@@ -115,7 +129,7 @@ class Duplicator:
     def _content(
         self, call: RequestContext, source: Version, content: StoredContent, wanted: Duplicate
     ) -> Iterator[PendingContent]:
-        if source.attributes.is_here:
+        if self._shares_chunks and source.attributes.is_here:
             entries = self._reader.stored_entries(source, content)
             if not wanted.is_verified:
                 self._reader.verify_replacement(source, entries, wanted.bucket, wanted.key, wanted.check)
@@ -123,7 +137,11 @@ class Duplicator:
                 yield pending
             return
         options = self._new_objects.profiles.options_for(wanted.bucket, wanted.attributes.storage_class)
-        with self.transfers, self._fetcher.fetch(call, source, content, options) as pending:
+        is_small = source.attributes.is_here and content.stored_size <= options.inline_bytes  # it needs no buffer
+        with (
+            nullcontext() if is_small else self.transfers,
+            self._fetcher.fetch(call, source, content, options) as pending,
+        ):
             yield pending
 
     def _duplicate_parts(self, call: RequestContext, source: Version, wanted: Duplicate) -> None:
@@ -141,8 +159,10 @@ class Duplicator:
                 parts.append(replace(part, upload_id=upload.upload_id, ref_id=xor_ids(part.ref_id, mask)))
                 with self._content(call, source, content, wanted) as pending:
                     pending.commit(partial(self._commit_part, parts[-1]))
-            unlocked, announce = replacing_check(call, bucket), write_tasks(call, bucket, wanted.write)
-            self._store.complete_upload(Completion(version, parts, wanted.check, unlocked, announce))
+            unlocked, announce = _replaced_check(call, wanted), write_tasks(call, bucket, wanted.write)
+            self._store.complete_upload(
+                Completion(version, parts, wanted.check, unlocked, announce, placed=wanted.placed)
+            )
         except BaseException:
             with suppress(Missing):
                 self._store.upload_abort(upload.upload_id)
@@ -165,3 +185,10 @@ class Duplicator:
                     with suppress(Missing):
                         self._store.upload_abort(upload.upload_id)
             key, after = page[-1].key, page[-1].upload_id
+
+
+def _replaced_check(call: RequestContext, wanted: Duplicate) -> VersionCheck | None:
+    def refuse(_: Version | None) -> None:
+        raise PlaceTaken("the key has another null version")
+
+    return refuse if wanted.placed else replacing_check(call, wanted.bucket)

@@ -6,9 +6,23 @@ from app.core.errors import LaterRelease, Missing
 from app.core.harm import UNREADABLE
 from app.core.search import SearchFilter
 from app.core.snapshot_model import Snapshot, SnapshotDeleted
+from app.services.jobs.backup_restores import BackupRestoration
 from app.services.jobs.deletions import ObjectDeletion, Undeletion, VersionDeletion
 from app.services.jobs.operations import Plan, Tagging
-from app.services.jobs.records import CLONE, COPY, DELETE, DELETE_VERSIONS, MOVE, RESTORE, TAG, UNDELETE, JobDefinition
+from app.services.jobs.records import (
+    BACKUP_RESTORE,
+    CLONE,
+    COPY,
+    DELETE,
+    DELETE_VERSIONS,
+    MOVE,
+    REPAIR,
+    RESTORE,
+    TAG,
+    UNDELETE,
+    JobDefinition,
+)
+from app.services.jobs.repairs import plan_repair
 from app.services.jobs.restores import Restoration, RestoreScans, RestoreSnapshots
 from app.services.jobs.sources import BucketScans, KeySelection, SelectedKeys, ThenVerified
 from app.services.jobs.transfers import ObjectServices, Transfer, transfer_selection
@@ -16,6 +30,17 @@ from app.services.jobs.transfers import ObjectServices, Transfer, transfer_selec
 
 def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
     """Raises LaterRelease for an unknown operation."""
+    if job.request.operation == REPAIR:
+        return plan_repair(services, job)
+    if job.request.operation == BACKUP_RESTORE:
+        restore = BackupRestoration(job, services, _snapshot(services, job.undo_snapshot_id))
+        return Plan(
+            SelectedKeys(KeySelection(job.request.keys, job.request.prefixes), restore.scan), restore, nothing=""
+        )
+    return _plan_bucket_job(services, job)
+
+
+def _plan_bucket_job(services: ObjectServices, job: JobDefinition) -> Plan:
     request, store = job.request, services.store
     selection = KeySelection(request.keys, request.prefixes)
     scans = BucketScans(store, services.guard, request.bucket, job.bucket_id)
@@ -47,7 +72,7 @@ def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
 
 def clean_up(services: ObjectServices, job_id: str, job: JobDefinition) -> None:
     """Remove what an interrupted attempt left."""
-    if job.request.operation in (COPY, MOVE, RESTORE, CLONE):
+    if job.request.operation in (COPY, MOVE, RESTORE, CLONE, BACKUP_RESTORE):
         services.duplicator.abort_uploads(bytes.fromhex(job.target_bucket_id or job.bucket_id), job_id)
 
 

@@ -21,6 +21,10 @@ MOVE: Final = "move"
 TAG: Final = "tag"
 RESTORE: Final = "restore"
 CLONE: Final = "clone"
+BACKUP_RESTORE: Final = "backup-restore"
+REPAIR: Final = "repair"
+ALL_BUCKETS: Final = "*"
+"""The bucket of a repair of all known losses."""
 
 QUEUED: Final = "queued"
 RUNNING: Final = "running"
@@ -33,9 +37,10 @@ SKIPPED: Final = "skipped"
 UNCHANGED: Final = "unchanged"
 ABSENT: Final = "absent"
 KEPT: Final = "kept"
+UNCHECKED: Final = "unchecked"
 VERIFIED: Final = "verified"
 """The outcome of a readable key that needs no restore. It is not counted."""
-NO_CHANGE: Final = frozenset({ABSENT, SKIPPED, FAILED, UNCHANGED, KEPT})
+NO_CHANGE: Final = frozenset({ABSENT, SKIPPED, FAILED, UNCHANGED, KEPT, UNCHECKED})
 """The outcomes of a key that are no change."""
 
 _FORMAT: Final = 1
@@ -91,6 +96,7 @@ class JobRequest:
     Copies: `to` replaces `base` at the start of each key. `overwrite`: existing objects are replaced. `defaults`:
     encryption, storage class, ACL and lock are those of `target_bucket` instead of the source's.
     Restores: from `snapshot`, or else to the time `at_ms`. `delete_newer`: keys that did not exist then are deleted.
+    From the backup `backup` at `destination`: `versions` adds all missing versions, and `version_id` selects one.
     `rate`: keys per second, 0 for no limit. `filter`: the fields of a SearchFilter, which narrows the prefixes.
     `allow`: the accepted kinds of harm. It is always stored, so that releases without guards leave the job to others.
     """
@@ -115,13 +121,17 @@ class JobRequest:
     restorable: bool = False
     allow: tuple[str, ...] = ()
     keep_undo_ms: int = 0
+    destination: str = ""
+    backup: str = ""
+    versions: bool = False
+    version_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class JobDefinition:
     """A request, with the ids (hex) of what its names meant when it was submitted.
     `undo_snapshot`: taken before the first change. `epoch`: began at the submission in the bucket whose objects the
-    job deletes or replaces, 0 for none."""
+    job deletes or replaces, 0 for none. `new_owner`: of the bucket that a restore from a backup creates."""
 
     request: JobRequest
     submitter: Submitter
@@ -132,6 +142,7 @@ class JobDefinition:
     undo_snapshot: str = ""
     undo_snapshot_id: str = ""
     epoch: int = 0
+    new_owner: str = ""
 
 
 class Position(NamedTuple):

@@ -21,6 +21,7 @@ from app.core.s3.object_lock import lock_of_new_version
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import Snapshot, is_same_in_snapshots
 from app.core.snapshot_rules import without_grants
+from app.ports.metadata import VersionCheck
 from app.services.auth.authorization import AuthorizationRequest, require_allowed, require_snapshot_read
 from app.services.context import ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate
@@ -194,7 +195,7 @@ class Restoration:
         self._authorize_source(call, source)
         wanted, found = self._authorize_write(call, item, source), item.expected
         doubts = [_OUTDATED] if item.history is KeyHistory.INCOMPLETE else []
-        if found is not None and _is_restored(found, source, wanted.attributes) and self._is_readable(found):
+        if found is not None and is_restored(found, source, wanted.attributes) and self._is_readable(found):
             return KeyOutcome(UNCHANGED, require_allowed_harm(self._job, doubts))
         harms: tuple[Harm, ...] = ()
         if not self._is_clone:  # a clone is private, has no rules and replaces nothing
@@ -246,7 +247,9 @@ class Restoration:
 
     def _authorize_write(self, call: RequestContext, item: Item, source: Version) -> Duplicate:
         guard, name = self._services.guard, self._request.target_bucket or self._request.bucket
-        owner, attributes = self._owner_and_attributes(call, guard.bucket_get(name), source)
+        owner, attributes = restored_attributes(
+            self._services, call, guard.bucket_get(name), source, is_private=self._is_clone
+        )
         grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
         condition = {"if-none-match": "*"} if item.expected is None else {"if-match": f'"{item.expected.etag}"'}
         requested = replace(attributes, lock=NO_LOCK) if attributes.lock != NO_LOCK else attributes
@@ -256,35 +259,41 @@ class Restoration:
         if attributes.tags:
             guard.require_permission(call, bucket, "s3:PutObjectTagging", item.key)
 
-        def check(found: Version | None) -> None:
-            if (
-                found is not None
-                and not is_same_object(found, item.expected)
-                and _is_restored(found, source, attributes)
-            ):
-                raise AlreadyDone
-            _require_expected(found, item)
-
+        check = restore_check(item, source, attributes)
         # The bucket is already charged for this data. Only an object of a tier is stored a second time.
         ignores_quota = not self._is_clone and source.attributes.tier is None
         return Duplicate(bucket, item.key, owner, attributes, SNAPSHOT_RESTORE, check, ignores_quota)
 
-    def _owner_and_attributes(self, call: RequestContext, bucket: Bucket, source: Version) -> tuple[str, Attributes]:
-        """An object is private in a clone, and where the bucket's present settings forbid its ACL. The storage class
-        is STANDARD if its tier no longer exists."""
-        old = source.attributes
-        is_private = self._is_clone or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED
-        grants = () if is_private else grants_of(source, bucket)
-        is_allowed = not is_private and not (acl.is_public_acl(grants) and acl.public_access_block_of(bucket).acls)
-        tier = self._services.new_objects.profiles.tier(old.storage_class)
-        new = Attributes(
-            storage_class=STANDARD if old.tier is not None and tier is None else old.storage_class,
-            acl=old.acl if is_allowed else "",
-            lock=lock_of_new_version(bucket, NO_LOCK, call.now_ms),
-            encryption=old.encryption,
-            tier=tier,
-        )
-        return bucket.owner if is_private else source.owner, inherit(SNAPSHOT_RESTORE, old, new)
+
+def restore_check(item: Item, source: Version, attributes: Attributes) -> VersionCheck:
+    """The precondition of writing `source`. It raises AlreadyDone or KeySkipped unless the key is as expected."""
+
+    def check(found: Version | None) -> None:
+        if found is not None and not is_same_object(found, item.expected) and is_restored(found, source, attributes):
+            raise AlreadyDone
+        _require_expected(found, item)
+
+    return check
+
+
+def restored_attributes(
+    services: ObjectServices, call: RequestContext, bucket: Bucket, source: Version, *, is_private: bool
+) -> tuple[str, Attributes]:
+    """The owner and attributes. An object is also private where the bucket's present settings forbid its ACL. The
+    storage class is STANDARD if its tier no longer exists."""
+    old = source.attributes
+    is_private = is_private or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED
+    grants = () if is_private else grants_of(source, bucket)
+    is_allowed = not is_private and not (acl.is_public_acl(grants) and acl.public_access_block_of(bucket).acls)
+    tier = services.new_objects.profiles.tier(old.storage_class)
+    new = Attributes(
+        storage_class=STANDARD if old.tier is not None and tier is None else old.storage_class,
+        acl=old.acl if is_allowed else "",
+        lock=lock_of_new_version(bucket, NO_LOCK, call.now_ms),
+        encryption=old.encryption,
+        tier=tier,
+    )
+    return bucket.owner if is_private else source.owner, inherit(SNAPSHOT_RESTORE, old, new)
 
 
 def _adjacent(newest_first: Iterator[Version], at_ms: int) -> tuple[Version | None, Version | None]:
@@ -311,7 +320,7 @@ def _require_expected(found: Version | None, item: Item) -> None:
         raise KeySkipped("The key was changed after the job was submitted.")
 
 
-def _is_restored(found: Version, source: Version, wanted: Attributes) -> bool:
+def is_restored(found: Version, source: Version, wanted: Attributes) -> bool:
     """Whether writing `source` with the attributes `wanted` would change nothing that a restore brings back. The
     storage class of the same data is not among that: lifecycle rules change it."""
     if (found.size, found.etag, found.checksum) != (source.size, source.etag, source.checksum):

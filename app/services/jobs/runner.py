@@ -43,6 +43,7 @@ from app.services.jobs.records import (
     FAILED,
     INCOMPLETE,
     NO_CHANGE,
+    REPAIR,
     RESTORE,
     RUNNING,
     SKIPPED,
@@ -226,9 +227,9 @@ class _Attempt:
 
     def _require_unpaused(self) -> None:
         """Restoring a database pauses lifecycle rules. A job that it brings back may have been cancelled since, or be
-        the accident itself. Restores and clones destroy nothing."""
+        the accident itself. Restores from snapshots, clones and repairs destroy nothing."""
         is_overtaken = were_deletions_paused(self._runner.services.store, self._job.created_ms, self._now_ms())
-        if is_overtaken and self._job.request.operation not in (RESTORE, CLONE):
+        if is_overtaken and self._job.request.operation not in (RESTORE, CLONE, REPAIR):
             raise JobFailed(
                 "Deletions were paused after the job was submitted, as after restoring a backup. Submit the job "
                 "again if it is still needed."

@@ -5,6 +5,7 @@ recognizes its own copy, and a move deletes its source only if that is still the
 """
 
 import json
+from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from hashlib import blake2b
@@ -23,6 +24,7 @@ from app.core.s3.versions import least_seq
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext
+from app.services.jobs.backup_access import BackupAccess
 from app.services.jobs.duplicates import Duplicate, Duplicator
 from app.services.jobs.guards import expiry_harm, lifecycle_rules, older_check, require_allowed_harm, require_older
 from app.services.jobs.operations import KeyOutcome, delete_if_present, is_same_object, with_headers
@@ -45,6 +47,7 @@ class ObjectServices(NamedTuple):
     renamer: ObjectRenamer
     duplicator: Duplicator
     sources: ClockAndIds
+    backups: Callable[[], BackupAccess]
 
 
 def transfer_selection(request: JobRequest) -> KeySelection:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from hmac import compare_digest
 from typing import Final, NamedTuple
 
+from app.core.cluster import ClusterState
 from app.core.encryption import (
     KEY_BYTES,
     SEAL_ID_BYTES,
@@ -70,6 +71,10 @@ class ObjectEncryption:
         self._keyring = keyring
         self._random = random
         self._over_http = over_http
+
+    def with_keys_of(self, state: ClusterState) -> "ObjectEncryption":
+        """For the versions of a backup with this control state."""
+        return ObjectEncryption(self._keyring.of_state(state), self._random)
 
     def for_new_object(
         self, call: RequestContext, bucket: Bucket, key: bytes, request: EncryptionRequest | None

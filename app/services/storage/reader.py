@@ -181,6 +181,7 @@ class HeldStream(ByteStream):
 class ObjectReader:
     """Reads ranges of versions. One per worker process. `remotes`: where the bytes of tiers are stored.
     `failed` receives each version that could not be read, and the chunk if one was the cause.
+    `open_chunk`: used in place of `chunks`.
 
     Reading a version of an archive tier raises InvalidObjectState until it has been restored.
 
@@ -197,10 +198,11 @@ class ObjectReader:
         sources: ClockAndIds,
         remotes: Callable[[], Remotes] | None = None,
         failed: Callable[[Version | None, ChunkId], object] = do_nothing,
+        open_chunk: Callable[[ChunkEntry], ChunkReader] | None = None,
     ) -> None:
         self._failed = failed
         self._store = store
-        self._chunks = ChunkOpener(store, chunks)
+        self._open_chunk = open_chunk or ChunkOpener(store, chunks).open
         self._sources = sources
         self._remotes = remotes
         self._active: dict[int, int] = {}  # read -> its start in ms; in order of start
@@ -307,6 +309,16 @@ class ObjectReader:
         """Bytes [start, start + length) of a version as they are stored, encrypted or not, and wherever they are
         stored."""
         return self._pieces(version, self._stored_ranges(version, start, start + length), spans=False)
+
+    def read_content(self, version: Version, content: StoredContent) -> ByteStream:
+        """As `read_stored`, for one whole content. The other parts of a local version are not looked up."""
+        if not version.attributes.is_here:
+            return self.read_stored(version, content.stored_start, content.stored_size)
+        entries = self.stored_entries(version, content) if content.stored_size else []
+        ranges = (
+            ChunkRange(one, 0, one.length) if isinstance(one, ChunkEntry) else InlineRange(one) for one in entries
+        )
+        return self._pieces(version, ranges, spans=False)
 
     def stored_contents(self, version: Version) -> Iterator[StoredContent]:
         """The contents of a version, in order."""
@@ -499,7 +511,7 @@ class ObjectReader:
 
     def _open(self, chunk_range: ChunkRange, spans: bool) -> "_OpenedRange":
         try:
-            reader = self._chunks.open(chunk_range.entry)
+            reader = self._open_chunk(chunk_range.entry)
             with ExitStack() as held:
                 held.callback(reader.close)
                 opened = _OpenedRange(reader, chunk_range, held)

@@ -1,4 +1,4 @@
-"""Fetches the stored bytes of a content from its tier, verifies them, and writes them as a new local content."""
+"""Fetches the stored bytes of a content from a tier or backup, verifies them, and writes a new local content."""
 
 import hashlib
 from collections.abc import Callable, Iterator
@@ -8,10 +8,11 @@ from typing import Final
 
 from app.core.errors import Corrupt, S3Error
 from app.core.model import BodyPiece, Checksum, Version
+from app.services.backup.objects import ContentCheck
 from app.services.context import SYSTEM, RequestContext, RequestFacts
 from app.services.s3.copy import SpanBody
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ByteStream, FrameDecryptor, ObjectReader, StoredContent
+from app.services.storage.reader import ByteStream, ObjectReader, StoredContent
 from app.services.storage.storage_classes import ContentOptions
 from app.services.storage.writer import ObjectWriter, PendingContent
 
@@ -33,7 +34,7 @@ class TierFetcher:
         """One content of a version, durable and ready to be committed. Raises Corrupt if it fails verification."""
         encrypted = version.attributes.encryption is not None
         write = self._writer.write_frames if encrypted else self._writer.write
-        read = partial(self._reader.read_stored, version, content.stored_start, content.stored_size)
+        read = partial(self._reader.read_content, version, content)
         pieces = self._verified_frames(call, version, content, read) if encrypted else read()
         known = None if encrypted or content.checksum is None or content.checksum.kind != _WHOLE else content.checksum
         algorithms = () if known is None else (known.algorithm,)
@@ -46,24 +47,24 @@ class TierFetcher:
         self, call: RequestContext, version: Version, content: StoredContent, read: Callable[[], ByteStream]
     ) -> ByteStream:
         """The stored bytes of an encrypted content. Raises Corrupt, also while iterating, unless they can be decrypted.
-        Without the key, as with SSE-C, they must be the same in two reads."""
+        Without the key, as with SSE-C, those of a tier must be the same in two reads."""
         try:
             data_key = self._sealing.open_data_key(call._replace(caller=SYSTEM, facts=RequestFacts()), version)
         except S3Error as error:
             if error.status == 503:
                 raise
             data_key = None
-        if data_key is None or not content.size:
+        if (data_key is None or not content.size) and not version.attributes.is_here:
             expected, stream = _md5(read()), read()
             return ByteStream(_with_md5(stream, expected), stream.close)
-        decryptor, stream = FrameDecryptor(data_key, content.ref_id, content.size, 0, content.size), read()
-        return ByteStream(_decryptable(stream, decryptor), stream.close)
+        check, stream = ContentCheck(version, content._replace(checksum=None), data_key), read()
+        return ByteStream(_decryptable(stream, check), stream.close)
 
 
-def _decryptable(stream: ByteStream, decryptor: FrameDecryptor) -> Iterator[BodyPiece]:
+def _decryptable(stream: ByteStream, check: ContentCheck) -> Iterator[BodyPiece]:
     with closing(stream):
         for piece in stream:
-            decryptor.open(piece)
+            check.update(piece)  # type: ignore[arg-type] # never a file span
             yield piece
 
 

@@ -42,13 +42,14 @@ def show_job(console: ConsoleContext, bucket: str) -> Any:
     selection of a restore, to which its undo is limited. The API does not report the selection."""
     job = _find(console, request.args.get("id", ""), bucket)
     prefix = request.args.get("prefix", "")
+    changed = job["target_bucket"] if job["operation"] in ("clone", "backup-restore") else bucket
     selected = [(field, value) for field in ("key", "folder") for value in request.args.getlist(field)]
     return console.page(
         "jobs/job.html",
         job=job,
         prefix=prefix,
         selected=selected,
-        back=list_address(job["target_bucket"] if job["operation"] == "clone" else bucket, prefix),
+        back="/console/buckets" if bucket == "*" else list_address(changed, prefix),
         names=names,
     )
 

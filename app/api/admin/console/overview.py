@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 import gevent
 
 from app.api.admin.console import live, machines
+from app.api.admin.console.backups.index import with_attempts
 from app.api.admin.console.charts import usage_charts
 from app.api.admin.console.context import ApiError, ConsoleContext
-from app.api.admin.console.operations.backups import with_attempts
 from app.api.admin.console.operations.replication import routes_of
 from app.api.admin.console.texts import say
 from app.core.errors import StoreError

@@ -5,12 +5,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from app.api.admin.console import jobs, live, machine_steps, machines, overview
+from app.api.admin.console.backups import contents as backup_contents
+from app.api.admin.console.backups import index as backups
 from app.api.admin.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
 from app.api.admin.console.buckets import index as buckets
 from app.api.admin.console.context import ConsoleContext
 from app.api.admin.console.objects import changes, contents, details, searches, uploads
 from app.api.admin.console.objects import index as objects
-from app.api.admin.console.operations import backups, keys, migrations, remotes, replication, tiers
+from app.api.admin.console.operations import keys, migrations, remotes, replication, tiers
 from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys
 from app.api.admin.console.people import index as people
 from app.api.admin.console.snapshots import contents as snapshot_contents
@@ -183,6 +185,9 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/keys", keys.change_keys),
     Page("GET", "/backups", backups.show_backups),
     Page("POST", "/backups", backups.change_backups),
+    Page("GET", "/backups/contents", backup_contents.show_contents),
+    Page("POST", "/backups/restore", backup_contents.preview),
+    Page("POST", "/backups/restore/start", backup_contents.restore),
 )
 MENU: Final[Sequence[MenuSection]] = (
     MenuSection("overview", "/overview", overview.is_visible),

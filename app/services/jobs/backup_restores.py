@@ -1,0 +1,317 @@
+"""Restores objects from a backup into the running installation.
+
+The data is always written again, so a restored version shares neither a tier's object nor a blob that is queued for
+deletion. As in a restore from a snapshot, a key is replaced only while it is as in the undo snapshot.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import Final, NamedTuple, NoReturn
+
+from app.core import harm, limits
+from app.core.errors import (
+    ArchivedAtRemote,
+    Conflict,
+    Corrupt,
+    DataUnavailable,
+    Missing,
+    PlaceTaken,
+    RemoteUnavailable,
+    S3Error,
+)
+from app.core.harm import Harm
+from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, Bucket, ObjectLock, Version, Versioning, VersionRef
+from app.core.s3 import acl
+from app.core.s3.buckets import check_bucket_name
+from app.core.s3.inheritance import SNAPSHOT_RESTORE
+from app.core.s3.object_lock import lock_of_new_version
+from app.core.s3.versions import parse_version_id, version_ref_of
+from app.core.snapshot_model import Snapshot
+from app.core.snapshot_rules import without_grants
+from app.ports.backups import StoredBackup
+from app.ports.metadata import MetadataStore
+from app.services.backup.objects import backup_reader, verify_object
+from app.services.context import RequestContext
+from app.services.jobs.backup_targets import bucket_harm, new_target, public_harm, require_usable_target
+from app.services.jobs.duplicates import Duplicate
+from app.services.jobs.guards import access_harm, encryption_harm, expiry_harm, lifecycle_rules, require_allowed_harm
+from app.services.jobs.operations import KeyOutcome, is_same_object, with_headers
+from app.services.jobs.records import UNCHANGED, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped, Position
+from app.services.jobs.restores import is_restored, restore_check, restored_attributes
+from app.services.jobs.sources import Item, ItemPage, KeySelection, SelectedRange, after_key, require_same_bucket
+from app.services.jobs.transfers import ObjectServices, write_headers
+from app.services.s3.buckets import Buckets
+from app.services.storage.reader import ObjectReader
+
+_ACTION: Final = "RestoreFromBackup"
+_RESTORED: Final = "restored"
+_REPLACED: Final = Harm(harm.OUTDATED, "objects that are replaced, and kept in the undo snapshot", allowed=True)
+
+
+def prepare_restore(
+    call: RequestContext, job: JobDefinition, services: ObjectServices, buckets: Buckets, accounts: frozenset[str]
+) -> tuple[JobDefinition, Bucket | None]:
+    """Choose the backup, check the request, and create the bucket if necessary. `accounts`: the canonical ids that
+    exist. Returns the job, and the bucket if it existed before. Raises S3Error, CommandRefused, StoreError."""
+    access, request = services.backups(), job.request
+    with access.for_request(call, request.destination, _ACTION) as backups:
+        backup = backups.backup(request.backup)
+        saved = access.bucket(call, backup, request.bucket)
+        for keys in KeySelection(request.keys, request.prefixes).ranges:
+            access.require_listing(call, saved, keys.start.decode(), versions=_names_versions(request))
+            if keys.start and not _scan(backup.store, saved, request, keys, 0, 1).items:
+                named = f"{'the key' if keys.prefix is None else 'a key that begins with'} {keys.start.decode()}"
+                named += f" with the version {request.version_id}" if request.version_id else ""
+                raise S3Error("NoSuchKey", f"The backup {backup.manifest.name} does not contain {named}.")
+    existing = access.live_bucket(request.target_bucket)
+    owner = saved.owner if saved.owner in accounts else call.caller.canonical_id
+    target = existing or new_target(request, saved, owner, services.sources.new_id(), call.now_ms)
+    require_usable_target(call, request, saved, target)
+    if not request.dry_run:
+        harms = bucket_harm(saved, access.live_bucket(saved.name), target)
+        harm.require_consent(harm.summarize((each._replace(total=0, complete=False) for each in harms), request.allow))
+    if existing is None:
+        check_bucket_name(target.name)
+        buckets.authorize_create(call, target.name)
+        _create(call, services, target, dry_run=request.dry_run)
+    request = replace(request, backup=backup.manifest.name)
+    job = replace(job, request=request, bucket_id=saved.bucket_id.hex(), target_bucket_id=target.bucket_id.hex())
+    return replace(job, new_owner="" if existing else owner), existing
+
+
+def _create(call: RequestContext, services: ObjectServices, bucket: Bucket, *, dry_run: bool) -> None:
+    if bucket.object_lock:
+        services.guard.require_permission(call, bucket, "s3:PutBucketObjectLockConfiguration")
+    if services.store.buckets_count(bucket.owner) >= limits.BUCKETS_PER_ACCOUNT_MAX:
+        raise S3Error("TooManyBuckets")
+    if not dry_run:
+        try:
+            services.store.bucket_create(bucket)
+        except Conflict:
+            raise S3Error("BucketAlreadyExists") from None
+
+
+def _names_versions(request: JobRequest) -> bool:
+    return request.versions or bool(request.version_id)
+
+
+def _scan(
+    store: MetadataStore, saved: Bucket, request: JobRequest, keys: SelectedRange, seq: int, limit: int
+) -> ItemPage:
+    """The versions of a key come newest first, so that an old one is never current in between."""
+    if request.version_id:
+        named = _find(store, saved, keys.start, parse_version_id(request.version_id))
+        return ItemPage([Item(named.key, named)] if named and not named.delete_marker else [], None)
+    if request.versions:
+        found = store.versions_scan(saved.bucket_id, keys.start, seq or None, keys.stop, limit)
+        last = found[-1] if len(found) == limit else None
+        return ItemPage([Item(each.key, each) for each in found], last and Position(last.key, last.seq))
+    items = [Item(each.key) for each in store.currents_scan(saved.bucket_id, keys.start, True, keys.stop, limit)]
+    return ItemPage(items, after_key(items[-1].key) if len(items) == limit else None)
+
+
+def _find(store: MetadataStore, bucket: Bucket, key: bytes, place: VersionRef | None = None) -> Version | None:
+    """A version or delete marker; the newest one without `place`."""
+    with suppress(Missing):
+        return store.version(bucket.bucket_id, key, place) if place else store.newest(bucket.bucket_id, key)
+    return None
+
+
+class _Source(NamedTuple):
+    """An open backup, and the bucket as it is there."""
+
+    backup: StoredBackup
+    bucket: Bucket
+    reader: ObjectReader
+
+
+class BackupRestoration:
+    """The RangeScan and the JobOperation. `undo`: None for a dry run or a new bucket."""
+
+    def __init__(self, job: JobDefinition, services: ObjectServices, undo: Snapshot | None) -> None:
+        self._job = job
+        self._request = job.request
+        self._services = services
+        self._store = services.store
+        self._access = services.backups()
+        self._undo = undo
+        self._saved: Bucket | None = None
+
+    @contextmanager
+    def _open(self, call: RequestContext) -> Iterator[_Source]:
+        with self._access.for_job(call, self._request.destination, _ACTION) as backups:
+            try:
+                backup = backups.backup(self._request.backup)
+            except Missing:
+                raise JobFailed(f"The backup {self._request.backup} was pruned. Restore from another one.") from None
+            self._saved = self._saved or self._access.bucket(call, backup, self._request.bucket)
+            yield _Source(backup, self._saved, backup_reader(backup, backups.block, self._access.here))
+
+    def scan(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
+        with self._open(call) as source:
+            prefix = (keys.start if keys.prefix is None else keys.prefix).decode()
+            self._access.require_listing(call, source.bucket, prefix, versions=_names_versions(self._request))
+            return _scan(source.backup.store, source.bucket, self._request, keys, seq, limit)
+
+    def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
+        with self._open(call) as source:
+            version = item.version or source.backup.store.current(source.bucket.bucket_id, item.key)
+            action = "s3:GetObjectVersion" if _names_versions(self._request) else "s3:GetObject"
+            for each in (action, f"{action}Tagging") if version.attributes.tags else (action,):
+                self._access.require(call, source.bucket, each, without_grants(version))
+            restore = self._add_version if self._request.versions else self._make_current
+            return restore(call, source, version, self._target(call, source.bucket))
+
+    def _target(self, call: RequestContext, saved: Bucket) -> Bucket:
+        job = self._job
+        if job.new_owner and self._request.dry_run:
+            return new_target(self._request, saved, job.new_owner, bytes.fromhex(job.target_bucket_id), call.now_ms)
+        bucket = self._services.guard.bucket_get(self._request.target_bucket)
+        require_same_bucket(bucket, job.target_bucket_id)
+        return bucket
+
+    def _make_current(self, call: RequestContext, source: _Source, version: Version, target: Bucket) -> KeyOutcome:
+        expected = self._expected(target, version.key)
+        wanted = self._authorize_write(call, version, target, expected)
+        if expected and is_restored(expected, version, wanted.attributes) and self._is_readable(expected):
+            return KeyOutcome(UNCHANGED)
+        harms = [_REPLACED] if expected else []
+        if target.versioning is Versioning.SUSPENDED:
+            null = _find(self._store, target, version.key, NULL_VERSION_REF)
+            if null and not null.delete_marker and null != _find(self._store, target, version.key):
+                harms.append(Harm(harm.DELETED, "noncurrent null versions that are replaced permanently"))
+        harms += self._harm(call, source.bucket, version._replace(modified_ms=call.now_ms), wanted, expected)
+        return self._write(call, source, version, wanted, harms)
+
+    def _expected(self, target: Bucket, key: bytes) -> Version | None:
+        with suppress(Missing):
+            if self._undo is not None:
+                return self._store.snapshot_object(self._undo, key)[0]
+            if self._request.dry_run:
+                return self._store.current(target.bucket_id, key)
+        return None
+
+    def _add_version(self, call: RequestContext, source: _Source, version: Version, target: Bucket) -> KeyOutcome:
+        """Put a missing version at its former place in the key's history, under its former id."""
+        top = _find(self._store, target, version.key)
+        head = top if top and not top.delete_marker else None
+        if version.delete_marker:
+            self._services.guard.require_permission(call, target, "s3:DeleteObject", version.key)
+        wanted = self._authorize_write(call, version, target, head)
+        if self._has_version(target, version):
+            return KeyOutcome(UNCHANGED)
+
+        def check(found: Version | None) -> None:
+            if not is_same_object(found, head):
+                raise KeySkipped("The key was changed during the restore.")
+
+        is_top = top is None or top.seq < version.seq
+        harms = list(self._history_harm(source, version, top)) if is_top else []
+        try:
+            if version.delete_marker:
+                return self._add_marker(version, wanted, harms)
+            harms += self._harm(call, source.bucket, version, wanted, head if is_top else None)
+            harms += _noncurrent_expiry(source, version, target, is_top=is_top)
+            return self._write(call, source, version, wanted._replace(check=check, placed=True), harms)
+        except PlaceTaken:
+            _refuse_place()
+
+    def _has_version(self, target: Bucket, version: Version) -> bool:
+        """Raises KeySkipped if another version has its id or place, or if it is damaged."""
+        key = version.key
+        found = _find(self._store, target, key, version_ref_of(version))
+        if found is None:
+            below = self._store.versions_scan(target.bucket_id, key, version.seq + 1, key + b"\0", 1)
+            if below and below[0].seq == version.seq:
+                _refuse_place()
+            return False
+        if (found.etag, found.size, found.delete_marker) != (version.etag, version.size, version.delete_marker):
+            _refuse_place()
+        if not found.delete_marker and not self._is_readable(found):
+            raise KeySkipped("The version exists but is unreadable. Run `zapfs backup restore --repair`.")
+        return True
+
+    def _history_harm(self, source: _Source, version: Version, top: Version | None) -> Iterator[Harm]:
+        """The harm of a version that goes above all others of its key."""
+        if top is not None and not top.delete_marker and version.delete_marker:
+            yield Harm(harm.DELETED, "objects that a restored delete marker hides")
+        elif top is not None and top.modified_ms > version.modified_ms:
+            yield Harm(harm.OUTDATED, "versions that become current in place of newer ones")
+        elif not self._request.dry_run and _find(source.backup.store, source.bucket, version.key) != version:
+            yield Harm(harm.OUTDATED, "old versions that become current because a newer one was not restored")
+
+    def _add_marker(self, marker: Version, wanted: Duplicate, harms: list[Harm]) -> KeyOutcome:
+        allowed = require_allowed_harm(self._job, harms)
+        if not self._request.dry_run:
+            bucket_id = wanted.bucket.bucket_id
+            self._store.place_marker(marker._replace(bucket_id=bucket_id, owner=wanted.owner, attributes=Attributes()))
+        return KeyOutcome(_RESTORED, allowed)
+
+    def _authorize_write(
+        self, call: RequestContext, version: Version, target: Bucket, expected: Version | None
+    ) -> Duplicate:
+        """An object is private in any bucket but its own."""
+        is_private = target.bucket_id != version.bucket_id
+        owner, attributes = restored_attributes(self._services, call, target, version, is_private=is_private)
+        lock = _active_lock(version, call.now_ms) if target.object_lock else NO_LOCK
+        grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
+        condition = {"if-match": f'"{expected.etag}"'} if expected else {"if-none-match": "*"}
+        call = with_headers(call, write_headers(replace(attributes, lock=lock), grants) | condition)
+        needed = {"": True, "Tagging": attributes.tags, "Retention": lock.mode, "LegalHold": lock.legal_hold}
+        for name in filter(needed.get, needed):
+            self._services.guard.require_permission(call, target, f"s3:PutObject{name}", version.key)
+        attributes = replace(attributes, lock=lock_of_new_version(target, lock, call.now_ms))
+        check = restore_check(Item(version.key, version, expected), version, attributes)
+        return Duplicate(target, version.key, owner, attributes, SNAPSHOT_RESTORE, check)
+
+    def _harm(
+        self, call: RequestContext, saved: Bucket, version: Version, wanted: Duplicate, replaced: Version | None
+    ) -> Iterator[Harm]:
+        target, written = wanted.bucket, version._replace(owner=wanted.owner, attributes=wanted.attributes)
+        yield from bucket_harm(saved, self._access.live_bucket(saved.name), target)
+        yield from public_harm(self._services.guard, call, saved, target, version.key)
+        yield from access_harm(target, written, replaced)
+        yield from encryption_harm(target, version, replaced)
+        yield from expiry_harm(target, written, call.now_ms)
+        if not target.object_lock and _active_lock(version, call.now_ms) != NO_LOCK:
+            text = "locked objects that are restored into a bucket without object lock"
+            yield Harm(harm.UNLOCKED, text, allowed=target.name != saved.name)
+
+    def _write(
+        self, call: RequestContext, source: _Source, version: Version, wanted: Duplicate, harms: list[Harm]
+    ) -> KeyOutcome:
+        allowed, services = require_allowed_harm(self._job, harms), self._services
+        services.new_objects.sealing.require_key(version)
+        if self._request.dry_run:
+            services.new_objects.quotas.check(call, wanted.bucket, version.size, 1)
+        else:
+            with suppress(AlreadyDone):
+                services.duplicator.copying_from(source.reader).duplicate(call, version, wanted)
+        return KeyOutcome(_RESTORED, allowed)
+
+    def _is_readable(self, version: Version) -> bool:
+        services = self._services
+        try:
+            with services.duplicator.transfers, suppress(ArchivedAtRemote):
+                verify_object(services.reader, services.new_objects.sealing, version)
+        except (Missing, Corrupt, DataUnavailable, RemoteUnavailable):
+            return False
+        return True
+
+
+def _noncurrent_expiry(source: _Source, version: Version, target: Bucket, *, is_top: bool) -> Iterator[Harm]:
+    """A version keeps its date, so the rule that deleted it would do so again."""
+    rules = [rule for rule in lifecycle_rules(target) if rule.noncurrent_days is not None]
+    is_covered = any(rule.covers(version.key, version.size, version.attributes.tags) for rule in rules)
+    if is_covered and not (is_top and _find(source.backup.store, source.bucket, version.key) == version):
+        yield Harm(harm.EXPIRED, "noncurrent versions that a lifecycle rule of the bucket may expire at once")
+
+
+def _active_lock(version: Version, now_ms: int) -> ObjectLock:
+    lock = version.attributes.lock
+    return (lock if lock.until_ms > now_ms else NO_LOCK)._replace(legal_hold=lock.legal_hold, hold_off=False)
+
+
+def _refuse_place() -> NoReturn:
+    raise KeySkipped("Another version has its place in the history of the key. Use --to-bucket or --version-id.")
