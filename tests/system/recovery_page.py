@@ -1,4 +1,4 @@
-"""The commands of docs/recovery.md, and how a test runs one."""
+"""The commands of the backup and recovery pages, and how a test runs one."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.support.server import ROOT, clean_environment
 
-_BLOCK = re.compile(r"^```sh (\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_BLOCK = re.compile(r"^ *```sh (\w+)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
 def blocks(page: str) -> dict[str, list[str]]:
@@ -17,7 +17,7 @@ def blocks(page: str) -> dict[str, list[str]]:
     return {name: text.splitlines() for name, text in _BLOCK.findall((ROOT / "docs" / page).read_text())}
 
 
-SCENARIOS = blocks("recovery.md")
+SCENARIOS = blocks("backup.md") | blocks("recovery.md") | {"deleted": blocks("checkpoints.md")["deleted"]}
 
 
 def run_line(line: str, directory: Path, programs: Path, variables: Mapping[str, str]) -> str:

@@ -207,12 +207,32 @@ def test_several_disks_recover_from_damage_a_failed_disk_and_the_loss_of_the_mac
     assert eventually(lambda: json.loads(several.run("zapfs admin status --json"))["redundancy"] == "full", 90)
 
     several.run("zapfs backup create /disks/backup/zapfs")
-    shutil.copy(several.data / "secrets/master.key", several.root)
+    several.run("zapfs backup recovery-file recovery.toml /disks/backup/zapfs")
     several.server.kill()
     for directory in (several.data, *several.devices):
         shutil.rmtree(directory)
     several.use([])
     several.recover("machine")
+
+
+def test_scheduled_backup_restores_and_repairs_single_objects(site):
+    one = site()
+    one.put("report.pdf", 900)
+    one.server.environment["ZAPFS_SERVER_BACKUP_TO"] = str(one.root / "disks/backup/zapfs")
+    one.run("systemctl restart zapfs-server")
+    assert eventually(
+        lambda: [job["state"] for job in json.loads(one.run("zapfs backup status --json"))["jobs"]][-1:] == ["done"]
+    )
+    one.recover("setup")
+    one.recover("commands")
+    one.server.client().delete_object(Bucket=BUCKET, Key="report.pdf")
+    one.recover("objects")
+    one.run("aws s3 rb --force s3://documents-restored", "zapfs backup create")
+    one.server.stop()
+    one.database.write_bytes(one.database.read_bytes().replace(b"REPORT.PDF", b"REPORT.PDG"))
+    one.server.start()
+    one.run("zapfs fsck # exits with 1")
+    one.recover("repair")
 
 
 def test_a_file_copy_of_a_stopped_server_restores_its_data_directory_and_devices(site):
@@ -228,7 +248,7 @@ def test_a_file_copy_of_a_stopped_server_restores_its_data_directory_and_devices
     }
 
     def follow(name: str) -> None:
-        text = "\n".join(blocks("backup.md")[name]).replace("do\n", "do ").replace("\ndone", "; done")
+        text = "\n".join(blocks("checkpoints.md")[name]).replace("do\n", "do ").replace("\ndone", "; done")
         for documented, actual in paths.items():
             text = text.replace(documented, str(actual))
         several.run(*text.splitlines())

@@ -9,6 +9,7 @@ from tests.support import sql_server
 from tests.support.backup_cluster import cluster_at
 from tests.support.backups import BUCKET, put, read_everything, server_at, store_every_kind, zapfs, zapfs_json
 from tests.support.waiting import wait_until
+from tests.system.recovery_page import SCENARIOS, run_line
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -75,7 +76,7 @@ def test_server_moves_to_mariadb_and_is_restored_on_both_engines(tmp_path, empty
         assert cluster.json("backup", "create", destination)["result"]["copied_chunks"] == 0
 
 
-def test_lost_database_of_a_cluster_is_restored_from_metadata_and_from_a_full_backup(tmp_path):
+def test_lost_managers_and_database_are_restored_from_metadata_and_from_a_full_backup(tmp_path):
     settings = {"server_backup_to": str(tmp_path / "metadata"), "server_backup_metadata_only": True, "gc_grace_s": 1}
     with cluster_at(tmp_path / "cluster", **settings) as cluster:
 
@@ -93,7 +94,12 @@ def test_lost_database_of_a_cluster_is_restored_from_metadata_and_from_a_full_ba
         wait_until(lambda: not collect()["outbox"], 60)
 
         cluster.lose_database()
-        assert "present accounts" in cluster.run("backup", "restore").stderr
+        cluster.stop_node("manager-1")
+        shutil.rmtree(tmp_path / "cluster/manager-1")
+        cluster.start_node("manager-1")
+        for node, lines in (("manager-1", SCENARIOS["managers"]), ("gateway-1", SCENARIOS["database"])):
+            for line in lines:
+                run_line(line, tmp_path, tmp_path, {"ZAPFS_CONFIG": str(cluster.members[node].config)})
         assert read_everything(cluster) == held
 
         cluster.lose_database()
