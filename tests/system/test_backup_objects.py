@@ -1,12 +1,13 @@
 """Listing, restoring and repairing objects from backups, and restore drills, with real processes."""
 
 import os
+from pathlib import Path
 
 import pytest
 
 from app.adapters.metadata import mysql
 from tests.support.backup_cluster import cluster_at
-from tests.support.backups import BUCKET, read_everything, server_at, store_every_kind, zapfs, zapfs_json
+from tests.support.backups import BUCKET, flip_bit, read_everything, server_at, store_every_kind, zapfs, zapfs_json
 from tests.support.waiting import wait_until
 
 
@@ -46,6 +47,7 @@ def test_gateway_restores_and_repairs_a_locked_version_in_mariadb(tmp_path):
         client.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
         data, named = os.urandom(900), {"Bucket": "locked", "Key": "record"}
         named["VersionId"] = client.put_object(**named, Body=data, ObjectLockLegalHoldStatus="ON")["VersionId"]
+        client.put_object(Bucket="locked", Key="large", Body=(large := os.urandom(300_000)))
         cluster.run("backup", "create", destination)
         delete_bucket(client, objects)
         cluster.run("backup", "restore", destination, "--bucket", BUCKET, "--versions")
@@ -62,5 +64,12 @@ def test_gateway_restores_and_repairs_a_locked_version_in_mariadb(tmp_path):
         wait_until(lambda: "zapfs backup restore --repair" in codes(), 120, describe=codes)
         assert cluster.json("backup", "restore", destination, "--repair")["counts"] == {"repaired": 1}
         assert client.get_object(**named)["Body"].read() == data
+        for file in filter(Path.is_file, (tmp_path / "cluster").glob("file*/**/*")):
+            with file.open("rb") as opened:
+                if (offset := opened.read(64 << 20).find(large[500:540])) >= 0:
+                    flip_bit(file, offset)
+        job = cluster.json("backup", "restore", destination, "--repair", "--bucket", "locked")
+        assert job["counts"] == {"repaired": 1, "unchanged": 1}
+        assert client.get_object(Bucket="locked", Key="large")["Body"].read() == large
         cluster.run("backup", "drill", destination)
         wait_until(lambda: "objects_unreadable" not in codes(), 120, describe=codes)

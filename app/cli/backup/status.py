@@ -43,7 +43,8 @@ def print_status(status: Json, *, as_json: bool) -> None:
     fields = {name: value for name, value in status.items() if name not in ("jobs", "kinds")}
     print_lines(format_fields(fields) if fields else [])
     if jobs := status.get("jobs"):
-        print_lines(["", *format_table(jobs, _JOB_COLUMNS), *attention_lines(jobs[0])])
+        newest = {job["kind"] == "drill": job for job in reversed(jobs)}.values()  # a drill hides no backup
+        print_lines(["", *format_table(jobs, _JOB_COLUMNS), *(line for job in newest for line in attention_lines(job))])
     if "kinds" in status:
         print_lines([*([""] if fields else []), *format_table(status["kinds"])])
 
