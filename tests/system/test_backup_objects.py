@@ -64,7 +64,7 @@ def test_gateway_restores_and_repairs_a_locked_version_in_mariadb(tmp_path):
         wait_until(lambda: "zapfs backup restore --repair" in codes(), 120, describe=codes)
         assert cluster.json("backup", "restore", destination, "--repair")["counts"] == {"repaired": 1}
         assert client.get_object(**named)["Body"].read() == data
-        for file in filter(Path.is_file, (tmp_path / "cluster").glob("file*/**/*")):
+        for file in filter(Path.is_file, (tmp_path / "cluster").glob("devices/**/*")):
             with file.open("rb") as opened:
                 if (offset := opened.read(64 << 20).find(large[500:540])) >= 0:
                     flip_bit(file, offset)

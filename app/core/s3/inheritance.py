@@ -80,7 +80,7 @@ REPLICATE: Final = _write("replicate", (_K, _K, _K, _E, _E, _E, _D, _K, _K, _N, 
 CONSOLE_MOVE: Final = _write("console move", (_K, _K, _K, _E, _E, _E, _K, _E, _N, _N, _N), "ObjectCreated:Copy")
 """A copy that requests every attribute of its source, followed by a deletion. Jobs copy and move in this way."""
 SNAPSHOT_RESTORE: Final = _write("snapshot restore", (_K, _K, _K, _E, _R, _E, _E, _K, _K, _N, _N), "ObjectCreated:Copy")
-"""Also a restore to a point in time, and a clone."""
+"""Also a restore to a point in time, a clone, and a restore from a backup, which requests the source's lock."""
 
 WRITES: Final = (
     PUT,

@@ -33,6 +33,7 @@ from app.ports.backups import StoredBackup
 from app.ports.metadata import MetadataStore
 from app.services.backup.objects import backup_reader, verify_object
 from app.services.context import RequestContext
+from app.services.events import write_tasks
 from app.services.jobs.backup_targets import bucket_harm, new_target, public_harm, require_usable_target
 from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import access_harm, encryption_harm, expiry_harm, lifecycle_rules, require_allowed_harm
@@ -210,7 +211,7 @@ class BackupRestoration:
         harms = list(self._history_harm(source, version, top)) if is_top else []
         try:
             if version.delete_marker:
-                return self._add_marker(version, wanted, harms)
+                return self._add_marker(call, version, wanted, harms)
             harms += self._harm(call, source.bucket, version, wanted, head if is_top else None)
             harms += _noncurrent_expiry(source, version, target, is_top=is_top)
             return self._write(call, source, version, wanted._replace(check=check, placed=True), harms)
@@ -241,11 +242,12 @@ class BackupRestoration:
         elif not self._request.dry_run and _find(source.backup.store, source.bucket, version.key) != version:
             yield Harm(harm.OUTDATED, "old versions that become current because a newer one was not restored")
 
-    def _add_marker(self, marker: Version, wanted: Duplicate, harms: list[Harm]) -> KeyOutcome:
+    def _add_marker(self, call: RequestContext, marker: Version, wanted: Duplicate, harms: list[Harm]) -> KeyOutcome:
         allowed = require_allowed_harm(self._job, harms)
         if not self._request.dry_run:
             bucket_id = wanted.bucket.bucket_id
-            self._store.place_marker(marker._replace(bucket_id=bucket_id, owner=wanted.owner, attributes=Attributes()))
+            marker = marker._replace(bucket_id=bucket_id, owner=wanted.owner, attributes=Attributes())
+            self._store.place_marker(marker, write_tasks(call, wanted.bucket, wanted.write._replace(event="")))
         return KeyOutcome(_RESTORED, allowed)
 
     def _authorize_write(
