@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from flask import Blueprint, Flask, Response, request
 from pydantic import BaseModel, ValidationError
+from werkzeug.routing import Rule
 
 from app.api.admin.endpoints import (
     NO_CONDITION_KEYS,
@@ -355,6 +356,14 @@ class AdminApi:
     endpoints: Sequence[Endpoint] = ()
 
 
+class _LazyRule(Rule):
+    """Compiles the functions that build URLs only when one is called. For all routes they would take 1.7 MiB."""
+
+    def _compile_builder(self, append_unknown: bool = True) -> Callable[..., tuple[str, str]]:
+        compile_builder = super()._compile_builder
+        return lambda rule, /, **values: compile_builder(append_unknown)(rule, **values)
+
+
 def admin_application(
     authenticator: AdminAuthenticator,
     api: AdminApi,
@@ -362,6 +371,7 @@ def admin_application(
 ) -> Flask:
     """The WSGI application. Errors are returned as {"error", "message"}; `report` gets unexpected exceptions."""
     flask = Flask("zapfs-admin", static_folder=None)
+    flask.url_rule_class = _LazyRule
     # No CORS preflight succeeds, so pages of other origins cannot use the admin API.
     flask.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
     flask.url_map.merge_slashes = False  # "//" in a path gets 404, not a redirect
