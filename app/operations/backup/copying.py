@@ -1,9 +1,10 @@
 """Writes one server backup: the database, the control state, the chunks that the destination lacks, the manifest."""
 
 import io
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from importlib.metadata import version
+from itertools import chain
 
 from gevent.pool import Pool
 
@@ -17,6 +18,7 @@ from app.core.errors import StoreError
 from app.core.model import ChunkEntry, id_time_ms
 from app.core.placement.cluster_map import blob_id_time_ms
 from app.operations.backup.source import MetadataCopy
+from app.ports.storage import in_portions
 from app.runtime.tasks import ThreadPool
 from app.services.backup.chunks import read_chunk
 from app.services.storage.reader import ChunkOpener
@@ -87,9 +89,10 @@ class BackupWriter:
         copied = copied_bytes = 0
         self._progress.begin("copying object data", queued_bytes)
         pool = Pool(limits.BACKUP_READS_AT_ONCE)
-        reads = pool.imap(self._read, self._blocks.catalog.pending(), maxsize=1)
+        portions = in_portions(self._blocks.catalog.pending(), lambda entry: entry.length, limits.BLOB_BATCH_BYTES_MAX)
+        reads = pool.imap(self._read_portion, portions, maxsize=1)
         try:
-            for entry, data in reads:
+            for entry, data in chain.from_iterable(reads):
                 if data:
                     self._blocks.put(entry.chunk_id[:KEY_BYTES], data, len(data))
                     copied, copied_bytes = copied + 1, copied_bytes + len(data)
@@ -103,6 +106,16 @@ class BackupWriter:
         if self.first_error:
             missing = sum(not self._blocks.has(entry.chunk_id[:KEY_BYTES]) for entry in self._blocks.catalog.pending())
         return replace(counts, copied_chunks=copied, copied_bytes=copied_bytes, missing_chunks=missing)
+
+    def _read_portion(self, entries: Sequence[ChunkEntry]) -> list[tuple[ChunkEntry, bytes]]:
+        """Concurrent reads share their requests to a file host. A server's own disks are read in order."""
+        if not self._copy.state.managers:
+            return list(map(self._read, entries))
+        pool = Pool(limits.BACKUP_SMALL_READS_AT_ONCE)
+        try:
+            return list(pool.map(self._read, entries))
+        finally:
+            pool.kill()
 
     def _read(self, entry: ChunkEntry) -> tuple[ChunkEntry, bytes]:
         """One unreadable chunk must not prevent the backup of all others; it gets b""."""
