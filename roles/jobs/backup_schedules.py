@@ -44,7 +44,7 @@ def start_backups(
         lambda: {**backups.gauges(), **drills.gauges()},
         lambda: [
             *backups.conditions(),
-            *backups.protection_conditions(),
+            *backups.history.conditions(),
             *safeguards.conditions(),
             *drills.conditions(),
         ],

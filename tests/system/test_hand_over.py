@@ -10,7 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from app.cli.serve.local_cluster import is_ready
+from tests.support import sql_server
+from tests.support.backups import zapfs
 from tests.support.ports import free_port
 from tests.support.server import ROOT, Server, clean_environment, sdk_client
 from tests.support.waiting import eventually
@@ -37,7 +41,8 @@ def node(role: str, directory: Path, operations: int, **settings: str) -> Iterat
         process.wait(READY_SECONDS_MAX)
 
 
-def test_the_disks_of_a_server_become_those_of_a_file_host(tmp_path):
+@pytest.mark.parametrize("engine", ["sqlite", "mariadb"])
+def test_the_disks_of_a_server_become_those_of_a_file_host(tmp_path, engine):
     disks = f"{tmp_path}/a,{tmp_path}/b"
     bodies = {"small": b"in the database", "large": os.urandom(3_000_000)}
     with Server(tmp_path / "data", workers=1, credentials=KEYS, arguments=["--devices", disks]) as server:
@@ -54,8 +59,13 @@ def test_the_disks_of_a_server_become_those_of_a_file_host(tmp_path):
     manager = {"node_id": "manager-1", "bootstrap": "true", "raft_dir": str(tmp_path / "raft"), **master, **root}
     binds = {"grpc_bind": f"127.0.0.1:{control}", "raft_bind": f"127.0.0.1:{raft}", "admin_bind": f"127.0.0.1:{admin}"}
     joins = {"cluster_secret": secret, "managers": f"127.0.0.1:{control}"}
-    (tmp_path / "gateway/metadata").mkdir(parents=True)
-    shutil.copy(tmp_path / "data/metadata/zapfs.db", tmp_path / "gateway/metadata")
+    database = {"metadata_url": sql_server.shared().make("grown")} if engine == "mariadb" else {}
+    if database:
+        server.environment["ZAPFS_METADATA_URL"] = database["metadata_url"]
+        zapfs(server, "migrate", "--from-sqlite")
+    else:
+        (tmp_path / "gateway/metadata").mkdir(parents=True)
+        shutil.copy(tmp_path / "data/metadata/zapfs.db", tmp_path / "gateway/metadata")
 
     with node("manager", tmp_path / "manager", int(admin), cluster_secret=secret, **manager, **binds):
         asked = clean_environment(
@@ -66,7 +76,7 @@ def test_the_disks_of_a_server_become_those_of_a_file_host(tmp_path):
         restore = [sys.executable, "-m", "app.cli", "admin", "restore", str(tmp_path / "state.backup")]
         subprocess.run(restore, cwd=ROOT, env=asked, check=True)
         host = {"node_id": "server", "devices": disks, "blob_bind": f"127.0.0.1:{blobs}", **joins}
-        serves = {"node_id": "gateway-1", "s3_bind": f"127.0.0.1:{s3}", **joins, **master}
+        serves = {"node_id": "gateway-1", "s3_bind": f"127.0.0.1:{s3}", **joins, **master, **database}
         with (
             node("file", tmp_path / "host", int(operations), ops_bind=f"127.0.0.1:{operations}", **host),
             node("metadata", tmp_path / "gateway", int(gateway), ops_bind=f"127.0.0.1:{gateway}", **serves),

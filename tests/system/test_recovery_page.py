@@ -126,7 +126,7 @@ def site(programs: Path) -> Iterator[Callable[..., Site]]:
 
 def test_every_scenario_of_the_page_is_run_by_a_test():
     folder = Path(__file__).parent
-    tests = "".join((folder / name).read_text() for name in (Path(__file__).name, "test_cluster_database.py"))
+    tests = "".join(text for path in folder.glob("test_*.py") if "SCENARIOS" in (text := path.read_text()))
     assert [name for name in SCENARIOS if f'recover("{name}")' not in tests and f'["{name}"]' not in tests] == []
 
 
@@ -217,7 +217,6 @@ def test_several_disks_recover_from_damage_a_failed_disk_and_the_loss_of_the_mac
 
 def test_scheduled_backup_restores_and_repairs_single_objects(site):
     one = site()
-    one.put("report.pdf", 900)
     one.server.environment["ZAPFS_SERVER_BACKUP_TO"] = str(one.root / "disks/backup/zapfs")
     one.run("systemctl restart zapfs-server")
     assert eventually(
@@ -232,7 +231,8 @@ def test_scheduled_backup_restores_and_repairs_single_objects(site):
     one.database.write_bytes(one.database.read_bytes().replace(b"REPORT.PDF", b"REPORT.PDG"))
     one.server.start()
     one.run("zapfs fsck # exits with 1")
-    one.recover("repair")
+    one.run(*SCENARIOS["repair"])
+    one.recover("paused")  # by the damage to the database file
 
 
 def test_a_file_copy_of_a_stopped_server_restores_its_data_directory_and_devices(site):

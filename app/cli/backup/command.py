@@ -4,8 +4,10 @@ Exit codes: 0 done, 1 failed or only partly successful, 2 wrong arguments, 3 no 
 """
 
 import argparse
+import os
 import sqlite3
 
+from app.cli.admin.client import ENDPOINT_VARIABLE
 from app.cli.backup.arguments import OBJECT_OPTIONS, ONLINE_VERBS
 from app.cli.backup.reports import CLUSTER_REFUSALS
 from app.cli.output import print_error
@@ -18,11 +20,11 @@ from migrations.run import MigrationError
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
     """Returns the exit code; unless it is 0, stderr has the reason."""
-    if (
-        given.command == "checkpoint"
-        and not getattr(given, "endpoint", None)
-        and (settings.cluster_secret or data_dir.read_owner(settings.data_dir))
-    ):
+    is_node = settings.cluster_secret or data_dir.read_owner(settings.data_dir)
+    lacks_gateway = given.verb in ONLINE_VERBS and not (
+        settings.cluster_secret or given.profile or os.environ.get(ENDPOINT_VARIABLE)
+    )
+    if is_node and (given.command == "checkpoint" or lacks_gateway) and not getattr(given, "endpoint", None):
         print_error(CLUSTER_REFUSALS[given.command])
         return 1
     try:

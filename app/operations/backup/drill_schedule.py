@@ -101,7 +101,7 @@ class Drills:
 
     def status(self) -> dict[str, Any]:
         """Fields of ServerBackupStatusShape."""
-        protection = self._backups.protection()
+        protection = self._backups.history.protection()
         record = self._read(protection["protected_at"] or self._scheduled)
         return protection | {"restored_ms": record.restored_ms, "drill_warning": _warning(record)}
 

@@ -28,7 +28,7 @@ from app.core.backup.progress import Progress
 from app.core.errors import Corrupt, Full, Missing, Overloaded, Unavailable
 from app.operations.backup.destination_keys import unlock_for_reading
 from app.operations.backup.destinations import DestinationAccess
-from app.operations.backup.server_backups import HISTORY_NOTE
+from app.operations.backup.history import HISTORY_NOTE
 from app.operations.backup.source import CACHE_FOLDER
 from app.operations.node.data_dir import DataDir
 from app.operations.options import ServerBackupOptions

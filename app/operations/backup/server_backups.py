@@ -1,6 +1,5 @@
 """Runs backups and prunes in the agent of a server or gateway, on schedule and on request. See docs/backup.md."""
 
-import json
 import math
 import os
 import socket
@@ -32,6 +31,7 @@ from app.core.health.conditions import Condition
 from app.operations.backup import destination_keys, master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
+from app.operations.backup.history import BackupHistory
 from app.operations.backup.published_holds import PublishedHolds, place_of, settle_holds
 from app.operations.backup.safeguards import Safeguards
 from app.operations.backup.schedule_state import ScheduleState
@@ -46,7 +46,7 @@ from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
-from app.services.background.holds import BackupHold, was_released
+from app.services.background.holds import BackupHold
 from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.chunks import HeldReads
 from app.services.backup.independence import require_other_installation
@@ -57,11 +57,6 @@ from app.services.storage.reader import ChunkOpener
 
 OWNER_NOTE: Final = "backup/owner"
 """Of a restored server, whose database has a new id: the id that owns the destination of the original."""
-HISTORY_NOTE: Final = "backup/to/"
-"""Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began;
-`copied_ms`, the same for the newest one with all chunks; `same_disk`, 1 if it shared a disk with the server;
-`data_ms`, the same as `copied_ms` for backups with object data."""
-_DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 _BACKUP: Final = "backup"
 DRILL: Final = "drill"
 
@@ -86,6 +81,7 @@ class ServerBackups:
         self._reads = reads
         self._access = DestinationAccess(self._settings, remotes)
         self._log = source.running.log
+        self.history = BackupHistory(source.store, source.settings)
         self._failures = 0
         self._next_damage_check_s = 0.0
         self._state = ScheduleState(source.store, self._settings.server_backup_to)
@@ -141,7 +137,7 @@ class ServerBackups:
         """A disk with missing chunks may return soon. An early retry would not repair a damaged inline object."""
         name, interval_s, complete_ms = self.status()
         self._state.refresh()
-        return self._state.is_due(now_ms(), interval_s, self._history(name).get("copied_ms", complete_ms))
+        return self._state.is_due(now_ms(), interval_s, self.history.of(name).get("copied_ms", complete_ms))
 
     def _check_for_damage(self) -> None:
         """Check the destination for a damage report, and record there which holds have ended.
@@ -175,34 +171,14 @@ class ServerBackups:
 
     def safeguards(self, recorded: Mapping[str, object]) -> Safeguards:
         """For the scheduled destination, or else the last one used. `recorded`: see RecoverySource."""
-        return Safeguards(self._source, recorded, self._main_destination)
-
-    def _main_destination(self) -> str:
-        notes = self._source.store.notes_scan(HISTORY_NOTE, "", _DESTINATIONS_MAX)
-        used = {name.removeprefix(HISTORY_NOTE): _decode_history(text).get("complete_ms", 0) for name, text in notes}
-        name = self._settings.server_backup_to or max(used, key=used.__getitem__, default="")
-        return name if name in used else ""
-
-    def protection(self) -> dict[str, Any]:
-        """The fields `protected…` of ServerBackupStatusShape."""
-        name = self._main_destination()
-        history = self._history(name)
-        last_ms = history.get("complete_ms", 0)
-        has_data = history.get("data_ms", last_ms) >= last_ms
-        if not last_ms or was_released(self._source.store, name, last_ms, needs_blobs=not has_data):
-            return {"protected": "nothing", "protected_at": "", "protected_ms": 0}
-        return {"protected": "everything" if has_data else "metadata", "protected_at": name, "protected_ms": last_ms}
+        return Safeguards(self._source, recorded, self.history.main_destination)
 
     def status(self) -> tuple[str, int, int]:
         """See Schedule."""
         name = self._settings.server_backup_to
         if not name:
             return "", 0, 0
-        history = self._history(name)
-        last_ms = history.get("complete_ms", 0)
-        if was_released(self._source.store, name, last_ms, needs_blobs=history.get("data_ms", last_ms) < last_ms):
-            last_ms = 0
-        return name, self._settings.server_backup_interval_s, last_ms
+        return name, self._settings.server_backup_interval_s, self.history.newest(name)[0]
 
     def conditions(self) -> Iterator[Condition]:
         """See Schedule."""
@@ -219,23 +195,6 @@ class ServerBackups:
                 f"the server {job.kind} to {job.destination} has made no progress for {job.idle_s:.0f} s{cause}",
                 remedy="check the destination, or run `zapfs backup cancel`",
             )
-
-    def protection_conditions(self) -> Iterator[Condition]:
-        """Report if no backup would survive the loss of a disk."""
-        with suppress(StoreError):  # readiness reports a database that cannot be read
-            notes = self._source.store.notes_scan(HISTORY_NOTE, "", _DESTINATIONS_MAX)
-            known = [_decode_history(document) for _, document in notes]
-            used = [each for each in known if each.get("complete_ms") or each.get("copied_ms")]
-            has_metadata, used = bool(used), [each for each in used if each.get("data_ms", True)]
-            if has_metadata and (self._settings.server_backup_metadata_only or not used):
-                yield codes.NO_BACKUP(
-                    "only the metadata is backed up, so objects would be lost with their devices",
-                    remedy="replicate important buckets, or turn server_backup_metadata_only off",
-                )
-            elif not used:
-                yield codes.NO_BACKUP()
-            elif all(each.get("same_disk") for each in used):
-                yield codes.NO_BACKUP("every backup of the object data is on one of the server's own disks")
 
     def gauges(self) -> Readings:
         """Name -> (help, value). Raises StoreError."""
@@ -257,12 +216,6 @@ class ServerBackups:
             "zapfs_server_backup_running": ("1 during a server backup or prune.", int(self.jobs.running is not None)),
             "zapfs_server_isolated": ("1 until a restored server is promoted.", int(is_isolated(self._source.store))),
         }
-
-    def _history(self, name: str) -> dict[str, int]:
-        return _decode_history(self._source.note(HISTORY_NOTE + name))
-
-    def _record(self, name: str, **fields: int) -> None:
-        self._source.store.note_put(HISTORY_NOTE + name, json.dumps(self._history(name) | fields).encode())
 
     def _report(self, job: BackupJob) -> None:
         if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
@@ -360,12 +313,7 @@ class ServerBackups:
         ):
             job.warn(f"the destination is on a local disk of {job.node}, so no other gateway can use it")
         if not manifest.counts.missing_chunks:
-            before = self._history(job.destination)
-            data_ms = before.get("data_ms", before.get("complete_ms", 0)) if manifest.metadata_only else job.started_ms
-            complete = {"complete_ms": job.started_ms} if manifest.is_complete else {}
-            self._record(
-                job.destination, copied_ms=job.started_ms, data_ms=data_ms, same_disk=int(bool(shared)), **complete
-            )
+            self.history.record_backup(job.destination, manifest, is_on_same_disk=bool(shared))
             session.repository.clear_damage(session.damage_report)
 
     def _pace(self, job: BackupJob, lock: DestinationLock) -> Throttle:
@@ -452,7 +400,7 @@ class ServerBackups:
         """A destination of this installation, without its lock. Writes nothing. Raises StoreError."""
         name = str(destination)
         watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
-        retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=bool(self._history(name)))
+        retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=bool(self.history.of(name)))
         with self._access.open(destination, watchdog, offload.call, create=False, retries=retries) as repository:
             if repository is None or repository.owner() != self._owner():
                 raise Missing(f"{name} has no backups of this installation: check the name, and that it is mounted")
@@ -464,7 +412,7 @@ class ServerBackups:
         self, job: BackupJob, destination: BackupDestination, offload: ThreadPool, initialize: bool | None
     ) -> Iterator[Repository]:
         name = str(destination)
-        was_used = bool(self._source.note(HISTORY_NOTE + name))
+        was_used = self.history.was_used(name)
         may_begin = bool(initialize) or (initialize is not None and not was_used)
         watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
         retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=was_used)
@@ -483,7 +431,7 @@ class ServerBackups:
                 raise Conflict(f"{name} has the backups of another server: give each server its own destination")
             destination_keys.unlock_for_writing(repository, self._source.store, self._source.sealer)
             if not was_used:
-                self._record(name)
+                self.history.record(name)
             yield repository
 
 
@@ -502,13 +450,6 @@ def lock_holder(data_dir: Path) -> Iterator[str]:
         yield holder
     finally:
         file.unlink(missing_ok=True)
-
-
-def _decode_history(document: bytes) -> dict[str, int]:
-    try:
-        return dict(json.loads(document))
-    except (ValueError, TypeError):
-        return {}
 
 
 def _no_backups(name: str, *, was_used: bool) -> StoreError:

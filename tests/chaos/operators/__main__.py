@@ -8,8 +8,9 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.chaos.operators.invariants import COMPLETED, INVARIANTS
 from tests.chaos.operators.plans import plan_of
-from tests.chaos.operators.scenario import COMPLETED, INVARIANTS, run_plan
+from tests.chaos.operators.scenario import run_plan
 from tests.chaos.upgrade import releases
 from tests.support.server import ROOT
 
