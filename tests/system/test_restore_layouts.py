@@ -75,6 +75,13 @@ def test_server_moves_to_mariadb_and_is_restored_on_both_engines(tmp_path, empty
         cluster.run("backup", "promote")
         assert cluster.json("backup", "create", destination)["result"]["copied_chunks"] == 0
 
+        spare = {
+            "ZAPFS_CONFIG": str(cluster.members["gateway-1"].config),
+            "ZAPFS_METADATA_URL": empty_database("other"),
+        }
+        refusal = run_line(f"zapfs backup restore {destination} 2>&1 # exits with 1", tmp_path, tmp_path, spare)
+        assert "another database is in use by gateway-1" in refusal
+
 
 def test_lost_managers_and_database_are_restored_from_metadata_and_from_a_full_backup(tmp_path):
     settings = {"server_backup_to": str(tmp_path / "metadata"), "server_backup_metadata_only": True, "gc_grace_s": 1}

@@ -3,8 +3,9 @@
 import argparse
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +19,7 @@ from app.core.errors import WrongDatabase
 from app.core.harm import UNREADABLE
 from app.operations.backup import offline, restore
 from app.operations.backup.backup_checkpoint import as_checkpoint
-from app.operations.backup.cluster_restore import restore_into
+from app.operations.backup.cluster_restore import RestoreSite, restore_into
 from app.operations.backup.offline import ObjectList
 from app.operations.backup.restore_source import RestoreRequest
 from app.operations.clock import now_ms
@@ -26,10 +27,9 @@ from app.operations.node import data_dir
 from app.operations.node.data_dir import CannotStart, DataDir, DataDirInUse
 from app.operations.storage import stores
 from app.operations.storage.disk_preparation import recover_storage
-from app.ports.cluster import Cluster
-from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
 from app.services.backup.isolation import ISOLATED
+from app.services.cluster.serving_gateways import ServingGateways
 from app.services.lookups import has_note, read_note
 
 _ACCEPTANCE_SECONDS: Final = 60
@@ -59,8 +59,8 @@ def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, 
 
 def _restore_into_installation(settings: Settings, request: RestoreRequest, offload: ThreadPool) -> int:
     is_cluster = bool(settings.cluster_secret or data_dir.read_owner(settings.data_dir))
-    with (_running_cluster if is_cluster else _stopped_server)(settings, offload) as (cluster, chunks):
-        report = restore_into(settings, request, cluster, chunks, offload)
+    with (_running_cluster if is_cluster else _stopped_server)(settings, offload) as site:
+        report = restore_into(settings, request, site, offload)
     lines = format_harm(each.to_json() for each in report.harm)
     with data_dir.inspect_data_dir(settings.data_dir) as is_stopped:
         lines += [f"Start the {'gateway' if is_cluster else 'server'}."] if is_stopped else []
@@ -71,7 +71,7 @@ def _restore_into_installation(settings: Settings, request: RestoreRequest, offl
 
 
 @contextmanager
-def _running_cluster(settings: Settings, offload: ThreadPool) -> Iterator[tuple[Cluster, ChunkStore]]:
+def _running_cluster(settings: Settings, offload: ThreadPool) -> Iterator[RestoreSite]:
     from app.adapters.cluster.client import RemoteCluster  # a server does not need gRPC
     from app.cli.maintenance import open_cluster_chunks
     from roles.control.cluster_client import manager_access
@@ -95,17 +95,29 @@ def _running_cluster(settings: Settings, offload: ThreadPool) -> Iterator[tuple[
         if not cluster.wait_known():
             raise CannotStart(f"no manager responds at {', '.join(settings.managers)}: start or recover them first")
         cluster.read_barrier()
-        yield cluster, stack.enter_context(open_cluster_chunks(settings, cluster.state, offload))
+        chunks = stack.enter_context(open_cluster_chunks(settings, cluster.state, offload))
+        yield RestoreSite(
+            cluster, chunks, partial(_serving, ServingGateways("", "", cluster.fetch_health, time.monotonic))
+        )
+
+
+def _serving(gateways: ServingGateways) -> Sequence[str]:
+    """Heartbeats show the loss of a database only after some seconds."""
+    while (found := gateways.observe()) is not None:
+        if found.is_settled:
+            return found.serving
+        time.sleep(1)
+    raise CannotStart("the managers do not respond; repeat the command when they have a leader")
 
 
 @contextmanager
-def _stopped_server(settings: Settings, offload: ThreadPool) -> Iterator[tuple[Cluster, ChunkStore]]:
+def _stopped_server(settings: Settings, offload: ThreadPool) -> Iterator[RestoreSite]:
     with ExitStack() as stack:
         stack.callback(os.close, data_dir.take_lock(settings.data_dir))
         stack.callback(restore.give_to_owner, settings.data_dir, [settings.data_dir, *map(Path, settings.devices)])
         recover_storage(settings)
         cluster = stack.enter_context(closing(StateFileWriter(DataDir(settings.data_dir).cluster)))
-        yield cluster, stack.enter_context(offline.open_chunks(settings, cluster.state(), offload))
+        yield RestoreSite(cluster, stack.enter_context(offline.open_chunks(settings, cluster.state(), offload)))
 
 
 def _await_acceptance(settings: Settings) -> None:

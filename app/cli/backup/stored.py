@@ -131,7 +131,10 @@ def _restore(
     offload: ThreadPool,
 ) -> int:
     repository, keys = opened.repository, opened.keys
-    name = given.name or unfinished_backup(settings)
+    name = given.name or ""
+    if not name and (unfinished := unfinished_backup(settings)) in {each.name for each in listing.backups}:
+        name = unfinished
+        print_error(f"resuming the interrupted restore of backup {name}")
     if not name and listing.unreadable:
         raise CannotStart("the newest backup is unknown because a manifest cannot be read: choose one with --name")
     manifest = _named(listing, name) if name else next((each for each in listing.backups if each.is_complete), None)
@@ -142,4 +145,8 @@ def _restore(
     if problem := PublishedHolds(repository).of(manifest, now_ms()).problem:
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings)
-    return restore.run(given, settings, RestoreRequest(repository, manifest, keys, Progress(), print_error), offload)
+    code = restore.run(given, settings, RestoreRequest(repository, manifest, keys, Progress(), print_error), offload)
+    if problem and manifest.database.tiered_objects:  # the restore has checked all other data
+        print_error("tiered data may have been deleted since this backup; `zapfs fsck` lists the affected objects")
+        return 1
+    return code

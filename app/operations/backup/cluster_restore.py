@@ -7,7 +7,7 @@ That is a newly installed cluster, or the original after the loss of its databas
 import json
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -56,10 +56,19 @@ class ClusterRestoreReport(NamedTuple):
     harm: tuple[Harm, ...]
 
 
+class RestoreSite(NamedTuple):
+    """The target of a restore. `serving()`: the gateways that are using a database."""
+
+    cluster: Cluster
+    chunks: ChunkStore
+    serving: Callable[[], Sequence[str]] = tuple
+
+
 def restore_into(
-    settings: NodeOptions, request: RestoreRequest, cluster: Cluster, chunks: ChunkStore, offload: ThreadPool
+    settings: NodeOptions, request: RestoreRequest, site: RestoreSite, offload: ThreadPool
 ) -> ClusterRestoreReport:
     """Raises CannotStart, CommandRefused, MigrationError, StoreError, OSError, sqlite3.Error."""
+    cluster, chunks = site.cluster, site.chunks
     directory, target = DataDir(settings.data_dir), TargetDatabase(settings, request)
     keys = credentials.master_keys(settings, directory, create=False)
     if problem := credentials.undecryptable(cluster.state(), keys):
@@ -73,6 +82,11 @@ def restore_into(
         _require_target(settings, backup, cluster.state(), is_in_place=is_in_place)
         if not is_known:
             _require_new_cluster(settings, backup, cluster.state(), target)
+        elif not _is_current(settings, cluster.state(), target) and (names := site.serving()):
+            raise CannotStart(  # their garbage collection would delete data that this restore has found
+                f"nothing was restored, because another database is in use by {', '.join(names)}. To replace it, stop "
+                "those gateways first. To recover objects, use --bucket; for a drill, install a separate cluster"
+            )
         backup.fetch_database()
         _begin_plan(settings, backup, cluster.state())
         target.claim()
@@ -130,11 +144,15 @@ def _require_new_cluster(
     """Only the cluster's own database can prove that nothing depends on the accounts that an import replaces."""
     if reason := import_refusal(state, _restore_id(backup)):
         raise CannotStart(f"nothing was restored, because {reason}")
-    if wrong_database_reason(target.mark(), RememberedMark(settings).expected(state)):
+    if not _is_current(settings, state, target):
         raise CannotStart(
             "nothing was restored: the backup is from another installation, and this cluster may have objects in "
             "another database than the configured one. Restore into a newly installed cluster"
         )
+
+
+def _is_current(settings: NodeOptions, state: ClusterState, target: TargetDatabase) -> bool:
+    return not wrong_database_reason(target.mark(), RememberedMark(settings).expected(state))
 
 
 def _begin_plan(settings: NodeOptions, backup: OpenBackup, state: ClusterState) -> None:
