@@ -89,7 +89,10 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
         parser.add_argument("--no-wait", action="store_true", help="start the job and do not wait for its result")
     for parser in (listing, verify, restore):
         parser.add_argument(
-            "--recovery-file", type=Path, metavar="FILE", help="supplies the destination, its credentials and the keys"
+            "--recovery-file",
+            type=Path,
+            metavar="FILE",
+            help="supplies the destination, its credentials and the keys; - reads standard input",
         )
         _add_key_file(parser, "the master key file of the server that was backed up")
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")

@@ -5,6 +5,7 @@ Functions raise CannotStart, StoreError, OSError and ValueError.
 
 import argparse
 import os
+import stat
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -136,7 +137,7 @@ def _backups_without_key(repository: Repository, file: RecoveryFile) -> list[str
 
 def _read(path: Path) -> RecoveryFile:
     """A file that others can read is accepted: during a recovery it may be on a medium without file modes."""
-    with path.open("rb") as opened:
+    with open(os.dup(0) if str(path) == "-" else path, "rb") as opened:
         content, mode = opened.read(_FILE_BYTES_MAX + 1), os.fstat(opened.fileno()).st_mode
     if len(content) > _FILE_BYTES_MAX:
         raise CannotStart(f"{path} is too large to be a recovery file")
@@ -144,7 +145,7 @@ def _read(path: Path) -> RecoveryFile:
         file = RecoveryFile.decode(content)
     except ValueError as error:
         raise CannotStart(f"{path} {error}") from None
-    if mode & 0o004:
+    if stat.S_ISREG(mode) and mode & 0o004:
         print_error(f"warning: {path} can be read by other users; run chmod 600 on it")
     return file
 
