@@ -1,6 +1,7 @@
 ---
-# Backs up the database, the control state and the secrets into a new directory under backups/, next to the inventory.
-# The cluster continues to serve clients. Object data is not copied: it is stored redundantly on the file hosts.
+# Backs up each server and the cluster to zapfs_backup_to, and stores their recovery files in recovery/, next to the
+# inventory. With or without that destination, it first copies the cluster's database, control state and secrets into a new
+# directory under backups/. Clients are served throughout.
 - name: Backup directory
   hosts: managers[0]
   gather_facts: false
@@ -64,4 +65,14 @@
         backup_command: /opt/zapfs/.venv/bin/zapfs admin backup
     - name: Show the backup location
       ansible.builtin.debug:
-        msg: "The backup is in {{ backup_made.path }}. Store it in another location"
+        msg: "The backup is in {{ backup_made.path }}. It has no object data. Store it in another location"
+
+- name: Whole backup
+  hosts: servers:gateways
+  gather_facts: false
+  tasks:
+    - name: Make the backup and fetch its recovery file
+      ansible.builtin.include_role:
+        name: backup
+        tasks_from: whole
+      when: not backup_dump_only | default(false) and ('servers' in group_names or inventory_hostname == groups.gateways[0])

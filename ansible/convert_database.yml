@@ -33,6 +33,8 @@
 
 - name: Backup
   ansible.builtin.import_playbook: backup.yml
+  vars:
+    backup_dump_only: true
   when: groups.zapfs_unconverted is defined
 
 - name: Members

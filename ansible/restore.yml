@@ -1,5 +1,9 @@
 ---
-# Restores a lost database and lost managers. The inventory can list old or new hosts. A database and a control state
+# Restores a backup from zapfs_backup_to: onto fresh hosts, into an installation without objects, or after the loss of
+# the database. It installs what is missing, and deletes nothing. Afterwards, run promote.yml, unless this is a drill.
+#   -e recovery_file=FILE      a recovery file from backup.yml; docs/ansible.md has the other options
+#
+# Without a recovery file, it restores a lost database and lost managers, on old or new hosts. A database and a control state
 # that are in use are not changed. Specify one or both of:
 #   -e backup=FOLDER           a directory from backup.yml
 #   -e database_backup=latest  a scheduled database backup (latest, or its name), instead of the database in FOLDER
@@ -18,8 +22,23 @@
       ansible.builtin.fail:
         msg: >-
           {{ backup ~ ' has no control.backup' if backup is defined
-          else 'specify a directory from backup.yml with -e backup=FOLDER, or a scheduled backup with -e database_backup=latest' }}
-      when: not restore_control.stat.exists and (backup is defined or database_backup is not defined)
+          else 'specify -e recovery_file=FILE, a directory from backup.yml with -e backup=FOLDER, or -e database_backup=latest' }}
+      when: recovery_file is not defined and not restore_control.stat.exists and (backup is defined or database_backup is not defined)
+    - name: Fail if the recovery file cannot be used
+      ansible.builtin.fail:
+        msg: recovery_file must be the absolute path of a file on this machine, and cannot be combined with backup or database_backup
+      when: recovery_file is defined and (recovery_file is not abs or recovery_file is not file or backup is defined or database_backup is defined)
+
+- name: Installation to restore
+  hosts: servers:gateways
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Choose the installation
+      ansible.builtin.include_role:
+        name: backup
+        tasks_from: choose
+      when: recovery_file is defined
 
 - name: Inventory and platforms
   ansible.builtin.import_playbook: check.yml
@@ -42,6 +61,35 @@
       delegate_to: localhost
       when: backup is defined
 
+- name: Existing installation
+  hosts: zapfs_restoring
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Find the service
+      ansible.builtin.stat:
+        path: /etc/systemd/system/zapfs-{{ 'server' if 'servers' in group_names else 'metadata' }}.service
+      register: restore_unit
+    - name: Inspect the installation
+      ansible.builtin.include_role:
+        name: backup
+        tasks_from: inspect
+      when: restore_unit.stat.exists
+
+- name: Installation without objects
+  hosts: zapfs_replaced
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Set it aside
+      ansible.builtin.include_role:
+        name: backup
+        tasks_from: set_aside
+
 - name: Requirements of the restore
   hosts: managers:file_hosts:gateways:database
   become: true
@@ -55,10 +103,20 @@
       ansible.builtin.stat:
         path: /var/lib/zapfs/raft
       register: restore_log
+    - name: Find the files of surviving nodes
+      ansible.builtin.command: ls --directory /var/lib/zapfs/file/cluster /var/lib/zapfs/metadata/cluster
+      register: restore_survivors
+      changed_when: false
+      failed_when: false
+      when: recovery_file is defined
     - name: Fail if the control state is lost and has no backup
       ansible.builtin.fail:
-        msg: the managers are lost too, and a database backup does not contain the control state. Add -e backup=FOLDER
-      when: backup is not defined and groups.managers | map('extract', hostvars, ['restore_log', 'stat', 'exists']) | select | length == 0
+        msg: >-
+          {{ 'the managers are lost, but other nodes survive. Recover the managers first (docs/recovery.md), or add -e set_aside=true'
+          if recovery_file is defined else 'the managers are lost too, and a database backup does not contain the control state. Add -e backup=FOLDER' }}
+      when:
+        - recovery_file is not defined or restore_survivors.stdout | length > 0
+        - backup is not defined and groups.managers | map('extract', hostvars, ['restore_log', 'stat', 'exists']) | select | length == 0
     - name: Fail if there are no scheduled backups
       ansible.builtin.fail:
         msg: database_backup needs zapfs_database_backup_to in the inventory, at least for the first gateway
@@ -70,9 +128,11 @@
         name: zapfs
         tasks_from: secrets
 
+# With a recovery file, the remaining work is done by site.yml, whose roles restore before they start the service.
+
 # Otherwise they would register in the new control state, which must be empty for the restore.
 - name: Stop gateways and file hosts during the restore
-  hosts: file_hosts:gateways
+  hosts: "{{ [] if recovery_file is defined else 'file_hosts:gateways' }}"
   become: true
   gather_facts: false
   any_errors_fatal: true
@@ -92,7 +152,7 @@
         label: "{{ item.path | basename }}"
 
 - name: Firewall
-  hosts: managers:file_hosts:gateways:database:balancers
+  hosts: "{{ [] if recovery_file is defined else 'managers:file_hosts:gateways:database:balancers' }}"
   become: true
   gather_facts: false
   any_errors_fatal: true
@@ -101,7 +161,7 @@
     - role: firewall
 
 - name: Program
-  hosts: managers:gateways:zapfs_members
+  hosts: "{{ [] if recovery_file is defined else 'managers:gateways:zapfs_members' }}"
   become: true
   gather_facts: false
   any_errors_fatal: true
@@ -110,7 +170,7 @@
     - role: common
 
 - name: Database
-  hosts: database
+  hosts: "{{ [] if recovery_file is defined else 'database' }}"
   become: true
   gather_facts: false
   any_errors_fatal: true
@@ -139,7 +199,7 @@
       when: database_backup is defined
 
 - name: Managers
-  hosts: managers
+  hosts: "{{ [] if recovery_file is defined else 'managers' }}"
   become: true
   gather_facts: false
   any_errors_fatal: true
@@ -164,3 +224,11 @@
   ansible.builtin.import_playbook: site.yml
   vars:
     database_restoring: true
+
+- name: Next step
+  hosts: zapfs_restoring
+  gather_facts: false
+  tasks:
+    - name: Show the next step
+      ansible.builtin.debug:
+        msg: The backup is restored. Check the data. Then, unless this is a drill, run promote.yml and backup.yml

@@ -87,9 +87,11 @@ class Inventory:
                     raise InventoryError(f"{other} and {host} are both {own}: names and addresses must be unique")
             self._check_values(host)
             self._check_cluster_values(host)
+            self._check_backup_values(host)
+        self._check_backup_owners()
 
     def _check_values(self, host: str) -> None:
-        for variable in ("zapfs_tls", "zapfs_node_tls", "zapfs_firewall"):
+        for variable in ("zapfs_tls", "zapfs_node_tls", "zapfs_firewall", "zapfs_backup_metadata_only"):
             if str(self.value(host, variable) or False).lower() not in ("true", "false", "yes", "no", "0", "1"):
                 raise InventoryError(f"{host}: {variable} must be true or false, not {self.value(host, variable)}")
         if bool(self.value(host, "zapfs_tls_certificate")) != bool(self.value(host, "zapfs_tls_key")):
@@ -120,17 +122,35 @@ class Inventory:
         for variable in ("zapfs_gateway_settings", "zapfs_file_settings"):
             if "node_tls" in (self.value(host, variable) or ()):
                 raise InventoryError(f"{host}: remove node_tls from {variable}, and set zapfs_node_tls instead")
-        destination = str(self.value(host, "zapfs_database_backup_to") or "")
-        if destination.startswith("/") and not destination.startswith("/var/lib/zapfs/"):
+
+    def _check_backup_values(self, host: str) -> None:
+        interval = self.value(host, "zapfs_backup_interval_s")
+        if interval is not None and not re.fullmatch(r"[1-9]\d*", str(interval)):
+            raise InventoryError(f"{host}: zapfs_backup_interval_s must be a number of seconds, not {interval}")
+        self._check_destination(host, "zapfs_database_backup_to", "/var/lib/zapfs", "gateways")
+        for group, writable in (("gateways", "/var/lib/zapfs"), ("servers", "/disks")):
+            if host in self.hosts(group):
+                self._check_destination(host, "zapfs_backup_to", writable, group)
+
+    def _check_destination(self, host: str, variable: str, writable: str, group: str) -> None:
+        destination = str(self.value(host, variable) or "")
+        if destination.startswith("/") and not destination.startswith(f"{writable}/"):
             raise InventoryError(
-                f"{host}: a directory in zapfs_database_backup_to must be mounted under /var/lib/zapfs, "
-                f"where gateways can write, not {destination}"
+                f"{host}: a directory in {variable} must be mounted under {writable}, "
+                f"where {group} can write, not {destination}"
             )
         keys = (self.value(host, "zapfs_backup_access_key"), self.value(host, "zapfs_backup_secret_key"))
         if destination.startswith("http") and not all(keys):
-            raise InventoryError(
-                "a URL in zapfs_database_backup_to requires zapfs_backup_access_key and zapfs_backup_secret_key"
-            )
+            raise InventoryError(f"a URL in {variable} requires zapfs_backup_access_key and zapfs_backup_secret_key")
+
+    def _check_backup_owners(self) -> None:
+        gateways, owners = self.hosts("gateways"), dict[str, str]()
+        if len({self.value(host, "zapfs_backup_to") or "" for host in gateways}) > 1:
+            raise InventoryError("zapfs_backup_to must be the same on all gateways")
+        for host in gateways[:1] + self.hosts("servers"):
+            destination = str(self.value(host, "zapfs_backup_to") or "").rstrip("/")
+            if destination.startswith("http") and (other := owners.setdefault(destination, host)) != host:
+                raise InventoryError(f"{other} and {host} have the same zapfs_backup_to: give each its own prefix")
 
     def _check_cluster(self) -> None:
         for group, need in (("managers", "1, 3 or 5"), ("file_hosts", "at least one"), ("gateways", "at least one")):

@@ -4,8 +4,8 @@ all:
     ansible_user: debian
     # The S3 address for clients: an unused address in the machines' network.
     zapfs_virtual_address: 10.0.0.100
-    # Scheduled database backups, to a bucket on another S3 server. Encrypt the secret key with `ansible-vault encrypt_string`.
-    # zapfs_database_backup_to: https://s3.example.com/zapfs-backups
+    # Scheduled backups, to a bucket on another S3 server. Encrypt the secret key with `ansible-vault encrypt_string`.
+    # zapfs_backup_to: https://s3.example.com/zapfs-backups
     # zapfs_backup_access_key: ACCESS_KEY
     # zapfs_backup_secret_key: SECRET_KEY
   children:

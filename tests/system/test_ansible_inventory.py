@@ -107,6 +107,9 @@ def test_hosts_in_wrong_groups_are_refused(groups, words):
         ({"zapfs_redundancy": "4:2"}, "a: zapfs_redundancy must be a number of copies such as 3, or DATA+PARITY"),
         ({"zapfs_virtual_address": "s3.example"}, "zapfs_virtual_address must be an IPv4 address"),
         ({"zapfs_virtual_address": "10.0.0.100"}, "needs at least 2 hosts in the group balancers, which has 0"),
+        ({"zapfs_backup_to": "/mnt/backups"}, "zapfs_backup_to must be mounted under /var/lib/zapfs"),
+        ({"zapfs_backup_to": "https://s3.example/b"}, "zapfs_backup_to requires zapfs_backup_access_key"),
+        ({"zapfs_backup_interval_s": "6h"}, "must be a number of seconds"),
         ({"zapfs_database_backup_to": "/mnt/backups"}, "must be mounted under /var/lib/zapfs"),
         ({"zapfs_database_backup_to": "https://s3.example/b"}, "requires zapfs_backup_access_key"),
     ],
@@ -201,3 +204,11 @@ class TestCertificates:
         assert set(renewed) == {"zapfs_made_certificate", "zapfs_made_key"}
         authority = x509.load_pem_x509_certificate(made["zapfs_authority_certificate"].encode())
         x509.load_pem_x509_certificate(renewed["zapfs_made_certificate"].encode()).verify_directly_issued_by(authority)
+
+
+def test_each_installation_has_one_backup_destination_of_its_own():
+    url = {"zapfs_backup_to": "https://s3.example/b", "zapfs_backup_access_key": "id", "zapfs_backup_secret_key": "key"}
+    inventory(cluster(gateways=["a", "b"]), a=url, b=url).check(KNOWN)
+    assert "must be the same on all gateways" in refusal(cluster(gateways=["a", "b"]), a=url)
+    assert "a and b have the same zapfs_backup_to" in refusal(cluster(servers=["b"]), a=url, b=url)
+    assert "under /disks" in refusal({"servers": ["a"]}, a={"zapfs_backup_to": "/var/lib/zapfs/backups"})

@@ -17,7 +17,7 @@ gateway_migration_url: >-
 gateway_release: /opt/zapfs/.venv
 gateway_backup_settings: >-
   {{ {'database_backup_to': zapfs_database_backup_to, 'backup_access_key': zapfs_backup_access_key, 'backup_secret_key': zapfs_backup_secret_key}
-  | dict2items | selectattr('value') | items2dict }}
+  | dict2items | selectattr('value') | items2dict | combine(zapfs_backup_settings) }}
 # Shell commands that move the database URL from standard input into a temporary file, so that no command line shows it.
 gateway_read_url: |-
   set -e

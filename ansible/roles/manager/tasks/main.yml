@@ -10,7 +10,10 @@
       iam_master_key: "{{ zapfs_iam_master_key }}"
       root_access_key: "{{ zapfs_root_access_key }}"
       root_secret_key: "{{ zapfs_root_secret_key }}"
-    service_settings: "{{ manager_settings | combine(zapfs_manager_settings) }}"
+    # A cluster with seeded accounts would refuse the restore. The backup contains them.
+    service_settings: >-
+      {{ manager_settings | combine(zapfs_manager_settings) | dict2items
+      | rejectattr('key', 'in', ['iam_seed'] if groups.gateways[0] in groups.zapfs_restoring | default([]) else []) | items2dict }}
 
 - name: Find initialized managers
   ansible.builtin.command:

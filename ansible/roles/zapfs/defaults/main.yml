@@ -47,10 +47,17 @@ zapfs_metadata_migration_url: ""
 zapfs_database_memory: ""
 # How long the playbooks wait for database members to be synced. A new member copies the entire database.
 zapfs_database_wait_minutes: 30
-# Destination of scheduled database backups (docs/database-backups.md): the URL of a bucket on another S3 server, or a
-# network file system that all gateways mount under /var/lib/zapfs. If it is empty, there are no scheduled backups.
+
+# --- backups (docs/backup.md)
+# Destination of scheduled backups of everything, including objects: the URL of a bucket on another S3 server, or a
+# directory. A server's directory is under /disks. All gateways mount theirs under /var/lib/zapfs. Empty: no backups.
+zapfs_backup_to: ""
+# Copy no object data. Such a backup can replace a lost database, but not lost disks.
+zapfs_backup_metadata_only: false
+zapfs_backup_interval_s: 86400
+# Destination of separate backups of a cluster's database (docs/database-backups.md). zapfs_backup_to includes the database.
 zapfs_database_backup_to: ""
-# Credentials for that bucket. The secret key is a secret.
+# Credentials for a destination that is a URL. The secret key is a secret.
 zapfs_backup_access_key: ""
 zapfs_backup_secret_key: ""
 

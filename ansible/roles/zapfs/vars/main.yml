@@ -25,3 +25,8 @@ zapfs_entrance_port: "{{ zapfs_balancer_port or (443 if zapfs_tls | bool else 80
 # is omitted while it is off, because releases before 0.3.0 reject it.
 zapfs_node_settings: >-
   {{ {'node_tls': 'prefer'} if groups.zapfs_tls_changing | default([]) else {'node_tls': 'require'} if zapfs_node_tls | bool else {} }}
+# The settings of scheduled backups. Unset ones are omitted, because earlier releases reject some of them.
+zapfs_backup_settings: >-
+  {{ {'server_backup_to': zapfs_backup_to, 'server_backup_metadata_only': zapfs_backup_metadata_only | bool,
+  'server_backup_interval_s': zapfs_backup_interval_s | int, 'backup_access_key': zapfs_backup_access_key, 'backup_secret_key': zapfs_backup_secret_key}
+  | dict2items | selectattr('value') | items2dict if zapfs_backup_to else {} }}

@@ -1,0 +1,87 @@
+"""Inspects or sets aside what a node has stored, before a restore. It runs with the Python of the installed release.
+
+inspect   print the state of a server or gateway: blank, unused (no objects), used or unknown
+tables    rename the tables of metadata_url
+files     rename the directories of the node, which must be stopped
+"""
+
+import os
+import sqlite3
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql_dump import existing_tables
+from app.adapters.standby.inspection import read_only
+from app.config.settings import Settings, resolve_settings
+from app.core.errors import StoreError
+from app.operations.backup.restore import unfinished_backup
+from app.operations.backup.sql_loading import SqlTarget
+from app.operations.backup.stored_checkpoints import database_directory
+from app.operations.node import data_dir
+from app.operations.storage.stores import database_address
+from app.runtime.new_directories import is_litter
+from migrations.run import mysql_tables
+
+_HAS_OBJECTS: Final = (
+    "SELECT EXISTS (SELECT 1 FROM obj_version) OR EXISTS (SELECT 1 FROM upload) OR EXISTS (SELECT 1 FROM snapshot)"
+)
+
+
+def inspect(settings: Settings) -> str:
+    """An interrupted restore counts as blank, because the next one resumes it."""
+    if unfinished_backup(settings) or not any(map(_contents, _directories(settings))):
+        return "blank"
+    try:
+        if settings.metadata_url:
+            rows = SqlTarget(settings).query(_HAS_OBJECTS)
+        else:
+            with read_only(data_dir.DataDir(database_directory(settings)).database) as database:
+                rows = database.execute(_HAS_OBJECTS).fetchall()
+    except (StoreError, data_dir.CannotStart, OSError, sqlite3.Error) as error:
+        sys.stderr.write(f"the database cannot be read: {error}\n")
+        return "unknown"
+    if not rows:
+        return "unknown"
+    return "used" if rows[0][0] else "unused"
+
+
+def rename_tables(settings: Settings) -> str:
+    """One statement renames all of them atomically."""
+    prefix = time.strftime("set_aside_%Y%m%d%H%M%S_")
+    with mysql.cursor(database_address(settings)) as cursor:
+        tables = existing_tables(cursor).intersection(mysql_tables())
+        if tables:
+            cursor.execute("RENAME TABLE " + ", ".join(f"`{name}` TO `{prefix}{name}`" for name in tables))
+    return f"the previous tables have the prefix {prefix}" if tables else ""
+
+
+def rename_files(settings: Settings) -> str:
+    """The files stay on their file system. On a mount point, only lost+found is ignored by a restore."""
+    name, lines = time.strftime("set-aside-%Y%m%d%H%M%S"), []
+    for directory in filter(_contents, _directories(settings)):
+        aside = directory / "lost+found" / name if directory.is_mount() else Path(f"{directory}.{name}")
+        aside.mkdir(mode=0o700, parents=True)
+        for path in set(directory.iterdir()) - {directory / "lost+found"}:
+            path.rename(aside / path.name)
+        if directory == settings.raft_dir.resolve() and not any(directory.iterdir()):
+            directory.rmdir()  # the playbooks recognize an initialized manager by it
+        lines.append(f"the previous files of {directory} are in {aside}")
+    return "\n".join(lines)
+
+
+def _directories(settings: Settings) -> list[Path]:
+    raft = [settings.raft_dir] if Path(os.environ["ZAPFS_CONFIG"]).stem == "manager" else []
+    return [Path(path).resolve() for path in (*settings.devices, *raft, settings.data_dir)]
+
+
+def _contents(directory: Path) -> list[Path]:
+    paths = directory.iterdir() if directory.exists() else ()
+    return [path for path in paths if path.name != data_dir.LOCK and not is_litter(path.name)]
+
+
+if __name__ == "__main__":
+    step = {"inspect": inspect, "tables": rename_tables, "files": rename_files}[sys.argv[1]]
+    sys.stdout.write(f"{step(resolve_settings({}, os.environ))}\n")
