@@ -74,7 +74,7 @@ def test_helm_finds_nothing_to_complain_about() -> None:
 
 
 @pytest.mark.parametrize(
-    "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "everything", "replicated"]
+    "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "backup", "everything", "replicated"]
 )
 def test_kubernetes_accepts_rendered_manifests(values: dict[str, Any]) -> None:
     objects = helm.manifests(values)
@@ -108,7 +108,7 @@ def service_monitor(made: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize(
-    "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "everything", "replicated"]
+    "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "backup", "everything", "replicated"]
 )
 def test_pods_have_no_more_rights_and_secrets_than_they_need(values: dict[str, Any]) -> None:
     for component, spec in pods(helm.manifests(values)):
@@ -328,6 +328,31 @@ def test_members_gateways_and_file_hosts_get_settings_that_fit_together(tmp_path
     assert manager.backup_bucket
     (variables,) = (each["env"] for each in dict(pods(objects))["file"]["containers"])
     assert {"name": "ZAPFS_ZONE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}} in variables
+
+
+@pytest.mark.parametrize(("mode", "component"), [("server", "server"), ("cluster", "gateway")])
+def test_one_value_schedules_backups(mode: str, component: str, tmp_path: Path) -> None:
+    backup = {"to": "https://s3.example.com/all", "accessKey": "backups", "metadataOnly": True}
+    objects = helm.manifests({"mode": mode, "backup": backup | {"intervalSeconds": 1_209_600}})
+    found = settings_of(objects, component, tmp_path / component)
+    assert (found.server_backup_to, found.backup_access_key, found.server_backup_metadata_only) == (*backup.values(),)
+    assert found.server_backup_interval_s == 1_209_600
+    assert "backup.accessKey" in helm.template({"mode": mode, "backup": {"to": backup["to"]}}).stderr
+
+
+def test_file_hosts_get_no_destination_whose_secret_they_lack(tmp_path: Path) -> None:
+    settings = {"server_backup_to": "https://s3.example.com/all", "backup_access_key": "backups"}
+    objects = helm.manifests({"settings": settings, "backup": None})
+    assert not settings_of(objects, "file", tmp_path / "file").server_backup_to
+
+
+def test_release_that_waits_for_a_restore_creates_nothing() -> None:
+    declared = {"declaredState": EVERYTHING["declaredState"], "settings": {"iam_seed": "/seed.toml"}}
+    objects = helm.manifests(declared | {"mode": "server", "backup": {"restoring": True}})
+    assert "apply" not in dict(pods(objects))
+    assert "iam_seed" not in str(objects)
+    (container,) = dict(pods(objects))["server"]["containers"]
+    assert container.keys().isdisjoint({"args", "startupProbe", "livenessProbe"})
 
 
 def test_gateways_of_an_earlier_image_get_no_setting_that_they_reject() -> None:

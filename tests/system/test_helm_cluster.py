@@ -55,6 +55,15 @@ class Pod:
     spec: Mapping[str, Any]
     root: Path
     process: "subprocess.Popen[bytes] | None" = None
+    environment: dict[str, str] = field(default_factory=dict)
+
+    def execute(self, *command: str | Path, stdin: str = "") -> str:
+        """As `kubectl exec -i`. The command has to succeed."""
+        done = subprocess.run(
+            command, cwd=self.root, env=self.environment, input=stdin, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
 
     @property
     def log(self) -> Path:
@@ -114,6 +123,7 @@ class Namespace:
             assert variable["name"] not in known
             known[variable["name"]] = self._expanded(self._value(pod, variable), known)
         environment |= {key: self._local(pod, value, places) for key, value in known.items()}
+        pod.environment = environment
         words = chosen.get("command") or ["zapfs"]
         command = [self._local(pod, self._expanded(word, known), places) for word in [*words, *chosen.get("args", [])]]
         with pod.log.open("ab") as log:
@@ -253,6 +263,20 @@ def admin(made: Namespace, *words: str) -> str:
     return result.stdout
 
 
+def back_up_and_restore_as_a_server(cluster: Namespace) -> None:
+    """Commands in the pods need no settings or secrets besides those of the chart."""
+    gateway, destination, file = cluster.pods["zapfs-gateway-0"], cluster.root / "backups", cluster.root / "recovery"
+    gateway.execute("zapfs", "backup", "create", destination)
+    gateway.execute("zapfs", "backup", "recovery-file", file, destination)
+    new = Namespace(cluster.root / "new", helm.manifests({"mode": "server", "backup": {"restoring": True}}))
+    try:
+        server = new.start("zapfs-0")
+        restored = server.execute("zapfs", "backup", "restore", "--recovery-file", "-", stdin=file.read_text())
+        assert restored.startswith("restored backup")
+    finally:
+        new.stop()
+
+
 def test_the_pods_make_a_cluster_and_a_manager_without_its_volume_comes_back(namespace: Namespace) -> None:
     namespace.run(next(name for name in namespace.pods if "-devices-" in name))
     serving = [name for name in namespace.pods if re.search("-(manager|file|gateway)-", name)]
@@ -261,6 +285,8 @@ def test_the_pods_make_a_cluster_and_a_manager_without_its_volume_comes_back(nam
     assert namespace.run("zapfs-test-0") == "an object was stored and read back\n"
     assert re.search(r"STANDARD .* 2\+1 ", admin(namespace, "profiles"))
     assert eventually(lambda: "required by all" in admin(namespace, "status"), WAIT_SECONDS, 1.0)
+
+    back_up_and_restore_as_a_server(namespace)
 
     lost = namespace.pods["zapfs-manager-1"]
     before = (lost.root / "data" / "node-id").read_text()

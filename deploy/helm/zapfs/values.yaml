@@ -35,6 +35,21 @@ secrets:
   # iam_master_keys_decrypt_only
   more: ""
 
+# Scheduled backups of the server or cluster, including its objects
+backup:
+  # URL of a bucket on another S3 server, or remote:NAME/BUCKET. If empty, there are no scheduled backups
+  to: ""
+  # Access key for a URL. Its secret key is backup_secret_key in the Secret named by secrets.more
+  accessKey: ""
+  # Copy no object data
+  metadataOnly: false
+  # Time between backups
+  intervalSeconds: 86400
+  # Prepare for `zapfs backup restore`: create no declared state, and keep the server of mode `server` stopped
+  restoring: false
+  # A volume for each gateway's copy of the database, as {size: 100Gi, class: fast}. If empty, the node's disk is used
+  scratch: {}
+
 server:
   storage:
     # Size of each volume
@@ -143,7 +158,7 @@ database:
   memory: 256MiB
   # Image of a single MariaDB
   image: docker.io/library/mariadb:11.8
-  # Scheduled backups, which the gateways run. They also work with `existing`
+  # Separate backups of the database alone, which backup.to includes. They also work with `existing`
   backup:
     # URL of a bucket on another S3 server, or remote:NAME/BUCKET. If empty, there are no scheduled backups
     to: ""

@@ -44,11 +44,19 @@ Ingress trust a proxy. A setting that requires a secret is left out where that s
 {{- if not (kindIs "invalid" (index $backup $key)) }}{{ $_ := set $settings $name (index $backup $key) }}{{ end -}}
 {{- end -}}
 {{- end -}}
+{{- $whole := $.Values.backup | default dict -}}
+{{- if $whole.to -}}
+{{- range $key, $name := dict "to" "server_backup_to" "intervalSeconds" "server_backup_interval_s"
+  "metadataOnly" "server_backup_metadata_only" "accessKey" "backup_access_key" -}}
+{{- with index $whole $key }}{{ $_ := set $settings $name . }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- if $whole.restoring }}{{ $settings = omit $settings "iam_seed" }}{{ end -}}
 {{- if ne (index . 1) "zapfs" -}}
 {{- $settings = omit $settings "trusted_proxies" "ldap_bind_dn" -}}
 {{- end -}}
 {{- if eq (index . 1) "internal" -}}
-{{- $settings = omit $settings "backup_bucket" "database_backup_to" -}}
+{{- $settings = omit $settings "backup_bucket" "database_backup_to" "server_backup_to" -}}
 {{- end -}}
 {{- with include "zapfs.ingressUrl" $ -}}
 {{- $settings = merge $settings (dict "public_s3_url" .) -}}
@@ -132,6 +140,13 @@ Ingress trust a proxy. A setting that requires a secret is left out where that s
 {{- fail (printf "settings.%s: this is a secret, and settings are stored in a ConfigMap; use secrets.existing or secrets.more" $name) -}}
 {{- else if kindIs "map" $value -}}
 {{- fail (printf "settings.%s: the value must be a string, a number, true, false or a list" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- with .Values.backup -}}
+{{- if and (hasPrefix "http" (.to | default "")) (not (or .accessKey ($.Values.settings | default dict).backup_access_key)) -}}
+{{- fail "backup.accessKey: a URL in backup.to requires it, and backup_secret_key in the Secret named by secrets.more" -}}
+{{- else if and .scratch (not .scratch.size) -}}
+{{- fail "backup.scratch.size: specify the size of the volume, such as 100Gi" -}}
 {{- end -}}
 {{- end -}}
 {{- $fragments := 0 -}}

@@ -82,7 +82,14 @@ spec:
             {{- include "zapfs.mounts" $role | nindent 12 }}
       volumes:
         - name: data
+          {{- with (.Values.backup | default dict).scratch }}
+          ephemeral:
+            volumeClaimTemplate:
+              spec:
+                {{- (include "zapfs.claim" (list "data" .) | fromYamlArray | first).spec | toYaml | nindent 16 }}
+          {{- else }}
           emptyDir: {}
+          {{- end }}
         {{- include "zapfs.volumes" $role | nindent 8 }}
 ---
 apiVersion: v1

@@ -2,6 +2,7 @@
 {{- $name := include "zapfs.fullname" . }}
 {{- $role := dict "root" . "component" "server" "values" .Values.server
   "secrets" (list "iam_master_key" "root_access_key" "root_secret_key") "listeners" (list "s3" "admin") }}
+{{- $restoring := (.Values.backup | default dict).restoring }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -22,7 +23,11 @@ spec:
       containers:
         - name: server
           {{- include "zapfs.container" $role | nindent 10 }}
+          {{- if $restoring }}
+          command: [sh, -c, "trap 'exit 0' TERM; echo 'the server is stopped, because backup.restoring is true'; sleep infinity & wait"]
+          {{- else }}
           args: [server]
+          {{- end }}
           env:
             {{- include "zapfs.env" $role | nindent 12 }}
             - name: ZAPFS_DATA_DIR
@@ -36,7 +41,9 @@ spec:
             - {name: s3, containerPort: 8082}
             - {name: admin, containerPort: 8060}
           {{- include "zapfs.leave" . | nindent 10 }}
+          {{- if not $restoring }}
           {{- include "zapfs.probes" (dict "root" . "listener" "admin" "port" "admin" "minutes" 60) | nindent 10 }}
+          {{- end }}
           volumeMounts:
             - name: data
               mountPath: /data
