@@ -42,13 +42,18 @@ x-file: &file
 
 x-gateway: &gateway
   <<: *node
-  environment:
+  environment: &gateway-environment
     <<: *environment
     # The container engine assigns the load balancer's address. Any peer in these networks can claim any client address,
     # so never publish a gateway's port, and attach no other container to this project's network.
     ZAPFS_TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
     ZAPFS_DATABASE_BACKUP_TO: ${ZAPFS_DATABASE_BACKUP_TO:-/backups}
-  secrets: [cluster_secret, cluster_secret_secondary, iam_master_key, metadata_url]
+    # A space means unset, because podman-compose 1.0 does not substitute an empty default.
+    ZAPFS_SERVER_BACKUP_TO: "${ZAPFS_SERVER_BACKUP_TO:- }"
+    ZAPFS_SERVER_BACKUP_METADATA_ONLY: "${ZAPFS_SERVER_BACKUP_METADATA_ONLY:-false}"
+    ZAPFS_SERVER_BACKUP_INTERVAL_S: "${ZAPFS_SERVER_BACKUP_INTERVAL_S:-86400}"
+    ZAPFS_BACKUP_ACCESS_KEY: "${ZAPFS_BACKUP_ACCESS_KEY:-not-set}"
+  secrets: [backup_secret_key, cluster_secret, cluster_secret_secondary, iam_master_key, metadata_url]
   depends_on:
     migration: {condition: service_completed_successfully}
 
@@ -97,15 +102,18 @@ services:
     restart: on-failure
     depends_on: [database]
 
+  # The node id is a variable, because `zapfs backup restore` in the container needs it too.
   gateway-1:
     <<: *gateway
     extends: {file: "database-${DATABASE:-single}.yaml", service: client}
-    command: metadata --node-id gateway-1 --advertise gateway-1:8082
+    environment: {<<: *gateway-environment, ZAPFS_NODE_ID: gateway-1}
+    command: metadata --advertise gateway-1:8082
     volumes: ["gateway-1:/data", "database-backups:/backups"]
   gateway-2:
     <<: *gateway
     extends: {file: "database-${DATABASE:-single}.yaml", service: client}
-    command: metadata --node-id gateway-2 --advertise gateway-2:8082
+    environment: {<<: *gateway-environment, ZAPFS_NODE_ID: gateway-2}
+    command: metadata --advertise gateway-2:8082
     volumes: ["gateway-2:/data", "database-backups:/backups"]
 
   # Stores all object names.
@@ -145,6 +153,7 @@ volumes:
   database-backups:
 
 secrets:
+  backup_secret_key: {file: "${BACKUP_SECRET_FILE:-./no-secret}"}
   cluster_secret: {file: ./secrets/cluster_secret}
   # An empty file, except while the cluster secret is being rotated.
   cluster_secret_secondary: {file: "${SECONDARY_SECRET_FILE:-./no-secret}"}

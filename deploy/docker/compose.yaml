@@ -15,6 +15,11 @@ services:
       # The S3 address in the console's links. The default is a space, which means unset, because podman-compose 1.0
       # does not substitute an empty default.
       ZAPFS_PUBLIC_S3_URL: "${ZAPFS_PUBLIC_S3_URL:- }"
+      ZAPFS_SERVER_BACKUP_TO: "${ZAPFS_SERVER_BACKUP_TO:- }"
+      ZAPFS_SERVER_BACKUP_METADATA_ONLY: "${ZAPFS_SERVER_BACKUP_METADATA_ONLY:-false}"
+      ZAPFS_SERVER_BACKUP_INTERVAL_S: "${ZAPFS_SERVER_BACKUP_INTERVAL_S:-86400}"
+      ZAPFS_BACKUP_ACCESS_KEY: "${ZAPFS_BACKUP_ACCESS_KEY:-not-set}"
+    secrets: [backup_secret_key]
     ports:
       - "${S3_PORT:-8082}:8082"
       - "${CONSOLE_ADDRESS:-127.0.0.1}:${CONSOLE_PORT:-8060}:8060"
@@ -29,3 +34,6 @@ services:
 
 volumes:
   data:
+
+secrets:
+  backup_secret_key: {file: "${BACKUP_SECRET_FILE:-./no-secret}"}

@@ -3,6 +3,7 @@ Debian root of the hosts, because not every machine reaches a registry of images
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -347,3 +348,46 @@ def test_a_project_with_one_database_server_keeps_it_until_it_is_converted(engin
     project.compose("up", "--detach", "--no-deps", "database")
     project.wait_for_log("database", "ibdata1")  # the single server fails instead of creating an empty database
     project.compose("down")
+
+
+def test_documented_commands_restore_a_server_as_a_server_and_as_a_cluster(engine: Engine) -> None:
+    engine.podman("rm", "--all", "--force", "--time=0")
+    keys = ("--env=ZAPFS_ROOT_ACCESS_KEY=backups", "--env=ZAPFS_ROOT_SECRET_KEY=secret-of-the-destination")
+    far = ("--network=host", "--env=ZAPFS_S3_BIND=10.77.0.1:9000", "--env=ZAPFS_ADMIN_BIND=127.0.0.1:9001")
+    engine.podman("run", "--detach", "--name=far", *keys, *far, "--env=ZAPFS_BUCKETS=backups", "localhost/zapfs")
+    until(lambda: engine.podman("exec", "far", "zapfs", "health", check=False).startswith("ready"), "the destination")
+    project = Project(engine, "restored")
+    (project.folder / "secrets/backup").write_text("secret-of-the-destination")
+    with (project.folder / ".env").open("a") as file:
+        file.write("ZAPFS_SERVER_BACKUP_TO=http://10.77.0.1:9000/backups\nZAPFS_BACKUP_ACCESS_KEY=backups\n")
+        file.write("BACKUP_SECRET_FILE=./secrets/backup\n")
+    section = (ROOT / "docs/containers.md").read_text().partition("## Backup")[2]
+    save, restore_server, restore_cluster = re.findall(r"```bash\n(.*?)```", section, re.DOTALL)
+
+    def follow(name: str, text: str) -> None:
+        text = text.replace("docker compose -f deploy/docker/", f"podman-compose --project-name={name} -f ")
+        engine.call("bash", "-ec", f"cd {project.folder}\n{text.replace('--wait', '--detach --no-build')}")
+
+    follow("original", restore_server.splitlines()[-1])
+    status = ("exec", "original_zapfs_1", "zapfs", "backup", "status", "--json")
+    until(lambda: '"done"' in engine.podman(*status, check=False), "a scheduled backup")
+    root = engine.podman("exec", "original_zapfs_1", "cat", "/data/secrets/root-credentials")
+    engine.sign_as(*(line.partition("=")[2] for line in root.split()))
+    engine.aws("mb", "s3://first")
+    engine.aws("cp", "--no-progress", ROOT / "CHANGELOG.md", "s3://first/kept")
+    follow("original", save)
+    engine.podman("stop", "original_zapfs_1")
+
+    follow("second", restore_server)
+    project.wait_for_s3("the restored server")
+    assert engine.aws("cp", "s3://first/kept", "-") == (ROOT / "CHANGELOG.md").read_text()
+    engine.podman("stop", "second_zapfs_1")
+
+    engine.sign_as(project.secret("root_access_key"), project.secret("root_secret_key"))
+    project.compose("up", "--detach")
+    project.wait_for_s3("the new cluster")
+    follow("restored", restore_cluster)
+    project.wait_for_s3("the restored cluster")
+    assert engine.aws("cp", "s3://first/kept", "-") == (ROOT / "CHANGELOG.md").read_text()
+    engine.podman("exec", project.container("gateway-1"), "zapfs", "backup", "promote")
+    follow("restored", save.replace("compose.yaml exec -T zapfs", "cluster.yaml exec -T gateway-1"))

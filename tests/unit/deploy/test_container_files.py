@@ -34,7 +34,7 @@ SERVICES = [
 SECRETS_OF = {
     "manager": {"cluster_secret", "cluster_secret_secondary", "iam_master_key", "root_access_key", "root_secret_key"},
     "file": {"cluster_secret", "cluster_secret_secondary"},
-    "metadata": {"cluster_secret", "cluster_secret_secondary", "iam_master_key", "metadata_url"},
+    "metadata": {"backup_secret_key", "cluster_secret", "cluster_secret_secondary", "iam_master_key", "metadata_url"},
     "migrate": {"cluster_secret", "cluster_secret_secondary", "metadata_url"},
 }
 
@@ -88,6 +88,7 @@ def test_services_start_with_commands_and_settings_that_exist(
     settings = resolve_settings(flags, environment | {"CREDENTIALS_DIRECTORY": str(own)})
     if given["command"] in ROLES and given["command"] != "server":
         assert settings.node_id == name
+        assert given["command"] != "metadata" or environment["ZAPFS_NODE_ID"] == name, "a restore needs it"
         assert settings.advertise.startswith(f"{name}:")
         assert settings.cluster_secret
     assert {*service.get("secrets", [])} == SECRETS_OF.get(given["command"], {*service.get("secrets", [])})
