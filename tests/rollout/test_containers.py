@@ -366,6 +366,7 @@ def test_documented_commands_restore_a_server_as_a_server_and_as_a_cluster(engin
 
     def follow(name: str, text: str) -> None:
         text = text.replace("docker compose -f deploy/docker/", f"podman-compose --project-name={name} -f ")
+        text = re.sub(r"docker exec -i zapfs-(?:cluster-)?(\S+)-1", rf"podman exec -i {name}_\1_1", text)
         engine.call("bash", "-ec", f"cd {project.folder}\n{text.replace('--wait', '--detach --no-build')}")
 
     follow("original", restore_server.splitlines()[-1])
@@ -390,4 +391,4 @@ def test_documented_commands_restore_a_server_as_a_server_and_as_a_cluster(engin
     project.wait_for_s3("the restored cluster")
     assert engine.aws("cp", "s3://first/kept", "-") == (ROOT / "CHANGELOG.md").read_text()
     engine.podman("exec", project.container("gateway-1"), "zapfs", "backup", "promote")
-    follow("restored", save.replace("compose.yaml exec -T zapfs", "cluster.yaml exec -T gateway-1"))
+    follow("restored", save.replace("zapfs-zapfs-1", "zapfs-cluster-gateway-1-1"))
