@@ -25,11 +25,7 @@
         backup_may_fail: true
 
     - name: Create the directory of recovery files
-      ansible.builtin.file:
-        path: "{{ backup_recovery_file | dirname }}"
-        state: directory
-        mode: "0700"
-      delegate_to: localhost
+      ansible.builtin.import_tasks: recovery_directory.yml
 
     - name: Store the recovery file
       ansible.builtin.copy:

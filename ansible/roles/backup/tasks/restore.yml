@@ -30,3 +30,21 @@
         msg: >-
           {{ 'the backup was restored with the problems above. Run site.yml to start the services' if backup_ran.stdout is search('(?m)^restored ')
           else 'the restore failed. Correct the error above, and run restore.yml again. If old files are in the way, add -e set_aside=true' }}
+
+- name: Create the directory of recovery files
+  ansible.builtin.import_tasks: recovery_directory.yml
+
+# backup.yml adds the new master key to this copy. The older backups still need the original's keys.
+- name: Keep the recovery file if the destination stays the same
+  ansible.builtin.copy:
+    src: "{{ recovery_file }}"
+    dest: "{{ backup_recovery_file }}"
+    mode: "0600"
+    decrypt: false
+    force: false
+  delegate_to: localhost
+  become: false
+  no_log: true
+  when: >-
+    backup_destination is match('remote:')
+    or ('destination = "%s"' % backup_destination.rstrip('/')) in lookup('ansible.builtin.file', recovery_file)
