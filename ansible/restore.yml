@@ -33,6 +33,7 @@
   hosts: servers:gateways
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
     - name: Choose the installation
       ansible.builtin.include_role:

@@ -268,9 +268,12 @@ def back_up_and_restore_as_a_server(cluster: Namespace) -> None:
     gateway, destination, file = cluster.pods["zapfs-gateway-0"], cluster.root / "backups", cluster.root / "recovery"
     gateway.execute("zapfs", "backup", "create", destination)
     gateway.execute("zapfs", "backup", "recovery-file", file, destination)
-    new = Namespace(cluster.root / "new", helm.manifests({"mode": "server", "backup": {"restoring": True}}))
+    new = Namespace(
+        cluster.root / "new",
+        helm.manifests({"mode": "server", "fullnameOverride": "zapfs-server", "backup": {"restoring": True}}),
+    )
     try:
-        server = new.start("zapfs-0")
+        server = new.start("zapfs-server-0")
         restored = server.execute("zapfs", "backup", "restore", "--recovery-file", "-", stdin=file.read_text())
         assert restored.startswith("restored backup")
     finally:
