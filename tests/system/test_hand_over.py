@@ -73,7 +73,14 @@ def test_the_disks_of_a_server_become_those_of_a_file_host(tmp_path, engine):
             ZAPFS_SECRET_KEY=root["root_secret_key"],
             ZAPFS_ENDPOINT=f"http://127.0.0.1:{admin}",
         )
-        restore = [sys.executable, "-m", "app.cli", "admin", "restore", str(tmp_path / "state.backup")]
+        restore = [
+            sys.executable,
+            "-m",
+            "app.cli",
+            "admin",
+            "restore",
+            str(tmp_path / ("data" if database else "state.backup")),
+        ]
         subprocess.run(restore, cwd=ROOT, env=asked, check=True)
         host = {"node_id": "server", "devices": disks, "blob_bind": f"127.0.0.1:{blobs}", **joins}
         serves = {"node_id": "gateway-1", "s3_bind": f"127.0.0.1:{s3}", **joins, **master, **database}

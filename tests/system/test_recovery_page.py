@@ -200,6 +200,7 @@ def test_several_disks_recover_from_damage_a_failed_disk_and_the_loss_of_the_mac
     assert f"database      {several.data}\n" in printed
     assert "(current)" in printed
 
+    assert eventually(lambda: json.loads(several.run("zapfs admin status --json"))["redundancy"] == "full", 90)
     remove_in_use(several.devices[-1])
     several.devices[-1].mkdir()
     assert eventually(lambda: str(several.devices[-1]) in several.server.admin_get("/ready")[1], 30)

@@ -70,10 +70,17 @@ def test_server_moves_to_mariadb_and_is_restored_on_both_engines(tmp_path, empty
         assert "another database" in cluster.run("backup", "restore", "--recovery-file", file, code=1).stderr
         (tmp_path / "aside").rename(database)
         cluster.run("backup", "restore", "--recovery-file", file)
+        database.rename(tmp_path / "aside")
+        oldest = cluster.json("backup", "list", destination)["backups"][-1]["name"]
+        refusal = cluster.run("backup", "restore", "--recovery-file", file, "--name", oldest, code=1)
+        assert "accounts and keys of another backup" in refusal.stderr
+        (tmp_path / "aside").rename(database)
         cluster.start_node("gateway-1")
         assert read_everything(cluster) == objects
         cluster.run("backup", "promote")
         assert cluster.json("backup", "create", destination)["result"]["copied_chunks"] == 0
+
+        assert "cannot restore" in cluster.run("backup", "verify", "--recovery-file", file, code=1).stderr
 
         spare = {
             "ZAPFS_CONFIG": str(cluster.members["gateway-1"].config),
@@ -136,3 +143,26 @@ def test_metadata_only_backup_restores_a_server_whose_object_data_survived(tmp_p
     zapfs(server, "backup", "restore", "--recovery-file", tmp_path / "recovery.toml")
     with server:
         assert read_everything(server) == objects
+
+
+def test_original_notices_a_promoted_copy_and_the_loss_of_its_backups(tmp_path):
+    destination, file = tmp_path / "backups", tmp_path / "recovery.toml"
+    keep_one = {
+        f"ZAPFS_SERVER_BACKUP_KEEP{name}": count for name, count in (("", "1"), ("_DAYS", "0"), ("_WEEKS", "0"))
+    }
+    with (original := server_at(tmp_path, "original")):
+        own = zapfs_json(original, "backup", "create", destination)["result"]["name"]
+        zapfs(original, "backup", "recovery-file", file, destination)
+        zapfs(copy := server_at(tmp_path, "copy", environment=keep_one), "backup", "restore", "--recovery-file", file)
+        with copy:
+            for words in (["promote"], ["create", destination], ["prune", destination]):
+                zapfs(copy, "backup", *words)
+        assert own in zapfs(original, "backup", "list", destination).stdout
+        for verb in ("create", "drill", "prune"):
+            assert "has taken over" in zapfs(original, "backup", verb, destination, code=1).stderr
+        assert zapfs_json(original, "backup", "status")["protected"] == "nothing"
+        zapfs(original, "backup", "create", "--initialize", destination)
+        assert zapfs_json(original, "backup", "status")["protected"] == "everything"
+        shutil.rmtree(destination)
+        zapfs(original, "backup", "create", destination, code=1)
+        assert zapfs_json(original, "backup", "status")["protected"] == "nothing"

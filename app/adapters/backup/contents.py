@@ -195,9 +195,11 @@ def _changing_packs(
 
 
 def _kept(backups: Sequence[BackupManifest], retention: Retention) -> list[BackupManifest]:
-    """Metadata-only backups never displace those with object data."""
+    """Metadata-only backups never displace those with object data. The newest backup of each installation stays,
+    because an original may have outlived the promotion of its copy."""
     kinds = backups, [backup for backup in backups if not backup.metadata_only]
     names = {kind[index].name for kind in kinds for index in retained([one.created_ms for one in kind], retention)}
+    names.update({backup.database.database_id: backup.name for backup in reversed(backups)}.values())
     return [backup for backup in backups if backup.name in names]
 
 

@@ -163,6 +163,10 @@ class Repository:
         self._record = KeyRecord(owner, self.key.key_id, {})
         self.refresh_markers(sealer)
 
+    def names(self) -> list[str]:
+        """The names of the backups, without reading their manifests."""
+        return manifest_names(self.files, _MANIFESTS)
+
     def list_backups(self) -> BackupListing[BackupManifest]:
         """Read every manifest. While the destination is locked, they lack their hashes and the names of objects."""
         return read_manifests(self.files, _MANIFESTS, self._decrypt_manifest if self.key_id else BackupManifest.decode)

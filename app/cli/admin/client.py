@@ -390,7 +390,9 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
         endpoint, trust = _local_gateway(settings)
     elif not endpoint:
         here = server_address.read_server_address(DataDir(settings.data_dir))
-        endpoint = _local_endpoint(settings, local, here)
+        # A restored copy has the keys of its original, whose admin_bind the settings file may name.
+        is_chosen = vars(given).get("command") == "backup" and vars(given).get("data_dir")
+        endpoint = here.endpoint if is_chosen and here.endpoint else _local_endpoint(settings, local, here)
         trust = trust_only(here.certificate) if here.certificate and endpoint == here.endpoint else None
     endpoint = with_scheme(endpoint)
     if ca_file and endpoint.startswith("https:"):

@@ -55,7 +55,7 @@ def _parser(commands: Any, name: str, text: str, *parents: argparse.ArgumentPars
 
 def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: AddSettings) -> None:
     create = _parser(verbs, "create", "back up the running server or cluster; only new data is copied", connection)
-    create.add_argument("--initialize", action="store_true", help="start over at a destination that lost its backups")
+    create.add_argument("--initialize", action="store_true", help="use a destination that was emptied or taken over")
     _parser(verbs, "status", "show all kinds of backup, the running backup and the latest results", connection)
     _parser(verbs, "cancel", "stop the running backup or prune; the next backup reuses what was copied", connection)
     listing = _parser(verbs, "list", "list the backups at a destination")

@@ -16,7 +16,10 @@ from app.config.settings import Settings
 from app.core.backup.destination import parse_destination
 
 _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}
-_DONE: Final = {"cancel": "no backup or prune is running now", "promote": "backup promote: done"}
+_DONE: Final = {
+    "cancel": "no backup or prune is running now",
+    "promote": "backup promote: done. Create a backup, then update the recovery file",
+}
 _POLL_SECONDS_MIN: Final = 0.05
 _POLL_SECONDS_MAX: Final = 1.0
 Job = Mapping[str, Any]

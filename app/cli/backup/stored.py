@@ -20,6 +20,7 @@ from app.config.settings import Settings
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.progress import Progress
 from app.core.errors import Missing, StoreError
+from app.operations.backup.master_keys import select_keys
 from app.operations.backup.published_holds import PublishedHolds
 from app.operations.backup.restore import unfinished_backup
 from app.operations.backup.restore_source import RestoreRequest
@@ -48,7 +49,12 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         if destination.directory:
             act_as_owner(Path(destination.directory, MARKER))  # the server must be able to read records of damage
         chosen = [_named(listing, given.name)] if given.name else listing.backups
-        return _verify(repository, chosen, 0 if given.name else len(listing.unreadable), offload)
+        code = _verify(repository, chosen, 0 if given.name else len(listing.unreadable), offload)
+    if lacking := [each.name for each in chosen if opened.keys and not select_keys(opened.keys, each.master_keys[:1])]:
+        print_error(
+            f"the specified keys cannot restore {', '.join(lacking)}. Update the file with `zapfs backup recovery-file`"
+        )
+    return code or int(bool(lacking))
 
 
 def _named(listing: BackupListing[BackupManifest], name: str) -> BackupManifest:
@@ -142,6 +148,8 @@ def _restore(
         raise Missing(f"{repository.name} has no complete backup; an incomplete one can be chosen with --name")
     if not name and manifest != listing.backups[0]:
         print_error(f"{listing.backups[0].name} is newer but incomplete; --name restores it")
+    elif manifest != listing.backups[0]:
+        print_error(f"warning: newer backups exist, up to {listing.backups[0].name}; later backups can displace them")
     if problem := PublishedHolds(repository).of(manifest, now_ms()).problem:
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings)

@@ -17,6 +17,7 @@ from app.adapters.cluster.backups import size_in_command
 from app.adapters.metadata.verified import ACCEPT_NOTE, ID_NOTE
 from app.core.cluster import ClusterState
 from app.core.cluster.database import wrong_database_reason
+from app.core.cluster.merging import merged_keys
 from app.core.harm import Harm, summarize
 from app.core.placement.cluster_map import IN, STANDARD
 from app.operations.backup import offline
@@ -82,11 +83,8 @@ def restore_into(
         _require_target(settings, backup, cluster.state(), is_in_place=is_in_place)
         if not is_known:
             _require_new_cluster(settings, backup, cluster.state(), target)
-        elif not _is_current(settings, cluster.state(), target) and (names := site.serving()):
-            raise CannotStart(  # their garbage collection would delete data that this restore has found
-                f"nothing was restored, because another database is in use by {', '.join(names)}. To replace it, stop "
-                "those gateways first. To recover objects, use --bucket; for a drill, install a separate cluster"
-            )
+        else:
+            _require_no_other_database(settings, site, target)
         backup.fetch_database()
         _begin_plan(settings, backup, cluster.state())
         target.claim()
@@ -134,6 +132,13 @@ def _require_target(settings: NodeOptions, backup: OpenBackup, state: ClusterSta
         raise CannotStart(f"{settings.data_dir} belongs to another server: a restore needs empty directories")
     if backup.request.manifest.metadata_only and not is_in_place:
         raise without_object_data(backup.request.manifest)
+    if not is_in_place and state.imported not in ("", _restore_id(backup)):
+        lacks_keys = merged_keys(state.kms_keys, backup.state.kms_keys.values()) != dict(state.kms_keys)
+        if state.origin.is_copy or lacks_keys:
+            raise CannotStart(
+                "nothing was restored, because this cluster has the accounts and keys of another backup. Select that "
+                "backup with --name, or install a new cluster"
+            )
     if settings.cluster_secret and not state.placement.profiles:
         raise CannotStart("the cluster has no devices yet: run `zapfs admin cluster add-devices --waiting`")
 
@@ -148,6 +153,15 @@ def _require_new_cluster(
         raise CannotStart(
             "nothing was restored: the backup is from another installation, and this cluster may have objects in "
             "another database than the configured one. Restore into a newly installed cluster"
+        )
+
+
+def _require_no_other_database(settings: NodeOptions, site: RestoreSite, target: TargetDatabase) -> None:
+    """Its garbage collection would delete data that this restore has found."""
+    if not _is_current(settings, site.cluster.state(), target) and (names := site.serving()):
+        raise CannotStart(
+            f"nothing was restored, because another database is in use by {', '.join(names)}. To replace it, stop "
+            "those gateways first. To recover objects, use --bucket; for a drill, install a separate cluster"
         )
 
 

@@ -26,9 +26,9 @@ def move_database(settings: NodeOptions, progress: Progress) -> DatabaseSummary:
             raise CannotStart(f"{directory.root} is in use: stop its server or gateway first")
         if not directory.database.exists():
             raise CannotStart(f"{directory.root} has no SQLite database: specify the server's --data-dir")
-        target.require_unused()
         if directory.database_moved.exists() and not target.is_loading():
             data_dir.require_unmoved_database(directory.root)
+        target.require_unused()
         progress.begin("checking the database")
         _require_current(replace(settings, metadata_url=""))
         with read_only(directory.database) as db:

@@ -4,11 +4,14 @@ import json
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
+from zlib import crc32
 
+from app.adapters.backup.repository import Repository
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.model import iso_basic
 from app.operations.options import ServerBackupOptions
 from app.ports.metadata import MetadataStore
 from app.services.background.holds import was_released
@@ -17,7 +20,8 @@ from app.services.lookups import has_note, read_note
 HISTORY_NOTE: Final = "backup/to/"
 """Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began;
 `copied_ms`, the same for the newest one with all chunks; `same_disk`, 1 if it shared a disk with the server;
-`data_ms`, the same as `copied_ms` for backups with object data."""
+`data_ms`, the same as `copied_ms` for backups with object data; `writer`, CRC-32 of that backup's database id;
+`gone`, 1 while the destination is empty or taken over."""
 _DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 
 
@@ -43,7 +47,24 @@ class BackupHistory:
         before, began_ms = self.of(destination), manifest.created_ms
         data_ms = before.get("data_ms", before.get("complete_ms", 0)) if manifest.metadata_only else began_ms
         complete = {"complete_ms": began_ms} if manifest.is_complete else {}
+        complete |= {"writer": crc32(manifest.database.database_id.encode()), "gone": 0}
         self.record(destination, copied_ms=began_ms, data_ms=data_ms, same_disk=int(is_on_same_disk), **complete)
+
+    def record_gone(self, destination: str, is_gone: bool) -> None:
+        """Writes only a change."""
+        if (history := self.of(destination)) and bool(history.get("gone")) != is_gone:
+            self.record(destination, gone=int(is_gone))
+
+    def is_taken_over(self, destination: str, repository: Repository, database_id: str) -> bool:
+        """Whether a promoted copy has written there since this installation did. Usually reads no manifest."""
+        history = self.of(destination)
+        if history.get("writer") != crc32(database_id.encode()):
+            return False
+        own = iso_basic(history["copied_ms"] // 1000)
+        since = [name.partition("-")[0] for name in repository.names() if name >= own]
+        if since in ([], [own]):
+            return False
+        return any(each.database.database_id != database_id for each in repository.list_backups().backups[:1])
 
     def newest(self, destination: str) -> tuple[int, bool]:
         """When the newest complete backup began, and whether it has object data. 0 once its hold has ended."""
@@ -62,14 +83,20 @@ class BackupHistory:
         """The fields `protected…` of ServerBackupStatusShape."""
         name = self.main_destination()
         last_ms, has_data = self.newest(name)
-        if not last_ms:
+        if not last_ms or self.of(name).get("gone"):
             return {"protected": "nothing", "protected_at": "", "protected_ms": 0}
         return {"protected": "everything" if has_data else "metadata", "protected_at": name, "protected_ms": last_ms}
 
     def conditions(self) -> Iterator[Condition]:
         """Report if no backup would survive the loss of a disk."""
         with suppress(StoreError):  # readiness reports a database that cannot be read
-            used = [each for each in self._all().values() if each.get("complete_ms") or each.get("copied_ms")]
+            known = self._all()
+            if known.get(self._settings.server_backup_to, {}).get("gone"):
+                yield codes.SERVER_BACKUP_FAILED(
+                    "the backups at server_backup_to are missing, or a restored copy has taken that destination over"
+                )
+            present = (each for each in known.values() if not each.get("gone"))
+            used = [each for each in present if each.get("complete_ms") or each.get("copied_ms")]
             with_data = [each for each in used if each.get("data_ms", True)]
             if used and (self._settings.server_backup_metadata_only or not with_data):
                 yield codes.NO_BACKUP(

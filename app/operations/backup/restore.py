@@ -64,7 +64,7 @@ def restore_backup(settings: NodeOptions, request: RestoreRequest, offload: Thre
     with _claimed(settings, request), open_backup(settings, request, work, offload) as backup:
         if settings.metadata_url:
             target.require_unused()
-        keys: Sequence[bytes] = backup.keys
+        keys = credentials.unique_keys([*request.keys[:1], *backup.keys])  # an older backup may have a retired key
         if master_keys.is_key_configured(settings):
             keys = credentials.master_keys(settings, directory, create=False)
         backup.fetch_database()
@@ -115,6 +115,9 @@ def _require_empty(settings: NodeOptions, manifest: BackupManifest) -> None:
             f"{settings.data_dir} has an unfinished restore of backup {begun.get('backup')} to devices "
             f"{begun.get('devices')}: repeat that command, or empty the data directory and those devices"
         )
+    for standby in (Path(path, "server") for path in settings.standby_dirs):
+        if standby.exists() and any(standby.iterdir()):
+            raise CannotStart(f"{standby} has the standby of another server: set standby_dirs to empty directories")
     devices = [Path(path) for path in settings.devices]
     for root in () if begun else (settings.data_dir, *devices):
         ignored = _IGNORED | ({RESTORING} if root == settings.data_dir else set())

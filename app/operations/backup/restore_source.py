@@ -136,7 +136,7 @@ def profile_command(
     profile: Profile, devices: int, default: Profile, say: Callable[[str], object]
 ) -> Callable[[str], PutProfile]:
     """Define a storage class of the backup; with the default redundancy if the devices are too few."""
-    if profile.width > max(1, devices):
+    if profile.width > devices:
         say(
             f"the redundancy of storage class {profile.storage_class} needs {profile.width} devices; the default "
             "redundancy is used instead"

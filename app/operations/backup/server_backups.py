@@ -154,8 +154,23 @@ class ServerBackups:
             if is_new and jobs == self._job_states():  # a backup that ran meanwhile may have repaired it
                 self._log.write("warning", "server backups damaged", reason=str(destination))
                 self._state.record_damage()
-            if repository is not None and repository.owner() == self._owner():
+            is_own = repository is not None and repository.owner() == self._owner() and repository.names()
+            is_gone = repository is None or not is_own or self._is_taken_over(destination, repository)
+            if jobs == self._job_states():
+                self.history.record_gone(str(destination), is_gone)
+            if repository is not None and not is_gone:
                 PublishedHolds(repository).update(self._source.store)
+
+    def _is_taken_over(self, destination: BackupDestination, repository: Repository) -> bool:
+        return self.history.is_taken_over(str(destination), repository, self._source.database_id)
+
+    def _require_sole_writer(self, destination: BackupDestination, repository: Repository) -> None:
+        if self._is_taken_over(destination, repository):
+            self.history.record_gone(str(destination), True)
+            raise Conflict(
+                f"a promoted copy of this installation has taken over {destination}. Stop one of the two, because they "
+                "also share their tiers and replicas. If this one stays, run `zapfs backup create --initialize`"
+            )
 
     def _owner(self) -> str:
         return self._source.note(OWNER_NOTE).decode() or self._source.database_id
@@ -397,13 +412,14 @@ class ServerBackups:
     def open_for_reading(
         self, job: BackupJob, destination: BackupDestination, offload: ThreadPool
     ) -> Iterator[Repository]:
-        """A destination of this installation, without its lock. Writes nothing. Raises StoreError."""
+        """A destination of this installation, without its lock. Writes nothing there. Raises StoreError."""
         name = str(destination)
         watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
         retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=bool(self.history.of(name)))
         with self._access.open(destination, watchdog, offload.call, create=False, retries=retries) as repository:
             if repository is None or repository.owner() != self._owner():
                 raise Missing(f"{name} has no backups of this installation: check the name, and that it is mounted")
+            self._require_sole_writer(destination, repository)
             destination_keys.unlock_for_reading(repository, self._source.store, self._source.sealer)
             yield repository
 
@@ -418,6 +434,7 @@ class ServerBackups:
         retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=was_used)
         with self._access.open(destination, watchdog, offload.call, create=may_begin, retries=retries) as repository:
             if repository is None:
+                self.history.record_gone(name, True)
                 raise _no_backups(name, was_used=was_used)
             if job.kind == _BACKUP:
                 files = repository.files
@@ -426,9 +443,12 @@ class ServerBackups:
             if found is None and may_begin:
                 repository.initialize(owner, self._source.sealer)
             elif found is None:
+                self.history.record_gone(name, True)
                 raise _no_backups(name, was_used=was_used)
             elif found != owner:
                 raise Conflict(f"{name} has the backups of another server: give each server its own destination")
+            if not initialize:
+                self._require_sole_writer(destination, repository)
             destination_keys.unlock_for_writing(repository, self._source.store, self._source.sealer)
             if not was_used:
                 self.history.record(name)

@@ -5,8 +5,8 @@ from typing import Final, NamedTuple
 
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.errors import Unavailable
-from app.core.limits import HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX
-from app.core.placement.cluster_map import NodeHealth
+from app.core.limits import HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX, NODE_NAME_CHARS_MAX
+from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.ports.cluster_database import ClusterDatabase
 
 SETTLE_SECONDS: Final = HEARTBEAT_SECONDS_MAX + 2 * HEARTBEAT_SECONDS
@@ -41,6 +41,10 @@ class ServingGateways:
         self._any_serving: bool | None = None
         self._since_s = self._last_s = 0.0
 
+    def _is_own(self, report: NodeReport) -> bool:
+        """A drill may have copied the node_id. A report has no database at first, and a long address is truncated."""
+        return report.node_id == self._node_id and report.database in ("", self._database[:NODE_NAME_CHARS_MAX])
+
     def observe(self) -> OtherGateways | None:
         """Call it about every second. None while the managers are unreachable."""
         try:
@@ -48,7 +52,7 @@ class ServingGateways:
         except Unavailable:
             self._any_serving = None
             return None
-        reports = (one.report for one in health.values() if one.up and one.report and one.node_id != self._node_id)
+        reports = (one.report for one in health.values() if one.up and one.report and not self._is_own(one.report))
         serving = {
             one.node_id: one.database
             for one in reports

@@ -161,6 +161,9 @@ class BackupRestoration:
             action = "s3:GetObjectVersion" if _names_versions(self._request) else "s3:GetObject"
             for each in (action, f"{action}Tagging") if version.attributes.tags else (action,):
                 self._access.require(call, source.bucket, each, without_grants(version))
+            live = _find(self._store, source.bucket, version.key, version_ref_of(version))
+            if live and live.etag == version.etag and live.attributes.tags != version.attributes.tags:
+                self._access.require(call, source.bucket, action, without_grants(live))  # a newer tag may deny it
             restore = self._add_version if self._request.versions else self._make_current
             return restore(call, source, version, self._target(call, source.bucket))
 
