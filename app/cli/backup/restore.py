@@ -117,7 +117,9 @@ def _stopped_server(settings: Settings, offload: ThreadPool) -> Iterator[Restore
         stack.callback(restore.give_to_owner, settings.data_dir, [settings.data_dir, *map(Path, settings.devices)])
         recover_storage(settings)
         cluster = stack.enter_context(closing(StateFileWriter(DataDir(settings.data_dir).cluster)))
-        yield RestoreSite(cluster, stack.enter_context(offline.open_chunks(settings, cluster.state(), offload)))
+        yield RestoreSite(
+            cluster, stack.enter_context(offline.open_chunks(settings, cluster.state(), offload)), lambda: ()
+        )
 
 
 def _await_acceptance(settings: Settings) -> None:

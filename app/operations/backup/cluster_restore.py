@@ -62,7 +62,7 @@ class RestoreSite(NamedTuple):
 
     cluster: Cluster
     chunks: ChunkStore
-    serving: Callable[[], Sequence[str]] = tuple
+    serving: Callable[[], Sequence[str]]
 
 
 def restore_into(
