@@ -333,3 +333,18 @@ def test_shared_chunk_is_repaired_after_its_profile_has_changed(server, monkeypa
     monkeypatch.setattr(server.zapfs.drafts.profiles, "options_for", lambda *_: ContentOptions(3, 0))
     assert server.repair().state == "succeeded"
     assert server.contents() == {"a": LARGE, "b": LARGE}
+
+
+def test_tag_that_was_added_after_the_backup_denies_the_restore(server):
+    server.fill("open", "secret")
+    server.back_up()
+    with closing(sqlite3.connect(server.directory.database)) as db, db:
+        server.put("tagged", b"", {"x-amz-tagging": "class=secret"})
+        query = "UPDATE obj_version SET attributes = (SELECT attributes FROM obj_version WHERE key = ?) WHERE key = ?"
+        db.execute(query, (b"tagged", b"secret"))
+        db.execute(query.replace("obj_version", "obj_head"), (b"tagged", b"secret"))
+    tagged = {"StringEquals": {"s3:ExistingObjectTag/class": "secret"}}
+    denial = {"Effect": "Deny", "Action": "s3:GetObject*", "Condition": tagged}
+    user = server.user("restorer", {"Action": ["s3:*", "admin:RestoreFromBackup"]}, denial)
+    server.restore(user, target_bucket="copy")
+    assert list(server.contents("copy")) == ["open"]
