@@ -20,7 +20,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from roles.node.inherited_config import GATEWAY_AGENT, MANAGER
-from tests.bench.backup import BUCKET, KEYS, anonymous_mib, content, plan_sizes
+from tests.bench.backup import BUCKET, CHUNK_BYTES, KEYS, anonymous_mib, content, plan_sizes
 from tests.support.backup_cluster import cluster_at
 from tests.support.server import ROOT, ZAPFS, Server, clean_environment, temporary_directory
 from tests.support.shell import Shell
@@ -67,6 +67,17 @@ def write_files(root: Path, sizes: dict[str, int], generation: int) -> None:
         (root / key).write_bytes(content(key, generation, size))
 
 
+def one_percent(sizes: dict[str, int]) -> dict[str, int]:
+    """Random objects that are at least 1 % by number and by size. One of the few large ones would far exceed that."""
+    keys = [key for key, size in sizes.items() if size <= CHUNK_BYTES]
+    random.Random(1).shuffle(keys)
+    changed, total = dict[str, int](), sum(sizes.values())
+    while 100 * len(changed) < len(sizes) or 100 * sum(changed.values()) < total:
+        key = keys.pop()
+        changed[key] = sizes[key]
+    return changed
+
+
 class Timings:
     def __init__(self) -> None:
         self.environment = clean_environment()
@@ -100,7 +111,7 @@ def measure(root: Path, objects: int, *, is_cluster: bool) -> dict[str, Any]:
         first = json.loads(timed.run("backup", *create, watched=site.agent))["result"]
         timed.run("rclone from the bucket", "rclone", "sync", bucket, files)
         shutil.rmtree(files)
-        write_files(files, dict(random.Random(1).sample(sorted(sizes.items()), objects // 100)), 1)
+        write_files(files, one_percent(sizes), 1)
         timed.run("change", "rclone", "copy", "--no-check-dest", files, bucket)
         second = json.loads(timed.run("second backup", *create, watched=site.agent))["result"]
         timed.run("recovery file", *ZAPFS, "backup", "recovery-file", recovery, root / "backup", *site.flags)
