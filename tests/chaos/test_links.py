@@ -145,7 +145,7 @@ def test_connection_to_closed_port_is_refused(links: Links) -> None:
     other = Links({port: "nobody"})
     other.start()
     try:
-        with socket.create_connection((OUTER, port), 5) as one, pytest.raises(ConnectionResetError):
+        with pytest.raises(ConnectionResetError), socket.create_connection((OUTER, port), 5) as one:
             one.recv(1)
     finally:
         other.close()
