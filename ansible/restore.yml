@@ -29,6 +29,11 @@
         msg: recovery_file must be the absolute path of a file on this machine, and cannot be combined with backup or database_backup
       when: recovery_file is defined and (recovery_file is not abs or recovery_file is not file or backup is defined or database_backup is defined)
 
+- name: Inventory and platforms
+  ansible.builtin.import_playbook: check.yml
+  vars:
+    database_restoring: true
+
 - name: Installation to restore
   hosts: servers:gateways
   gather_facts: false
@@ -40,11 +45,6 @@
         name: backup
         tasks_from: choose
       when: recovery_file is defined
-
-- name: Inventory and platforms
-  ansible.builtin.import_playbook: check.yml
-  vars:
-    database_restoring: true
 
 - name: Secrets
   hosts: managers[0]
