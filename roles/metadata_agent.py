@@ -117,7 +117,9 @@ def build(config: InheritedConfig) -> Application:
 def _background_deps(
     running: WorkerProcess, store: SqlStore, chunks: ChunkStore, cluster: RemoteCluster, sealer: Sealer
 ) -> BackgroundDeps:
-    encryption = background_encryption(sealer, cluster.state, build_key_services(running, cluster.state))
+    encryption = background_encryption(
+        running.config.settings, sealer, cluster.state, build_key_services(running, cluster.state)
+    )
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
     return BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles, sealer)

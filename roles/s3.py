@@ -19,6 +19,7 @@ from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
 from app.core import limits
 from app.core.callbacks import do_nothing
+from app.core.cluster.restrictions import Restrictions
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.operations import LISTEN
 from app.operations.clock import CLOCK_AND_IDS
@@ -105,7 +106,9 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     callers = CredentialStore(cluster, sealer.unseal, sessions)
     authenticator = Authenticator(callers, running.offload)
     services = build_key_services(running, cluster.state)
-    keyring = Keyring(cluster.state, sealer.open_material, cluster.catch_up, services)
+    keyring = Keyring(
+        cluster.state, sealer.open_material, cluster.catch_up, services, Restrictions(settings.kms_key_accounts)
+    )
     encryption = ObjectEncryption(keyring, os.urandom, over_http=settings.sse_c_over_http or settings.dev)
     naming = PrincipalTranslator(cluster, cluster.catch_up)
     remotes, profiles = _remotes(cluster, sealer), _profiles(cluster, waits=False)

@@ -66,7 +66,7 @@ def build(config: InheritedConfig) -> Application:
     storage = open_storage(running, cluster)
     reads = HeldReads(FileReadTracker(DataDir(settings.data_dir).reads))
     key_services = build_key_services(running, cluster.state)
-    encryption = background_encryption(sealer, cluster.state, key_services)
+    encryption = background_encryption(running.config.settings, sealer, cluster.state, key_services)
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
     deps = BackgroundDeps(

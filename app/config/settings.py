@@ -396,6 +396,14 @@ class Settings(SignInSettings):
         "External key services, such as Vault, that hold KMS keys. See docs/encryption-keys.md.",
         rare=True,
     )
+    kms_key_accounts: tuple[str, ...] = _setting(
+        (KEYS, _S3),
+        form.account_restrictions,
+        (),
+        "KEY ACCOUNT...,...",
+        "Restricts KMS keys to the buckets of these accounts. See docs/rule-permissions.md.",
+        rare=True,
+    )
     iam_seed: Path | None = _setting(
         (KEYS, _ADMIN),
         form.path,
@@ -552,6 +560,14 @@ class Settings(SignInSettings):
         "ARN URL [TOKEN_FILE],...",
         "Webhooks and message brokers that bucket notifications can refer to by ARN. TOKEN_FILE contains a bearer "
         "token or a password. See docs/events.md.",
+    )
+    notification_target_accounts: tuple[str, ...] = _setting(
+        (LOGS, _S3),
+        form.account_restrictions,
+        (),
+        "ARN ACCOUNT...,...",
+        "Restricts notification targets to the buckets of these accounts. See docs/rule-permissions.md.",
+        rare=True,
     )
     notification_retention_days: int = _setting(
         (LOGS, _S3),

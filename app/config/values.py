@@ -238,6 +238,16 @@ def _check_broker(arn: str, url: str, *, has_file: bool) -> None:
         raise ValueError(f"has an invalid entry for {arn}: a password requires a user in the URL, as in USER@HOST")
 
 
+def account_restrictions(value: object) -> tuple[str, ...]:
+    """A list of "RESOURCE ACCOUNT...", or text with commas between them."""
+    items = value.split(",") if isinstance(value, str) else value
+    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+        raise ValueError("must be a list of restrictions")
+    if any(len(item.split()) == 1 for item in items):
+        raise ValueError("contains an entry without an account; separate the accounts of one entry with spaces")
+    return tuple(" ".join(item.split()) for item in items if item.strip())
+
+
 def kms_services(value: object) -> tuple[str, ...]:
     """A list of "NAME URL TOKEN_FILE", or text with commas between them."""
     items = value.split(",") if isinstance(value, str) else value

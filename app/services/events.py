@@ -8,6 +8,7 @@ docs/internals/background.md.
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from typing import Final, NamedTuple
 
 import gevent
@@ -153,13 +154,15 @@ class DeliverySettings(NamedTuple):
     """The options of event delivery.
 
     `targets`: by ARN. `region`: the server's. `keep_ms`: how long delivery of a record is attempted before it is
-    dropped. `minio`: messages have MinIO's form.
+    dropped. `minio`: messages have MinIO's form. `denial(arn, bucket, owner)`: why the records of a bucket must not
+    be sent now, or "".
     """
 
     targets: Mapping[str, EventTarget]
     region: str
     keep_ms: int
     minio: bool = False
+    denial: Callable[[str, str, str], str] = lambda _arn, _bucket, _owner: ""
 
     def message(self, event: QueuedEvent) -> bytes:
         """The message that targets receive."""
@@ -235,19 +238,31 @@ class EventDelivery:
                 self._left_ms = now_ms
         return delivered
 
-    def _deliver(self, due: list[Task], now_ms: int) -> int:
+    def _authorized(self, due: list[Task]) -> dict[str, list[tuple[Task, QueuedEvent]]]:
+        """The records that may be sent, by target. Denied ones are retried like those of a target that fails."""
         tasks_by_target: dict[str, list[tuple[Task, QueuedEvent]]] = {}
-        unreadable = []
+        dropped, denied, denial = [], [], cache(self._settings.denial)
         for task in due:
             try:
                 delivery = QueuedEvent.decode(task.body)
             except Corrupt:
                 self._drop("a queued event cannot be parsed")
-                unreadable.append(task.task_id)
+                dropped.append(task.task_id)
                 continue
-            tasks_by_target.setdefault(delivery.arn, []).append((task, delivery))
-        if unreadable:
-            self._store.tasks_done(EVENT_QUEUE, unreadable)
+            if not (reason := denial(delivery.arn, *delivery.bucket_and_owner)):
+                tasks_by_target.setdefault(delivery.arn, []).append((task, delivery))
+            elif later := self._retry_task(task, delivery, reason):
+                denied.append(later)
+            else:
+                dropped.append(task.task_id)
+        if dropped:
+            self._store.tasks_done(EVENT_QUEUE, dropped)
+        if denied:
+            self._store.tasks_put(EVENT_QUEUE, denied)
+        return tasks_by_target
+
+    def _deliver(self, due: list[Task], now_ms: int) -> int:
+        tasks_by_target = self._authorized(due)
         self._met_unknown = any(self._settings.target(arn) is None for arn in tasks_by_target)
         postponed = {arn: next_ms for arn in tasks_by_target if (next_ms := self._next_attempt_ms.get(arn, 0)) > now_ms}
         started = {

@@ -28,6 +28,7 @@ from app.core.cluster import (
     SetKmsKeyState,
 )
 from app.core.cluster.commands import ScheduleKmsKeyDestruction
+from app.core.cluster.restrictions import UNRESTRICTED, Restrictions
 from app.core.cluster.state import (
     CHECKED_KEY_DELETION,
     DELETED,
@@ -428,7 +429,9 @@ class Keyring:
         open_material: OpenMaterial,
         wait: Callable[[], object] = do_nothing,
         services: KeyServices = NO_KEY_SERVICES,
+        restrictions: Restrictions = UNRESTRICTED,
     ) -> None:
+        self._restrictions = restrictions
         self._services = services
         self._newest_state = state
         self._keys: Mapping[str, KmsKey] = {}
@@ -458,6 +461,13 @@ class Keyring:
         Raises KMS.NotFoundException, KMS.DisabledException, KMS.KMSInvalidStateException.
         """
         return self._newest(self._usable(name or DEFAULT_KMS_ALIAS))
+
+    def kms_key_for(self, name: str, owner: str) -> WrappingKey:
+        """As `kms_key`, for a new object in a bucket of the account `owner`. Also raises AccessDenied."""
+        key = self._usable(name or DEFAULT_KMS_ALIAS)
+        if not self._restrictions.allows_key(self._state(), key.key_id, owner):
+            raise S3Error("AccessDenied", "The bucket's account may not use this KMS key. Choose another key.")
+        return self._newest(key)
 
     def server_key_version(self, version: int) -> bytes:
         """The material of one version of SSE-S3's key. Raises Corrupt for an unknown version."""

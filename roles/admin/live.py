@@ -34,6 +34,7 @@ _ABOUT: Final[Mapping[str, str]] = {
     "gc": "garbage collection: frees the space of deleted objects",
     "lifecycle": "lifecycle rules: expires objects and moves them to other storage classes",
     "notifications": "delivers bucket events to their targets",
+    "bucket rules": "checks the permissions of replication, inventory, logging and notification rules",
     "inventory": "writes bucket inventories",
     "replication": "sends versions to the destinations of replication rules",
     "tiers": "moves versions to tiers, restores them, and deletes unused objects from tiers",

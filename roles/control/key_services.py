@@ -10,6 +10,7 @@ from app.adapters.kms.local import Sealer
 from app.adapters.kms.services import NOT_RENEWED, REFUSED, UNANSWERED, ConfiguredKeyServices
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
+from app.core.cluster.restrictions import Restrictions
 from app.core.key_services import VAULT, parse_service_url
 from app.core.limits import KEY_ACCESS_SECONDS, KEY_FRESH_SECONDS
 from app.ports.key_services import KeyService
@@ -50,10 +51,13 @@ def _readings(services: ConfiguredKeyServices) -> Readings:
 
 
 def background_encryption(
-    sealer: Sealer, state: Callable[[], ClusterState], services: ConfiguredKeyServices
+    settings: Settings, sealer: Sealer, state: Callable[[], ClusterState], services: ConfiguredKeyServices
 ) -> ObjectEncryption:
     """The encryption of what background work reads and writes."""
-    return ObjectEncryption(Keyring(state, sealer.open_material, services=services), os.urandom, over_http=False)
+    keyring = Keyring(
+        state, sealer.open_material, services=services, restrictions=Restrictions(settings.kms_key_accounts)
+    )
+    return ObjectEncryption(keyring, os.urandom, over_http=False)
 
 
 def _services(settings: Settings) -> dict[str, KeyService]:

@@ -13,6 +13,7 @@ from app.api.s3.buckets import RuleConfigDeps
 from app.api.s3.request import RequestRecord
 from app.config.settings import Settings
 from app.core import limits
+from app.core.cluster.restrictions import Restrictions
 from app.core.daily_window import parse_window
 from app.core.garbage_collection import ClockReading
 from app.core.model import Bucket
@@ -28,7 +29,7 @@ from app.runtime.telemetry.metrics import Readings
 from app.services import events
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
-from app.services.background.access_logs import AccessLogWriter
+from app.services.background.access_logs import AccessLogWriter, log_stop_reasons
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.garbage_collection import GarbageCollector, GcSettings
 from app.services.background.inventory import InventoryWriter
@@ -41,6 +42,8 @@ from app.services.background.lifecycle import (
     StorageClassTransitions,
 )
 from app.services.background.rewriting import ChunkRewriter
+from app.services.deferred.notifications import NotificationAccess
+from app.services.deferred.stopped import CHECK_SECONDS, StoppedRules, StopReasons
 from app.services.events import DeliverySettings, EventDelivery
 from app.services.s3.buckets import RuleConfigs
 from app.services.s3.objects import Objects
@@ -115,7 +118,9 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     )
     running.run_job("inventory", every_s, inventories.run)
     _start_key_deletion(running, deps)
-    replicating = replication.start(running, deps, transfers, lease_holder(settings))
+    replicating, stopped_routes = replication.start(running, deps, transfers, lease_holder(settings))
+    notifying, stopped_events = _start_notifications(running, deps, is_muted)
+    checks = {"replication": stopped_routes, "inventory": inventories.stop_reasons, "notification": stopped_events}
     tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings))
     moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)])
     jobs = DurableJobs(running, deps, transfers, snapshot_service(settings, deps), lease_holder(settings))
@@ -125,30 +130,43 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
         ),
         Component("buckets", [*bucket_summary_endpoints(store, deps.cluster, lifecycle), *_search_endpoints(deps)]),
         Component("jobs", jobs.endpoints, jobs.gauges),
-        _start_notifications(running, store, is_muted),
+        notifying,
+        _start_rule_checks(running, deps, checks),
         replicating,
         tiering,
         moving,
     ]
 
 
-def _start_notifications(running: WorkerProcess, store: MetadataStore, is_muted: Callable[[], bool]) -> Component:
-    settings = running.config.settings
+def _start_rule_checks(running: WorkerProcess, deps: BackgroundDeps, checks: Mapping[str, StopReasons]) -> Component:
+    logs = partial(log_stop_reasons, deps.store, AccountDirectory(deps.cluster), running.config.settings.region, now_ms)
+    stopped = StoppedRules(deps.store, deps.cluster.state, now_ms, {**checks, "logging": logs})
+    running.run_every("bucket rules", CHECK_SECONDS, stopped.run).run_now()
+    return Component("bucket rules", conditions=lambda: stopped.conditions)
+
+
+def _start_notifications(
+    running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool]
+) -> tuple[Component, StopReasons]:
+    settings, store = running.config.settings, deps.store
+    targets, restrictions = event_targets(settings), Restrictions(settings.notification_target_accounts)
+    access = NotificationAccess(store, AccountDirectory(deps.cluster), targets, restrictions, now_ms)
     deliveries = EventDelivery(
         store,
         CLOCK_AND_IDS,
         DeliverySettings(
-            event_targets(settings),
+            targets,
             settings.region,
             settings.notification_retention_days * DAY_MS,
             settings.minio_compatibility,
+            access.denial,
         ),
         EventSender().send,
         lambda reason: running.log.write("warning", "event dropped", reason=reason),
         running.failure_reporter("notifications", "events wait for their target"),
     )
     running.run_job("notifications", _DELIVERY_SECONDS, lambda: is_muted() or deliveries.run(lease_holder(settings)))
-    return Component("notifications", gauges=partial(notification_gauges, deliveries))
+    return Component("notifications", gauges=partial(notification_gauges, deliveries)), access.stop_reasons
 
 
 def _search_endpoints(deps: BackgroundDeps) -> list["Endpoint"]:
@@ -248,8 +266,13 @@ def rule_config_deps(
 ) -> RuleConfigDeps:
     """What the handlers of bucket configurations with background work need."""
     classes = TransitionClasses(settings.storage_classes, profiles)
+    restrictions = Restrictions(settings.notification_target_accounts)
     return RuleConfigDeps(
-        RuleConfigs(store, guard), classes, event_targets(settings).keys(), minio_extensions(settings, cluster)
+        RuleConfigs(store, guard),
+        classes,
+        event_targets(settings).keys(),
+        minio_extensions(settings, cluster),
+        lambda arn, owner: restrictions.allows_target(cluster.state(), arn, owner),
     )
 
 

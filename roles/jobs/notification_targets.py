@@ -30,6 +30,9 @@ def check_targets(settings: Settings) -> None:
         targets = event_targets(settings)
     except (OSError, UnicodeDecodeError) as error:
         raise InvalidSetting(f"notification_targets: {error}") from error
+    for arn in (entry.split()[0] for entry in settings.notification_target_accounts):
+        if arn not in targets:
+            raise InvalidSetting(f"notification_target_accounts: {arn} is not in notification_targets")
     for arn, target in targets.items():
         kind = broker_kind(target.url)
         if kind and find_spec(_MODULES[kind]) is None:

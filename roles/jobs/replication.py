@@ -11,7 +11,7 @@ from app.adapters.s3_client import S3Clients
 from app.api.admin.replication import replication_endpoints
 from app.core import limits
 from app.core.cluster.remotes import Remote
-from app.core.cluster.sessions import CONSOLE, ROOT, Party
+from app.core.cluster.sessions import CONSOLE, REPLICATOR, ROOT, Party
 from app.core.errors import Unavailable
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
@@ -19,7 +19,10 @@ from app.operations.remotes import CLOCKS, remote_clients
 from app.ports.cluster import Cluster
 from app.ports.remotes import Remotes, RemoteStore
 from app.services.auth.authentication import AccountDirectory
+from app.services.context import Caller
+from app.services.deferred.stopped import StopReasons
 from app.services.iam.sts import SessionGrant, SessionIssuer
+from app.services.replication.access import ReplicationAccess
 from app.services.replication.admin import ReplicationStatus
 from app.services.replication.sender import ReplicaSender
 from app.services.replication.worker import ReplicationDeps, Replicator
@@ -29,11 +32,11 @@ from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 _OWN: Final = "this server"
+_CLIENTS_MAX: Final = 64  # principals whose clients are kept
 
 
 class OwnStore:
-    """The S3 port of this node as a remote: buckets here are replicated to each other as to any ZapFS. Requests are
-    signed with temporary credentials of the operator's root user."""
+    """The S3 port of this node as a remote: buckets here are replicated to each other as to any ZapFS."""
 
     def __init__(self, running: WorkerProcess, cluster: Cluster, sealer: Sealer) -> None:
         settings = running.config.settings
@@ -42,35 +45,49 @@ class OwnStore:
         self._clients = S3Clients(KeptConnections(), settings.region, signs_bodies=False)
         self._issuer = SessionIssuer(cluster, SessionTokens(sealer).seal, CLOCK_AND_IDS, credentials.generator())
         self._region = settings.region
-        self._client: RemoteClient | None = None
-        self._renewed_ms = 0
+        self._kept: dict[str | None, tuple[RemoteClient, int]] = {}  # by ARN, with the time of the renewal
 
-    def get(self) -> RemoteStore:
-        """The client, with credentials for half an hour at least. Raises Unavailable without an operator's account."""
-        if self._client is None or now_ms() > self._renewed_ms:
-            root = next((account for account in self._cluster.state().accounts.values() if account.root), None)
-            if root is None:
-                raise Unavailable("the control state has no root account yet")
-            acts = Party(ROOT, root.account_id, root.created_ms)
-            grant = SessionGrant(CONSOLE, acts, (), "", limits.SESSION_ROOT_SECONDS_MAX)
-            session = self._issuer.issue(root, grant, "", ())
-            address, access_key = self._nodes.s3(), session.session.access_key
-            connect = partial(self._clients.client, address, access_key, session.session.secret, session.token)
-            remote = Remote(_OWN, address.url, self._region, access_key, b"", 0)
-            self._client = RemoteClient(remote, connect, CLOCKS)
-            self._renewed_ms = now_ms() + limits.SESSION_ROOT_SECONDS_MAX * 500
-        return self._client
+    def get(self, principal: Caller | None = None) -> RemoteStore:
+        """A client with credentials for half an hour at least. Its requests are logged under `principal`, for which
+        they must have been authorized; without one, they are those of the operator's root user. Raises Unavailable."""
+        arn = None if principal is None else principal.identity.arn
+        kept = self._kept.pop(arn, None)
+        if kept is None or now_ms() > kept[1]:
+            kept = self._connect(principal), now_ms() + limits.SESSION_ROOT_SECONDS_MAX * 500
+        self._kept[arn] = kept
+        if len(self._kept) > _CLIENTS_MAX:
+            del self._kept[next(iter(self._kept))]
+        return kept[0]
+
+    def _connect(self, principal: Caller | None) -> RemoteClient:
+        state = self._cluster.state()
+        if principal is not None and principal.account_id:
+            account = state.accounts.get(state.by_account_id.get(principal.account_id, ""))
+        else:
+            account = next((each for each in state.accounts.values() if each.root), None)
+        if account is None:
+            raise Unavailable("the control state does not have the account yet")
+        kind, name = (CONSOLE, "") if principal is None else (REPLICATOR, principal.identity.arn)
+        acts = Party(ROOT, account.account_id, account.created_ms)
+        grant = SessionGrant(kind, acts, (), name, limits.SESSION_ROOT_SECONDS_MAX)
+        session = self._issuer.issue(account, grant, "", ())
+        address, access_key = self._nodes.s3(), session.session.access_key
+        connect = partial(self._clients.client, address, access_key, session.session.secret, session.token)
+        return RemoteClient(Remote(_OWN, address.url, self._region, access_key, b"", 0), connect, CLOCKS)
 
 
 def remotes_and_own_store(
     running: WorkerProcess, cluster: Cluster, sealer: Sealer
-) -> tuple[Remotes, Callable[[], RemoteStore]]:
+) -> tuple[Remotes, Callable[..., RemoteStore]]:
     """Build `remotes` and `own_store` of BackgroundDeps."""
     return remote_clients(cluster, sealer), OwnStore(running, cluster, sealer).get
 
 
-def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, holder: str) -> Component:
+def start(
+    running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, holder: str
+) -> tuple[Component, StopReasons]:
     """Replicate what buckets queue."""
+    access = ReplicationAccess(deps.store, AccountDirectory(deps.cluster), now_ms, deps.own_store)
     replicator = Replicator(
         ReplicationDeps(
             deps.store,
@@ -79,14 +96,14 @@ def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, ho
             CLOCK_AND_IDS,
             holder,
             running.failure_reporter("replication", "version not replicated"),
-            AccountDirectory(deps.cluster).account_id,
+            access,
         )
     )
     running.at_end(replicator.close)
     running.run_job("replication", limits.REPLICATION_TURN_SECONDS, replicator.turn)
     running.run_every("replication owners", limits.COUNT_SECONDS, replicator.bind_earlier_rules).run_now()
 
-    status = ReplicationStatus(deps.store, CLOCK_AND_IDS, deps.own_store)
+    status = ReplicationStatus(deps.store, CLOCK_AND_IDS, deps.own_store, access)
     running.run_every("replication backlog", limits.COUNT_SECONDS, status.measure)
 
     def gauges() -> Mapping[str, tuple[str, float]]:
@@ -101,4 +118,4 @@ def start(running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, ho
             "zapfs_replication_failed_total": ("Versions that a destination rejected.", counts.failed),
         }
 
-    return Component("replication", replication_endpoints(status), gauges)
+    return Component("replication", replication_endpoints(status), gauges), status.stop_reasons

@@ -13,11 +13,13 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes, RemoteStore
 from app.ports.storage import ChunkStore
 from app.runtime.buffers import BufferPool
+from app.runtime.telemetry import metrics
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.backup.objects import LiveStores
 from app.services.census.suspects import FailedReads
+from app.services.limits import Quotas
 from app.services.s3.objects import NewObjectBuilder, Objects
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.outgoing import OutgoingObjects
@@ -28,14 +30,14 @@ from roles.node.process import WorkerProcess
 
 
 class BackgroundDeps(NamedTuple):
-    """What the background work needs. `own_store()`: this store as a remote."""
+    """What the background work needs. `own_store`: this store as a remote; see OwnStore.get."""
 
     store: MetadataStore
     chunks: ChunkStore
     cluster: Cluster
     sealing: ObjectEncryption
     remotes: Remotes
-    own_store: Callable[[], RemoteStore]
+    own_store: Callable[..., RemoteStore]
     profiles: ProfileSelector
     sealer: Sealer
 
@@ -74,7 +76,8 @@ def build_transfers(running: WorkerProcess, deps: BackgroundDeps) -> Transfers:
     settings, store = running.config.settings, deps.store
     directory = AccountDirectory(deps.cluster)
     authorizer, ownership = Authorizer(store, directory), AclResolver(directory)
-    builder = NewObjectBuilder(authorizer, ownership, deps.sealing, settings.storage_classes, deps.profiles)
+    quotas = Quotas(store, deps.cluster.state, metrics.count_limited)
+    builder = NewObjectBuilder(authorizer, ownership, deps.sealing, settings.storage_classes, deps.profiles, quotas)
     pool = BufferPool(limits.TRANSFER_CHUNKS * limits.CHUNK_BYTES_MAX)
     blobs = ObjectWriter(store, deps.chunks, pool, running.offload, CLOCK_AND_IDS)
     reader = build_reader(running, store, deps.chunks, lambda: deps.remotes)

@@ -74,7 +74,7 @@ def _jobs(zapfs: InProcessServer, root: Path) -> dict[str, tuple[int, Callable[[
     lifecycle = LifecycleSweeper(store, sources, Mock(), LifecycleSettings("a", clock, 0, do_nothing, jump_ms, fail))
     snapshots = Snapshots(store, lambda: Mock(written_formats=FORMATS), sources, jump_ms)
     worker = SnapshotWorker(store, snapshots, WorkerSettings("a", now_ms, jump_ms, always_false, do_nothing, fail))
-    replicator = Replicator(ReplicationDeps(store, Mock(), Mock(), sources, "a", fail))
+    replicator = Replicator(ReplicationDeps(store, Mock(), Mock(), sources, "a", fail, Mock()))
     lease = Lease(store, "any", "a", now_ms, 60_000)
     return {
         "readiness": (10, lease.take),
@@ -87,7 +87,7 @@ def _jobs(zapfs: InProcessServer, root: Path) -> dict[str, tuple[int, Callable[[
         "snapshot schedules": (20, worker.take_due),
         "snapshot expiry": (20, worker.expire),
         "replication": (10, lambda: (replicator.turn(), replicator.bind_earlier_rules())),
-        "replication backlog": (10, ReplicationStatus(store, sources, Mock()).measure),
+        "replication backlog": (10, ReplicationStatus(store, sources, Mock(), Mock()).measure),
         "usage history": (600, UsageHistory(root / "history", store, zapfs.offload, time.time, do_nothing).run),
     }
 

@@ -9,6 +9,7 @@ from app.core.model import Versioning
 from app.core.s3.buckets import REPLICATION
 from app.core.s3.replication import Destination
 from app.ports.remotes import RemoteRefusal
+from app.services.replication.access import ReplicationAccess
 from app.services.replication.admin import ReplicationStatus
 from app.services.replication.config import ReplicationSettings
 from app.services.replication.sender import ReplicaSender
@@ -78,9 +79,12 @@ class Sites:
         self.settings = ReplicationSettings(zapfs.store, zapfs.guard, lambda: known, lambda: self.remote)
         sender = ReplicaSender(OutgoingObjects(zapfs.store, zapfs.reading, zapfs.sealing))
         self.failures: list[str] = []
-        self.deps = ReplicationDeps(zapfs.store, sender, self.remote.get, zapfs.sources, "test", self.failures.append)
+        access = ReplicationAccess(zapfs.store, zapfs.guard.directory, zapfs.sources.now_ms, lambda _: self.remote)
+        self.deps = ReplicationDeps(
+            zapfs.store, sender, self.remote.get, zapfs.sources, "test", self.failures.append, access
+        )
         self.replicator = Replicator(self.deps)
-        self.status = ReplicationStatus(zapfs.store, zapfs.sources, lambda: self.remote)
+        self.status = ReplicationStatus(zapfs.store, zapfs.sources, lambda: self.remote, access)
         for name, target in (("bucket", "there"), ("other", "elsewhere")):
             zapfs.buckets.set_versioning(zapfs.call(), name, "", Versioning.ENABLED)
             self.configure(name, target)
@@ -92,7 +96,7 @@ class Sites:
             f"{status}</Status><Destination><Bucket>{arn}</Bucket></Destination></Rule></ReplicationConfiguration>"
         )
         bucket, node = self.zapfs.store.bucket_get(name), REPLICATION.grammar.parse(document.encode())
-        self.settings.activate(bucket, node, self.zapfs.now_ms)
+        self.settings.activate(bucket, node, self.zapfs.call())
 
     def work(self, turns: int = 3) -> None:
         """Some turns, with time to rest in between."""

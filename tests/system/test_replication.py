@@ -261,7 +261,7 @@ def test_version_rejected_by_destination_stays_failed_until_resync(
     here, there = new_bucket(), new_bucket()
     s3.put_object(Bucket=here, Key="older", Body=b"older")
     s3.put_bucket_replication(Bucket=here, ReplicationConfiguration=rules(f"arn:aws:s3:::{there}"))
-    denied = {"Effect": "Deny", "Principal": "*", "Action": "s3:ReplicateObject", "Resource": f"arn:aws:s3:::{there}/*"}
+    denied = {"Effect": "Deny", "Principal": "*", "Action": "s3:ReplicateObject", "Resource": f"arn:aws:s3:::{there}/k"}
     s3.put_bucket_policy(Bucket=there, Policy=json.dumps({"Version": "2012-10-17", "Statement": [denied]}))
     version = s3.put_object(Bucket=here, Key="k", Body=b"data")["VersionId"]
     assert settled(s3, here, "k", version) == "FAILED"

@@ -23,6 +23,7 @@ from app.services.auth.access_preview import Access, AccessPreviewer, Extent
 from app.services.auth.acls import is_public
 from app.services.background.lifecycle import LifecycleStatus
 from app.services.background.lifecycle_preview import LifecyclePreviewer
+from app.services.deferred.principals import PRINCIPAL_SUFFIX
 from app.services.healing.redundancy import BucketRedundancyChecker
 from app.services.limits import BucketSummaries, BucketSummary, LimitSettings
 from app.services.storage.storage_classes import BucketProfiles
@@ -284,7 +285,8 @@ def _bucket_shape(summary: BucketSummary) -> BucketShape:
         versioning="" if bucket.versioning is Versioning.OFF else bucket.versioning.value,
         public=is_public(bucket),
         configurations=sorted(
-            bucket.configs.keys() - {SHARED_CONFIG, ACTIVE_CONFIG, ORIGINAL_POLICY_CONFIG, WATCH_CONFIG}
+            {kind for kind in bucket.configs if not kind.endswith(PRINCIPAL_SUFFIX)}
+            - {SHARED_CONFIG, ACTIVE_CONFIG, ORIGINAL_POLICY_CONFIG, WATCH_CONFIG}
         ),
     )
 

@@ -479,12 +479,14 @@ class RuleConfigDeps(NamedTuple):
     """The dependencies of the lifecycle and notification handlers.
 
     `storage_classes`: those a lifecycle rule may move objects to. `arns`: of the configured notification targets.
+    `allows_target(arn, owner)`: whether the buckets of an account may use one.
     """
 
     configs: RuleConfigs
     storage_classes: Container[str]
     arns: Collection[str]
     extensions: Callable[[], Extensions] = lambda: Extensions.OFF
+    allows_target: Callable[[str, str], bool] = lambda _arn, _owner: True
 
 
 class LifecycleHandlers:
@@ -532,12 +534,13 @@ class LifecycleHandlers:
 
 
 class NotificationHandlers:
-    """Handles notification configurations. `arns`: of the configured notification targets."""
+    """Handles notification configurations."""
 
-    def __init__(self, configs: RuleConfigs, arns: Collection[str], extensions: Callable[[], Extensions]) -> None:
-        self._extensions = extensions
-        self._configs = configs
-        self._arns = frozenset(arns)
+    def __init__(self, deps: RuleConfigDeps) -> None:
+        self._extensions = deps.extensions
+        self._configs = deps.configs
+        self._arns = frozenset(deps.arns)
+        self._allows_target = deps.allows_target
 
     def get_bucket_notification_configuration(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_GetBucketNotificationConfiguration.html"""
@@ -549,7 +552,8 @@ class NotificationHandlers:
 
         def documents(bucket: Bucket) -> Mapping[str, bytes | None]:
             body = request.document(limits.XML_BYTES_MAX)
-            return {"notification": notifications.normalize_notifications(body, self._arns, self._extensions())}
+            arns = {arn for arn in self._arns if self._allows_target(arn, bucket.owner)}
+            return {"notification": notifications.normalize_notifications(body, arns, self._extensions())}
 
         self._configs.put(request.call, bucket_for_action(request, "s3:PutBucketNotification"), documents)
         return Response(200)
@@ -615,7 +619,7 @@ def transition_minimum(bucket: Bucket) -> str:
 def rule_config_handlers(deps: RuleConfigDeps) -> dict[str, Handler]:
     """Handlers by operation name."""
     rules = LifecycleHandlers(deps.configs, deps.storage_classes, deps.extensions)
-    events = NotificationHandlers(deps.configs, deps.arns, deps.extensions)
+    events = NotificationHandlers(deps)
     logs = LoggingHandlers(deps.configs)
     return {
         "DeleteBucketLifecycle": rules.delete_bucket_lifecycle,

@@ -31,6 +31,8 @@ SESSION: Final = "session"
 CONSOLE: Final = "console"
 WEB_IDENTITY: Final = "web-identity"
 LDAP: Final = "ldap"
+REPLICATOR: Final = "replicator"
+"""The server writes local replicas that it has authorized for the ARN in `Session.name`. Never issued to a client."""
 
 ROOT: Final = "root"
 USER: Final = "user"

@@ -330,6 +330,14 @@ SNAPSHOTS_OVERDUE: Final = ConditionKind(
     "run `zapfs admin work` to see the error",
     is_private=True,
 )
+RULE_STOPPED: Final = ConditionKind(
+    "rule_stopped",
+    WARNING,
+    "a replication, inventory, logging or notification rule is stopped",
+    "restore the permission, raise the quota with `zapfs admin limit set`, or save the rule again as a user with "
+    "access; see docs/rule-permissions.md",
+    is_private=True,
+)
 KEY_DELETION_WAITING: Final = ConditionKind(
     "key_deletion_waiting",
     WARNING,

@@ -209,6 +209,8 @@ ANONYMOUS_USER_ID = "anonymous"
 
 ANONYMOUS = Principal("anonymous", "", "")
 SERVICE = Principal("service", "", "")
+S3_SERVICE = Principal("service", "", "", name="s3.amazonaws.com")
+"""Writes authorized replicas and inventories. Unlike SERVICE, it is subject to quotas."""
 
 
 def account_root(account_id: str) -> Principal:

@@ -252,6 +252,12 @@ class QueuedEvent(NamedTuple):
         except (ValueError, TypeError) as error:
             raise Corrupt("a queued event cannot be parsed") from error
 
+    @property
+    def bucket_and_owner(self) -> tuple[str, str]:
+        """The name of the event's bucket, and the canonical id of its owner at that time."""
+        bucket = self.record.get("s3", {}).get("bucket", {})
+        return bucket.get("name", ""), bucket.get("ownerIdentity", {}).get("principalId", "")
+
     def record_in(self, region: str) -> dict[str, Any]:
         """The record as it is sent. `region`: the server's, for buckets without one."""
         return {**self.record, "awsRegion": self.record["awsRegion"] or region}

@@ -19,7 +19,7 @@ from app.core.auth.aws_chunked import AwsChunkedBody
 from app.core.auth.sigv4 import ALGORITHM
 from app.core.checksums import Hasher
 from app.core.cluster import Account, ClusterState, User, find_access_key_holder, principal_of_user
-from app.core.cluster.sessions import Session, resolve_session
+from app.core.cluster.sessions import REPLICATOR, Session, resolve_session
 from app.core.cluster.state import is_user_enabled
 from app.core.errors import CommandRefused, Corrupt, S3Error
 from app.core.limits import (
@@ -35,6 +35,7 @@ from app.core.limits import (
     OFFLOAD_BYTES_MIN,
 )
 from app.core.model import Body
+from app.core.policy.document import Principal
 from app.core.s3 import post_object
 from app.ports.cluster import Cluster
 from app.runtime.tasks import ThreadPool
@@ -175,6 +176,9 @@ def caller_of_session(state: ClusterState, session: Session) -> Caller | None:
     if found is None:
         return None
     account, principal = found
+    if session.kind == REPLICATOR:
+        writer = Principal("service", session.name, account.account_id)
+        return caller_of(account, None, session.access_key)._replace(root=True, principal=writer, session=session)
     # Only a session of the root user itself is root. A federated user of it has the permissions of its session
     # policy.
     root = account.root and principal.kind == "root"
@@ -412,6 +416,10 @@ class AccountDirectory:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+
+    def state(self) -> ClusterState:
+        """The newest control state of this process."""
+        return self._cluster.state()
 
     def account_id(self, canonical_id: str) -> str:
         """The account's 12-digit id, "" when there is no such account."""

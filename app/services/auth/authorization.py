@@ -346,7 +346,7 @@ class Authorizer:
     ) -> None:
         self._store = store
         self._snapshots = snapshots
-        self._directory = directory
+        self.directory = directory
         self._evaluator = AccessEvaluator(directory)
 
     def authorize(
@@ -479,7 +479,7 @@ class Authorizer:
         if owner and not _ACCOUNT_ID.fullmatch(owner):
             raise S3Error("InvalidBucketOwnerAWSAccountID")
         bucket = self.bucket_get(name)
-        if owner and owner != self._directory.account_id(bucket.owner):
+        if owner and owner != self.directory.account_id(bucket.owner):
             raise S3Error("AccessDenied", reason="the bucket owner does not match x-amz-expected-bucket-owner")
         return bucket
 

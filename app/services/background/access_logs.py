@@ -5,14 +5,14 @@ ACCESS_LOG_BYTES_MAX are dropped and counted.
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/ServerLogs.html
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
-from app.core.errors import S3Error, StoreError, describe_error
+from app.core.errors import Missing, S3Error, StoreError, describe_error
 from app.core.model import Bucket
-from app.core.policy.document import BUCKET_POLICY, SERVICE, PolicyRequest, Principal, parse_policy
+from app.core.policy.document import BUCKET_POLICY, PolicyRequest, Principal, parse_policy
 from app.core.policy.evaluation import Effect, decide
 from app.core.policy.s3_context import ResourceFacts, S3Context
 from app.core.s3 import access_log, acl
@@ -23,11 +23,21 @@ from app.core.s3.headers import NO_WRITE_OPTIONS, WriteOptions
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import MetadataStore
 from app.services.auth.authentication import AccountDirectory
-from app.services.context import NO_FACTS, Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
+from app.services.context import (
+    Caller,
+    ClockAndIds,
+    ObjectRef,
+    RequestContext,
+    RequestFacts,
+    RequestTrace,
+    UploadBody,
+)
+from app.services.limits import Quotas
 from app.services.s3.objects import Objects
 
 CONFIG_KIND = "logging"
 DAY_MS = 86_400_000
+_LINE_BYTES: Final = 512  # a typical line, and so the smallest log object
 
 
 class LogBatchKey(NamedTuple):
@@ -125,7 +135,7 @@ class AccessLogWriter:
                     "s3:PutObject for logging.s3.amazonaws.com"
                 )
                 return False
-            caller = Caller(account, target.owner, "", "", root=True, principal=SERVICE)
+            caller = Caller(account, target.owner, "", "", root=True, principal=_DELIVERY)
             call = RequestContext(caller, "", now_ms, RequestTrace())
             options = _write_options(rule, target)
             body = UploadBody(BytesBody(data), NOTHING_DECLARED)
@@ -161,18 +171,46 @@ _WRITES: Final = (acl.WRITE, acl.FULL_CONTROL)
 
 def may_deliver(directory: AccountDirectory, source: Bucket, target: Bucket, key: str, now_ms: int) -> bool:
     """Whether S3's log delivery may write the log of `source` into `target` as `key`: both have the same owner and
-    region, and the ACL or the policy of `target` allows it."""
+    region, the ACL or the policy of `target` allows it, and the policy does not deny it."""
     if source.owner != target.owner or canonical_region(source.region) != canonical_region(target.region):
         return False
+    effect = service_effect(directory, _DELIVERY, source, target, key, now_ms)
+    if effect is not Effect.IMPLICIT_DENY:
+        return effect is Effect.ALLOW
     granted = acl.decode(acl_text_of(target), target.owner)
-    if any(grant.grantee == acl.LOG_DELIVERY and grant.permission in _WRITES for grant in granted):
-        return True
+    return any(grant.grantee == acl.LOG_DELIVERY and grant.permission in _WRITES for grant in granted)
+
+
+def service_effect(
+    directory: AccountDirectory, service: Principal, source: Bucket, target: Bucket, key: str, now_ms: int
+) -> Effect:
+    """What the policy of `target` says about a service that writes `key` on behalf of `source`."""
+    if "policy" not in target.configs:
+        return Effect.IMPLICIT_DENY
     try:
         policy = parse_policy(target.configs["policy"].decode("utf-8", "surrogateescape"), BUCKET_POLICY)
-    except (S3Error, KeyError):
-        return False
+    except S3Error:
+        return Effect.EXPLICIT_DENY
     account = directory.account_id(source.owner)
     more = {"aws:sourcearn": (f"arn:aws:s3:::{source.name}",), "aws:sourceaccount": (account,)}
-    context = S3Context(NO_FACTS, _DELIVERY, now_ms, ResourceFacts(account, more=more))
-    request = PolicyRequest(_DELIVERY, "s3:PutObject", f"arn:aws:s3:::{target.name}/{key}", account, context)
-    return decide(request, policy).effect is Effect.ALLOW
+    context = S3Context(RequestFacts(secure=True), service, now_ms, ResourceFacts(account, more=more))
+    request = PolicyRequest(service, "s3:PutObject", f"arn:aws:s3:::{target.name}/{key}", account, context)
+    return decide(request, policy).effect
+
+
+def log_stop_reasons(
+    store: MetadataStore, directory: AccountDirectory, region: str, now_ms: Callable[[], int], source: Bucket
+) -> Iterator[str]:
+    """Why the access log of a bucket cannot be delivered now. Raises StoreError."""
+    rule, account = access_log.parse_log_rule(source.configs[CONFIG_KIND]), directory.account_id(source.owner)
+    key = access_log.log_object_key(rule, (account, source.region or region, source.name), now_ms(), "0" * 16)
+    call = RequestContext(Caller(account, source.owner, "", "", principal=_DELIVERY), "", now_ms(), RequestTrace())
+    try:
+        target = store.bucket_get(rule.bucket)
+        if not may_deliver(directory, source, target, key.decode(), call.now_ms):
+            yield f"{target.name} does not allow s3:PutObject for {_DELIVERY.name}"
+        Quotas(store, directory.state, lambda *_: None).check(call, target, _LINE_BYTES, 1)
+    except Missing:
+        yield f"the target bucket {rule.bucket} does not exist"
+    except S3Error as error:
+        yield f"{rule.bucket}: {error.message}"

@@ -8,7 +8,7 @@ import gzip
 import json
 import math
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from hashlib import md5
 from typing import Any, Final, NamedTuple
 
@@ -16,15 +16,18 @@ from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import Corrupt, Missing, S3Error, describe_error
 from app.core.model import Bucket, Version
-from app.core.policy.document import SERVICE
+from app.core.policy.document import S3_SERVICE
+from app.core.policy.evaluation import Effect
 from app.core.s3 import inventory
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inventory import InventoryConfig, InventoryFile
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.ports.metadata import MetadataStore
-from app.services.background.access_logs import BytesBody, same_bucket
+from app.services.auth.authorization import RequestedAction
+from app.services.background.access_logs import BytesBody, same_bucket, service_effect
 from app.services.backoff import Backoff
 from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
+from app.services.deferred.principals import RulePrincipal, RulePrincipals
 from app.services.leases import Lease
 from app.services.lookups import IdleGate, configured_buckets
 from app.services.s3.objects import Objects
@@ -47,6 +50,13 @@ class _Run(NamedTuple):
     files: tuple[InventoryFile, ...] = ()
 
 
+class _Destination(NamedTuple):
+    """The bucket that receives an inventory, and the principal that writes to it."""
+
+    bucket: Bucket
+    principal: RulePrincipal
+
+
 class InventoryWriter:
     """Writes the inventories of all buckets. `failed` is called with the text of each error; that inventory then
     backs off."""
@@ -62,6 +72,9 @@ class InventoryWriter:
     ) -> None:
         self._store = store
         self._objects = objects
+        self._directory = objects.directory
+        self._principals = RulePrincipals(objects.directory)
+        self._refusals: dict[tuple[bytes, str], str] = {}  # by bucket id and name: why the last write was refused
         self._sources = sources
         self._lease = Lease(store, LEASE, holder, sources.now_ms, LEASE_MS)
         self._clock = clock
@@ -90,16 +103,35 @@ class InventoryWriter:
                 self._due_ms = 0
                 continue
             try:
-                steps += self._step(bucket, inventory.parse_inventory_config(document))
+                steps += self._step(bucket, document)
+                self._refusals.pop(item[:2], None)
                 self._backoff.succeed(item)
             except Exception as error:  # noqa: BLE001 -- the other inventories continue
+                if isinstance(error, S3Error) and error.status == 403:
+                    self._refusals[item[:2]] = error.message
                 self._backoff.fail(item)
                 self._due_ms = 0
                 self._failed(f"inventory {name} of {bucket.name}: {describe_error(error)}")
         return steps
 
-    def _step(self, bucket: Bucket, config: InventoryConfig) -> bool:
-        note, now_ms = f"{NOTE_PREFIX}{bucket.bucket_id.hex()}/{config.inventory_id}", self._sources.now_ms()
+    def stop_reasons(self, bucket: Bucket) -> Iterator[str]:
+        """For each inventory of a bucket, the permission or quota that it lacks, or ""."""
+        for name, document in self._store.configs_scan(bucket.bucket_id, CONFIG_KIND, "", limits.NAMED_CONFIGS_MAX):
+            config = inventory.parse_inventory_config(document)
+            if config.enabled and config.file_format == inventory.CSV:
+                try:
+                    self._target(bucket, config, document)
+                except Missing:
+                    yield f"the destination {config.target} does not exist"
+                except S3Error as error:
+                    yield error.reason or error.message
+                refusal = self._refusals.get((bucket.bucket_id, name))
+                if refusal and self._read(_note(bucket, config)).next_ms <= self._sources.now_ms():
+                    yield refusal  # unless another node has completed the run since
+
+    def _step(self, bucket: Bucket, document: bytes) -> bool:
+        config = inventory.parse_inventory_config(document)
+        note, now_ms = _note(bucket, config), self._sources.now_ms()
         run = self._read(note)
         if not config.enabled or config.file_format != inventory.CSV:
             return False
@@ -108,7 +140,7 @@ class InventoryWriter:
             return False
         if not run.begun_ms:
             run = _Run(begun_ms=now_ms)
-        target = self._target(bucket, config)
+        target = self._target(bucket, config, document)
         rows, place = self._rows(bucket, config, run)
         if rows:
             run = run._replace(files=(*run.files, self._write_file(bucket, target, config, b"".join(rows))))
@@ -124,12 +156,30 @@ class InventoryWriter:
         days = _WEEK if config.weekly else 1
         return self._clock.due_ms(now_ms, days) if self._clock.day_ms else (now_ms // DAY_MS + days) * DAY_MS
 
-    def _target(self, bucket: Bucket, config: InventoryConfig) -> Bucket:
-        """The destination bucket. Raises Missing when it was deleted, and S3Error when it has another owner."""
+    def _target(self, bucket: Bucket, config: InventoryConfig, document: bytes) -> _Destination:
+        """Authorize a step. Raises Missing when the destination was deleted, and AccessDenied."""
         target = self._store.bucket_get(config.target)
         if target.owner != bucket.owner:
             raise S3Error("AccessDenied", reason="the target bucket belongs to another account")
-        return target
+        named = config.inventory_id, document
+        principal = self._principals.of_named(self._store, bucket, CONFIG_KIND, named, self._sources.now_ms())
+        if not principal.controls(bucket):
+            action = "s3:ListBucketVersions" if config.all_versions else "s3:ListBucket"
+            principal.require([RequestedAction(bucket, action, config.filter_prefix, listed=True)])
+        headers = {} if config.encryption is None else config.encryption.headers
+        destination = _Destination(target, principal.with_headers(headers))
+        # All of them now: if only the manifest were denied, each attempt would leave another data file.
+        where = inventory.manifest_folder(bucket, config, self._sources.now_ms())
+        data = f"{inventory.folder(bucket, config)}/data/*.csv.gz"
+        for key in (data, f"{where}/manifest.json", f"{where}/manifest.checksum"):
+            self._authorize_write(bucket, destination, key)
+        return destination
+
+    def _authorize_write(self, bucket: Bucket, target: _Destination, key: str) -> None:
+        """As on S3, the destination's policy may grant the write to the service instead of the principal."""
+        effect = service_effect(self._directory, S3_SERVICE, bucket, target.bucket, key, self._sources.now_ms())
+        write = RequestedAction(target.bucket, "s3:PutObject", key.encode())
+        target.principal.require([write], is_granted=effect is Effect.ALLOW)
 
     def _rows(self, bucket: Bucket, config: InventoryConfig, run: _Run) -> tuple[list[bytes], tuple[bytes, int] | None]:
         """The rows of the next file, and the (key, seq) after which the following one begins; None at the end."""
@@ -151,20 +201,24 @@ class InventoryWriter:
             return []
         return [inventory.csv_row(bucket, version, latest, config)]
 
-    def _write_file(self, bucket: Bucket, target: Bucket, config: InventoryConfig, rows: bytes) -> InventoryFile:
+    def _write_file(self, bucket: Bucket, target: _Destination, config: InventoryConfig, rows: bytes) -> InventoryFile:
         data = gzip.compress(rows, mtime=0)
         key = f"{inventory.folder(bucket, config)}/data/{self._sources.new_id().hex()}.csv.gz"
-        self._put(target, config, key, data)
+        self._put(bucket, target, config, key, data)
         return InventoryFile(key, len(data), md5(data, usedforsecurity=False).hexdigest())
 
-    def _write_manifest(self, bucket: Bucket, target: Bucket, config: InventoryConfig, run: _Run) -> None:
+    def _write_manifest(self, bucket: Bucket, target: _Destination, config: InventoryConfig, run: _Run) -> None:
         where = inventory.manifest_folder(bucket, config, run.begun_ms)
         data = inventory.manifest(bucket, config, run.begun_ms, run.files)
-        self._put(target, config, f"{where}/manifest.json", data)
-        self._put(target, config, f"{where}/manifest.checksum", md5(data, usedforsecurity=False).hexdigest().encode())
+        self._put(bucket, target, config, f"{where}/manifest.json", data)
+        self._put(
+            bucket, target, config, f"{where}/manifest.checksum", md5(data, usedforsecurity=False).hexdigest().encode()
+        )
 
-    def _put(self, target: Bucket, config: InventoryConfig, key: str, data: bytes) -> None:
-        caller = Caller("", target.owner, "", "", root=True, principal=SERVICE)
+    def _put(self, bucket: Bucket, destination: _Destination, config: InventoryConfig, key: str, data: bytes) -> None:
+        self._authorize_write(bucket, destination, key)
+        target = destination.bucket
+        caller = Caller("", target.owner, "", "", root=True, principal=S3_SERVICE)
         call = RequestContext(caller, "", self._sources.now_ms(), RequestTrace())
         incoming = UploadBody(BytesBody(data), NOTHING_DECLARED)
         options = WriteOptions(encryption=config.encryption)
@@ -179,6 +233,10 @@ class InventoryWriter:
 
     def _write(self, note: str, run: _Run) -> None:
         self._store.note_put(note, json.dumps(run._asdict()).encode())
+
+
+def _note(bucket: Bucket, config: InventoryConfig) -> str:
+    return f"{NOTE_PREFIX}{bucket.bucket_id.hex()}/{config.inventory_id}"
 
 
 def _prefix_end(prefix: bytes) -> bytes | None:

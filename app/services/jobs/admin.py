@@ -17,6 +17,7 @@ from app.core.snapshot_model import ORIGIN_RESTORE, Snapshot
 from app.core.snapshot_rules import ALIAS_SUFFIX, snapshot_arn
 from app.services.auth.authorization import AuthorizationRequest, evaluate, require_allowed, require_snapshot_read
 from app.services.context import RequestContext
+from app.services.deferred.submitters import owner_of, submitter_of
 from app.services.jobs.backup_access import ContentsQuery
 from app.services.jobs.backup_restores import prepare_restore
 from app.services.jobs.queue import KEPT_MS, UNFINISHED_MAX, JobQueue, QueuedJob
@@ -38,7 +39,6 @@ from app.services.jobs.records import (
 from app.services.jobs.repairs import prepare_repair
 from app.services.jobs.restores import authorize_restore
 from app.services.jobs.sources import KeySelection, authorize_listing
-from app.services.jobs.submitters import owner_of, submitter_of
 from app.services.jobs.transfers import ObjectServices
 from app.services.s3.buckets import Buckets, NewBucket
 from app.services.snapshots.admin import Snapshots

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from app.core.errors import Corrupt, LaterRelease, S3Error
 from app.core.harm import Harm
 from app.core.snapshot_rules import snapshot_arn
+from app.services.deferred.submitters import Submitter
 
 QUEUE: Final = "jobs"
 UNFINISHED: Final = b"u"
@@ -63,28 +64,6 @@ class AlreadyDone(S3Error):
 
     def __init__(self) -> None:
         super().__init__("PreconditionFailed")
-
-
-@dataclass(frozen=True, slots=True)
-class Submitter:
-    """Identifies the credentials that submitted a job; contains no secret.
-
-    `owner`: identifies the user, or the role and session name, within the account. `session`: the document of temporary
-    credentials without their secret, "" for a long-term key. `key_ms`: when a long-term key was created. `version`: of
-    the control state. `remote` and the fields after it: as in RequestFacts, for policy conditions.
-    """
-
-    account_id: str
-    owner: str
-    arn: str
-    access_key: str
-    key_ms: int = 0
-    session: str = ""
-    version: int = 0
-    remote: str = ""
-    secure: bool = False
-    auth_type: str = ""
-    signature_version: str = ""
 
 
 @dataclass(frozen=True, slots=True)

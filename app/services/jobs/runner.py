@@ -33,6 +33,7 @@ from app.core.harm import summarize
 from app.core.snapshot_model import Snapshot, SnapshotDeleted, SnapshotLocked
 from app.services.background.pauses import were_deletions_paused
 from app.services.context import Caller, RequestContext, RequestTrace
+from app.services.deferred.submitters import request_facts
 from app.services.jobs.guards import HarmRefused
 from app.services.jobs.operations import KeyOutcome, Plan
 from app.services.jobs.plans import clean_up, plan_job
@@ -57,7 +58,7 @@ from app.services.jobs.records import (
     Position,
 )
 from app.services.jobs.sources import Item
-from app.services.jobs.submitters import current_caller, request_facts, require_unexpired
+from app.services.jobs.submitters import current_caller, require_unexpired
 from app.services.jobs.transfers import ObjectServices
 
 LEASE_MS: Final = 30_000

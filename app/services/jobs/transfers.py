@@ -15,12 +15,15 @@ from app.core import limits
 from app.core.checksums import DEFAULT_ALGORITHM
 from app.core.errors import Missing, S3Error
 from app.core.harm import Harm
-from app.core.model import NO_LOCK, Attributes, Bucket, ObjectLock, Version, iso_time
-from app.core.s3 import acl, object_lock
-from app.core.s3.encryption import BUCKET_KEY_HEADER, KMS_SCHEMES, SSE_C, encryption_headers, parse_encryption_headers
-from app.core.s3.headers import RENAME_CLIENT_HEADER, STANDARD, TAGGING_HEADER, WriteOptions, write_tagging_header
+from app.core.model import NO_LOCK, Attributes, Bucket, ObjectLock, Version
+from app.core.s3 import acl
+from app.core.s3.encryption import SSE_C, parse_encryption_headers
+from app.core.s3.headers import RENAME_CLIENT_HEADER, STANDARD, WriteOptions
 from app.core.s3.inheritance import CONSOLE_MOVE
 from app.core.s3.versions import least_seq
+from app.core.s3.write_headers import grants_of as grants_of
+from app.core.s3.write_headers import requested_grant
+from app.core.s3.write_headers import write_headers as write_headers
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext
@@ -54,38 +57,6 @@ def transfer_selection(request: JobRequest) -> KeySelection:
     """The sources. A destination inside a selected prefix is left out, so that no copy is copied again."""
     is_inside = request.target_bucket == request.bucket and request.to not in request.prefixes
     return KeySelection(request.keys, request.prefixes, request.to.encode() if is_inside else None)
-
-
-def write_headers(attributes: Attributes, grants: tuple[acl.Grant, ...] = ()) -> dict[str, str]:
-    """The headers of a PUT that requests these attributes."""
-    headers = {name.lower(): value for name, value in encryption_headers(attributes.encryption, with_context=True)}
-    if attributes.encryption is not None and attributes.encryption.scheme in KMS_SCHEMES:
-        headers.setdefault(BUCKET_KEY_HEADER, "false")
-    if attributes.tags:
-        headers[TAGGING_HEADER] = write_tagging_header(attributes.tags)
-    if attributes.storage_class != STANDARD:
-        headers["x-amz-storage-class"] = attributes.storage_class
-    if attributes.lock.mode:
-        headers[object_lock.MODE_HEADER] = attributes.lock.mode
-        headers[object_lock.RETAIN_UNTIL_HEADER] = iso_time(attributes.lock.until_ms)
-    if attributes.lock.legal_hold:
-        headers[object_lock.LEGAL_HOLD_HEADER] = "ON"
-    for grant in map(_requested_grant, grants):
-        name = "x-amz-grant-" + grant.permission.lower().replace("_", "-")
-        headers[name] = ", ".join(filter(None, (headers.get(name), f'{grant.kind}="{grant.value}"')))
-    return headers
-
-
-def grants_of(version: Version, bucket: Bucket) -> tuple[acl.Grant, ...]:
-    """The grants of a version in its bucket; none for a private object, or where ACLs are disabled."""
-    if not version.attributes.acl or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED:
-        return ()
-    return acl.decode(version.attributes.acl, version.owner)
-
-
-def _requested_grant(grant: acl.Grant) -> acl.RequestedGrant:
-    uri = acl.URI_OF_GROUP.get(grant.grantee)
-    return acl.RequestedGrant("id" if uri is None else "uri", uri or grant.grantee, grant.permission)
 
 
 class Transfer:
@@ -217,7 +188,7 @@ class Transfer:
         plain = replace(
             attributes, headers={**attributes.headers, RENAME_CLIENT_HEADER: stamp}, lock=NO_LOCK, encryption=None
         )
-        requested_acl = acl.AclRequest(asked=tuple(map(_requested_grant, grants))) if grants else None
+        requested_acl = acl.AclRequest(asked=tuple(map(requested_grant, grants))) if grants else None
         options = WriteOptions(plain, requested_acl, attributes.lock, parse_encryption_headers(headers))
         try:
             new_object = services.new_objects.build(call, bucket, key, options)

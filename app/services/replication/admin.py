@@ -1,7 +1,7 @@
 """Replication status and resynchronization, for operators."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -9,11 +9,12 @@ from app.core import limits
 from app.core.errors import CommandRefused, Missing, S3Error, Unavailable
 from app.core.model import Bucket
 from app.core.s3.buckets import REPLICATION
-from app.core.s3.replication import ACTIVE_CONFIG, QUEUE_PREFIX, active_rules, queue_name, rules_of
+from app.core.s3.replication import ACTIVE_CONFIG, QUEUE_PREFIX, Destination, active_rules, queue_name, rules_of
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.context import ClockAndIds
 from app.services.lookups import IdleGate
+from app.services.replication.access import ReplicationAccess
 from app.services.replication.config import RESYNCS, ROUTES, Resync, Route, start_resync
 from app.services.replication.owners import stop_reason
 from app.services.replication.routes import RETRIED, STANDINGS, RouteStatistics, failed_since_resync, routes
@@ -30,7 +31,8 @@ class Backlog(NamedTuple):
 class RouteStatus(NamedTuple):
     """How the replication of a bucket to one destination does. `waiting`: versions, counted up to a limit. `lag_s`:
     since the oldest of them was written or changed. `resyncing`: older versions are being queued. `error`: the last
-    one, at `error_ms`. `active`: a rule sends there now. `stopped`: another account owns the destination."""
+    one, at `error_ms`. `active`: a rule sends there now. `stopped`: another account owns the destination, or the
+    principal of the rules has lost its access."""
 
     bucket: str
     destination: str
@@ -49,7 +51,14 @@ class RouteStatus(NamedTuple):
 class ReplicationStatus:
     """Reports the status of replication, and starts resyncs. `own_store()`: this store as a remote."""
 
-    def __init__(self, store: MetadataStore, sources: ClockAndIds, own_store: Callable[[], RemoteStore]) -> None:
+    def __init__(
+        self,
+        store: MetadataStore,
+        sources: ClockAndIds,
+        own_store: Callable[[], RemoteStore],
+        access: ReplicationAccess,
+    ) -> None:
+        self._access = access
         self._store = store
         self._sources = sources
         self._own_store = own_store
@@ -93,7 +102,7 @@ class ReplicationStatus:
                 continue
             queue = queue_name(route.bucket_id, route.destination)
             standing, oldest = RouteStatistics.read(store, route), store.tasks_due(queue, now_ms, 1)
-            stopped = stop_reason(store, source, route.destination)
+            stopped = self._stop_reason(source, route.destination)
             found.append(
                 RouteStatus(
                     bucket=route.bucket,
@@ -111,6 +120,18 @@ class ReplicationStatus:
                 )
             )
         return found
+
+    def stop_reasons(self, source: Bucket) -> Iterator[str]:
+        """For each destination of a bucket, the permission or quota that its versions wait for, or ""."""
+        for to in sorted({rule.destination for rule in active_rules(source)}):
+            yield self._stop_reason(source, to)
+            for oldest in self._store.tasks_due(queue_name(source.bucket_id, to), self._sources.now_ms(), 1):
+                last = RouteStatistics.read(self._store, Route(source.bucket_id, source.name, to))
+                if "QuotaExceeded" in last.error and last.error_ms >= oldest.due_ms:
+                    yield f"{to.bucket}: {last.error}"
+
+    def _stop_reason(self, source: Bucket, to: Destination) -> str:
+        return stop_reason(self._store, source, to) or self._access.stop_reason(source, to)
 
     def resync(self, name: str, *, only_failed: bool) -> None:
         """Queue every version that the rules of a bucket copy and a destination lacks, or only those that one refused.

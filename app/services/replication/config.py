@@ -27,6 +27,7 @@ from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.auth.acls import BucketRef, amend_bucket
 from app.services.auth.authorization import AuthorizationRequest, Authorizer, evaluate
 from app.services.context import RequestContext
+from app.services.deferred.principals import PRINCIPAL_SUFFIX, principal_record
 from app.services.replication.owners import bound_owners, encode_owners
 from app.services.s3.buckets import ReadDocument
 
@@ -35,7 +36,8 @@ ROUTES: Final = "replication/"
 RESYNCS: Final = "resync/"
 """Notes of buckets whose older versions are being queued."""
 _PERMISSIONS: Final = ("s3:ReplicateObject", "s3:ReplicateDelete", "s3:ReplicateTags")
-_READING: Final = ("s3:GetObjectVersionForReplication", "s3:GetObjectVersion", "s3:GetObject")
+READ_ACTIONS: Final = ("s3:GetObjectVersionForReplication", "s3:GetObjectVersion", "s3:GetObject")
+_PRINCIPAL: Final = REPLICATION.name + PRINCIPAL_SUFFIX
 _NO_VERSIONING: Final = "Destination bucket must have versioning enabled."
 
 
@@ -113,10 +115,12 @@ class ReplicationSettings:
                 owners[destination.bucket] = self._check_local(call, bucket.bucket, own).owner
             if reason := migration_loop(bucket.bucket, destination, self._state().remotes.get):
                 raise S3Error("InvalidRequest", reason)
-        self.activate(bucket.bucket, node, call.now_ms, owners)
+        self.activate(bucket.bucket, node, call, owners)
 
-    def activate(self, bucket: Bucket, node: XmlNode, now_ms: int, owners: Mapping[str, str] | None = None) -> None:
-        """Store a configuration that was checked, and begin to act on it. `owners`: of the local destinations."""
+    def activate(
+        self, bucket: Bucket, node: XmlNode, call: RequestContext, owners: Mapping[str, str] | None = None
+    ) -> None:
+        """Store a configuration that was checked, and act on it as the caller. `owners`: of the local destinations."""
         if self._state().written_formats < REMOTES:
             text = (
                 "A node runs an older release that does not support replication. Upgrade all nodes first; see zapfs "
@@ -124,6 +128,7 @@ class ReplicationSettings:
             )
             raise S3Error("InvalidRequest", text)
         rules, document = rules_of(node), REPLICATION.grammar.write(node)
+        record = principal_record(call, self._state(), document)
         for destination in _destinations(rules):
             route = Route(bucket.bucket_id, bucket.name, destination)
             self._store.note_put(route.note, route.encode())
@@ -133,18 +138,18 @@ class ReplicationSettings:
             # A disabled rule keeps its binding, so that enabling it is no consent to a new owner.
             kept = {name: owner for name, owner in bound_owners(current).items() if name.encode() in document}
             bindings = encode_owners({**kept, **(owners or {})})
-            own = {REPLICATION.name: document, ACTIVE_CONFIG: bindings, SHARED_CONFIG: b"1"}
+            own = {REPLICATION.name: document, ACTIVE_CONFIG: bindings, SHARED_CONFIG: b"1", _PRINCIPAL: record}
             return replace(current, configs={**current.configs, **own})
 
         amend_bucket(self._store, bucket, amend)
         if any(rule.existing for rule in rules):
-            start_resync(self._store, bucket.bucket_id, Resync(only_failed=False, begun_ms=now_ms))
+            start_resync(self._store, bucket.bucket_id, Resync(only_failed=False, begun_ms=call.now_ms))
 
     def delete(self, call: RequestContext, target: BucketRef) -> None:
         """Remove the configuration, if there is one; durable on return. What is queued is not sent any more."""
         bucket = self._guard.authorize(call, target.bucket, REPLICATION.writes, expected_owner=target.expected_owner)
         if REPLICATION.name in bucket.bucket.configs:
-            amend_bucket(self._store, bucket.bucket, partial(_without, (REPLICATION.name, ACTIVE_CONFIG)))
+            amend_bucket(self._store, bucket.bucket, partial(_without, (REPLICATION.name, ACTIVE_CONFIG, _PRINCIPAL)))
 
     def _check_local(self, call: RequestContext, source: Bucket, rules: list[ReplicationRule]) -> Bucket:
         """Check the rules of one local destination, and return its bucket."""
@@ -159,7 +164,7 @@ class ReplicationSettings:
             self._guard.authorize(call, target.name, action, prefix + b"*")
             self._guard.require_below(call, target, (action,), prefix)
         for prefix in prefixes:
-            self._guard.require_below(call, source, _READING, prefix)
+            self._guard.require_below(call, source, READ_ACTIONS, prefix)
         state = self._state()
         for account_id in {rule.account for rule in rules if rule.account}:
             account = state.accounts.get(state.by_account_id.get(account_id, ""))
@@ -175,8 +180,7 @@ class ReplicationSettings:
     def _check_remote(self, call: RequestContext, destination: Destination) -> None:
         name, state = destination.remote, self._state()
         account = state.accounts.get(state.by_account_id.get(call.caller.account_id, ""))
-        request = AuthorizationRequest("admin:UseRemote", f"arn:aws:zapfs:::remotes/{name}")
-        if account is None or not account.root or not evaluate(call, request).allowed:
+        if account is None or not account.root or not evaluate(call, remote_use(name)).allowed:
             text = f"Replication to the remote {name} requires a user of the operator's account with admin:UseRemote."
             raise S3Error("AccessDenied", text)
         if name not in state.remotes:
@@ -192,6 +196,11 @@ class ReplicationSettings:
             raise S3Error("ServiceUnavailable", f"The remote {name} is unavailable: {error}") from error
         if response.get("Status") != "Enabled":
             raise S3Error("InvalidRequest", _NO_VERSIONING)
+
+
+def remote_use(name: str) -> AuthorizationRequest:
+    """The permission to replicate to a remote."""
+    return AuthorizationRequest("admin:UseRemote", f"arn:aws:zapfs:::remotes/{name}")
 
 
 def migration_loop(bucket: Bucket, destination: Destination, remote: Callable[[str], Remote | None]) -> str:

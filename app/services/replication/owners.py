@@ -1,6 +1,6 @@
 """Binds each local destination of a bucket to the account that owned it when the rules were saved.
 
-Any account can take the name of a deleted bucket, and local replicas are written as the operator's root user.
+Any account can take the name of a deleted bucket, and grant the rule's principal access to it.
 
 The bindings are the value of ACTIVE_CONFIG: a JSON object from bucket names to canonical ids. Releases up to 0.3.0
 ignore that value, and store `1` when they save rules.

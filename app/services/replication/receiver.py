@@ -11,7 +11,7 @@ from app.core.cluster import ClusterState
 from app.core.cluster.state import REMOTES
 from app.core.errors import Missing, PlaceTaken, S3Error
 from app.core.model import Attributes, Bucket, Version, Versioning
-from app.core.policy.document import SERVICE
+from app.core.policy.document import S3_SERVICE
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, ownership_of
 from app.core.s3.headers import WriteOptions
 from app.core.s3.object_lock import lock_of_new_version
@@ -162,4 +162,4 @@ def _require_lock(bucket: Bucket) -> None:
 
 
 def _as_server(call: RequestContext, bucket: Bucket) -> RequestContext:
-    return call._replace(caller=Caller("", bucket.owner, "", "", root=True, principal=SERVICE))
+    return call._replace(caller=Caller("", bucket.owner, "", "", root=True, principal=S3_SERVICE))

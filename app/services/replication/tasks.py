@@ -29,9 +29,11 @@ from app.core.s3.replication import (
 from app.ports.metadata import Announce, MetadataStore
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.context import Caller, RequestContext, RequestTrace
+from app.services.deferred.principals import RuleDenied
 from app.services.events import system_event_tasks
+from app.services.replication.access import ReplicationAccess
 from app.services.replication.config import Route, migration_loop
-from app.services.replication.owners import AccountIdOf, ExpectingOwner, bind_owners, bound_owners, stop_reason
+from app.services.replication.owners import ExpectingOwner, bind_owners, bound_owners, stop_reason
 from app.services.replication.sender import Parcel, ReplicaSender, RouteBlocked
 from app.services.storage.outgoing import SourceUnavailable
 
@@ -51,9 +53,9 @@ class ReplicationTasks:
         now_ms: Callable[[], int],
         refused: Callable[[Route, bytes, str], object],
         remote: Callable[[str], RemoteStore],
-        account_id: AccountIdOf,
+        access: ReplicationAccess,
     ) -> None:
-        self._account_id = account_id
+        self._access = access
         self._remote = remote
         self._store = store
         self._sender = sender
@@ -85,20 +87,26 @@ class ReplicationTasks:
             # Queued by a resync. From now on changes of its tags and lock queue a task too.
             self._amend(version, lambda state: sent_to(state, to, dict(state.sent).get(to.token, PENDING)))
             return self.perform(remote, route, errand, is_last_attempt=is_last_attempt)
+        owner = "" if to.remote else self._bound_owner(bucket, to)
+        try:
+            principal = self._access.authorize(bucket, to, rule, version)
+        except RuleDenied as denied:
+            self._refuse(bucket, route, version, f"AccessDenied: {denied.message}")
+            return False
         if not to.remote:
-            remote = self._for_bound_owner(remote, bucket, to)
+            remote = ExpectingOwner(self._access.own_store_for(principal), owner)
         send = partial(self._sender.send, _server_call(bucket, self._now_ms()), remote, rule, to, parcel)
         return self._send(send, bucket, route, parcel, is_last_attempt)
 
-    def _for_bound_owner(self, own_store: RemoteStore, bucket: Bucket, to: Destination) -> RemoteStore:
-        """Restrict requests to the account to which a local destination is bound. Raises RouteBlocked."""
-        current = bind_owners(self._store, bucket, self._account_id)
+    def _bound_owner(self, bucket: Bucket, to: Destination) -> str:
+        """The id of the account to which a local destination is bound. Raises RouteBlocked."""
+        current = bind_owners(self._store, bucket, self._access.account_id)
         owner = bound_owners(current).get(to.bucket)
         if owner is None or current.bucket_id != bucket.bucket_id:
             raise RouteBlocked("The replication configuration has just changed.")
         if reason := stop_reason(self._store, current, to):
             raise RouteBlocked(reason)
-        return ExpectingOwner(own_store, self._account_id(owner))
+        return self._access.account_id(owner)
 
     def _find_remote(self, name: str) -> Remote | None:
         try:

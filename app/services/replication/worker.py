@@ -26,8 +26,9 @@ from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
 from app.services.lookups import IdleGate
+from app.services.replication.access import ReplicationAccess
 from app.services.replication.config import Route
-from app.services.replication.owners import AccountIdOf, bind_owners
+from app.services.replication.owners import bind_owners
 from app.services.replication.resync import Resyncing
 from app.services.replication.routes import Standings, routes
 from app.services.replication.sender import ReplicaSender, RouteBlocked
@@ -47,10 +48,6 @@ class ReplicationCounts(NamedTuple):
     failed: int = 0
 
 
-def _no_account(_canonical_id: str) -> str:
-    return ""
-
-
 class ReplicationDeps(NamedTuple):
     """The dependencies of the replication worker.
 
@@ -63,7 +60,7 @@ class ReplicationDeps(NamedTuple):
     sources: ClockAndIds
     holder: str
     log: Callable[[str], object]
-    account_id: AccountIdOf = _no_account
+    access: ReplicationAccess
 
 
 class Replicator:
@@ -88,7 +85,7 @@ class Replicator:
             return
         for name in {route.bucket for route in routes(store) if not route.destination.remote}:
             with suppress(Missing):  # the source was deleted
-                bind_owners(store, store.bucket_get(name), self._deps.account_id)
+                bind_owners(store, store.bucket_get(name), self._deps.access.account_id)
         self._gate.rest()
 
     def turn(self) -> None:
@@ -131,7 +128,7 @@ class _Lane:
         self._deps = deps
         self._remote = remote
         self._tasks = ReplicationTasks(
-            deps.store, deps.sender, deps.sources.now_ms, self._count_refusal, deps.remote, deps.account_id
+            deps.store, deps.sender, deps.sources.now_ms, self._count_refusal, deps.remote, deps.access
         )
         self._standings = Standings(deps.store, deps.sources.now_ms)
         self._backoff = Backoff(deps.sources.now_ms, limits.BACKOFF_MS_FIRST, limits.REPLICATION_REST_MS_MAX)

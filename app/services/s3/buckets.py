@@ -43,7 +43,7 @@ from app.core.s3.compatibility import setting_hint
 from app.core.s3.encryption import SSE_S3
 from app.core.s3.headers import STANDARD, Tags
 from app.core.s3.listing import ListingPage, ListingQuery, list_page
-from app.core.s3.notifications import WATCH_CONFIG
+from app.core.s3.notifications import NOTIFICATION_CONFIG, WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import MIGRATION_CONFIG, parse_version_id, version_ref_of
 from app.core.s3.xml import XmlNode
@@ -54,6 +54,7 @@ from app.runtime.tasks import take_turn
 from app.services.auth.acls import ACL_HINT, AclResolver, BucketRef, amend_bucket
 from app.services.auth.authorization import Authorizer, ignores_acl
 from app.services.context import ClockAndIds, RequestContext
+from app.services.deferred.principals import PRINCIPAL_SUFFIX, principal_record, put_named_record
 from app.services.lookups import all_buckets
 
 _REVEAL_BUCKET: Final = ("s3:ListBucket", "s3:GetBucketLocation")
@@ -444,6 +445,9 @@ class BucketConfigs:
             raise S3Error("IdMismatch")
         try:
             document = kind.grammar.write(node)
+            if kind is buckets.INVENTORY:
+                record = principal_record(call, self._guard.directory.state(), document)
+                put_named_record(self._store, bucket, kind.name, name, record)
             self._store.config_put(bucket.bucket_id, kind.name, name, document, limits.NAMED_CONFIGS_MAX)
         except Conflict:
             raise S3Error("TooManyConfigurations") from None
@@ -502,7 +506,10 @@ class RuleConfigs:
         """Store the documents that `make` returns; durable on return. Raises what `make` raises, NoSuchBucket,
         AccessDenied."""
         bucket = self._authorize(call, request)
-        changes = make(bucket)
+        changes = dict(make(bucket))
+        if NOTIFICATION_CONFIG in changes:
+            document, state = changes[NOTIFICATION_CONFIG], self._guard.directory.state()
+            changes[NOTIFICATION_CONFIG + PRINCIPAL_SUFFIX] = document and principal_record(call, state, document)
 
         def amend(current: Bucket) -> Bucket:
             configs = {**current.configs, **changes}

@@ -206,6 +206,7 @@ class Objects:
         self._writer = writer
         self._reader = reader
         self._guard = guard
+        self.directory = guard.directory
         self._new_objects = new_objects
         self._single_machine_options = ContentOptions(inline_bytes=inline_bytes)
 

@@ -96,7 +96,7 @@ class ObjectEncryption:
         scheme = requested.scheme or default.scheme
         if scheme in KMS_SCHEMES:
             _refuse_anonymous(call)
-            return self._begin_kms(bucket.bucket_id, key, requested._replace(scheme=scheme), default)
+            return self._begin_kms(bucket, key, requested._replace(scheme=scheme), default)
         if scheme == SSE_S3:
             return self._seal(
                 self._keyring.server_key(), KeyBinding(SSE_S3, bucket.bucket_id, key), Encryption(SSE_S3, b"")
@@ -111,15 +111,17 @@ class ObjectEncryption:
         return self._seal(WrappingKey(customer.key, 0, ""), KeyBinding(SSE_C, bucket_id, key), encryption)
 
     def _begin_kms(
-        self, bucket_id: BucketId, key: bytes, requested: RequestedEncryption, default: DefaultEncryption
+        self, bucket: Bucket, key: bytes, requested: RequestedEncryption, default: DefaultEncryption
     ) -> OpenedEncryption:
         """The bucket's default fills in what the request leaves open; its key applies only if both name the same
         scheme."""
         same_scheme = requested.scheme == default.scheme
-        wrapping = self._keyring.kms_key(requested.key_name or (default.key_name if same_scheme else ""))
+        wrapping = self._keyring.kms_key_for(
+            requested.key_name or (default.key_name if same_scheme else ""), bucket.owner
+        )
         bucket_key = default.bucket_key if requested.bucket_key is None else requested.bucket_key
         encryption = Encryption(requested.scheme, b"", wrapping.arn, context=requested.context, bucket_key=bucket_key)
-        return self._seal(wrapping, KeyBinding(requested.scheme, bucket_id, key, requested.context), encryption)
+        return self._seal(wrapping, KeyBinding(requested.scheme, bucket.bucket_id, key, requested.context), encryption)
 
     def _seal(self, wrapping: WrappingKey, binding: KeyBinding, encryption: Encryption) -> OpenedEncryption:
         data_key = self._random(KEY_BYTES)

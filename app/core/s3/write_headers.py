@@ -1,0 +1,39 @@
+"""Describes an object by the headers of the PUT that would create it, which is what policy conditions refer to."""
+
+from app.core.model import Attributes, Bucket, Version, iso_time
+from app.core.s3 import acl, object_lock
+from app.core.s3.encryption import BUCKET_KEY_HEADER, KMS_SCHEMES, encryption_headers
+from app.core.s3.headers import STANDARD, TAGGING_HEADER, write_tagging_header
+
+
+def write_headers(attributes: Attributes, grants: tuple[acl.Grant, ...] = ()) -> dict[str, str]:
+    """The headers of a PUT that requests these attributes."""
+    headers = {name.lower(): value for name, value in encryption_headers(attributes.encryption, with_context=True)}
+    if attributes.encryption is not None and attributes.encryption.scheme in KMS_SCHEMES:
+        headers.setdefault(BUCKET_KEY_HEADER, "false")
+    if attributes.tags:
+        headers[TAGGING_HEADER] = write_tagging_header(attributes.tags)
+    if attributes.storage_class != STANDARD:
+        headers["x-amz-storage-class"] = attributes.storage_class
+    if attributes.lock.mode:
+        headers[object_lock.MODE_HEADER] = attributes.lock.mode
+        headers[object_lock.RETAIN_UNTIL_HEADER] = iso_time(attributes.lock.until_ms)
+    if attributes.lock.legal_hold:
+        headers[object_lock.LEGAL_HOLD_HEADER] = "ON"
+    for grant in map(requested_grant, grants):
+        name = "x-amz-grant-" + grant.permission.lower().replace("_", "-")
+        headers[name] = ", ".join(filter(None, (headers.get(name), f'{grant.kind}="{grant.value}"')))
+    return headers
+
+
+def grants_of(version: Version, bucket: Bucket) -> tuple[acl.Grant, ...]:
+    """The grants of a version in its bucket; none for a private object, or where ACLs are disabled."""
+    if not version.attributes.acl or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED:
+        return ()
+    return acl.decode(version.attributes.acl, version.owner)
+
+
+def requested_grant(grant: acl.Grant) -> acl.RequestedGrant:
+    """A stored grant as a request would state it."""
+    uri = acl.URI_OF_GROUP.get(grant.grantee)
+    return acl.RequestedGrant("id" if uri is None else "uri", uri or grant.grantee, grant.permission)

@@ -1,0 +1,1 @@
+"""The principals and permissions of the work that bucket rules cause later. Manual: docs/rule-permissions.md"""
