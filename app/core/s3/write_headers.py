@@ -1,9 +1,33 @@
 """Describes an object by the headers of the PUT that would create it, which is what policy conditions refer to."""
 
-from app.core.model import Attributes, Bucket, Version, iso_time
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from app.core.model import NO_LOCK, Attributes, Bucket, Version, iso_time
 from app.core.s3 import acl, object_lock
 from app.core.s3.encryption import BUCKET_KEY_HEADER, KMS_SCHEMES, encryption_headers
 from app.core.s3.headers import STANDARD, TAGGING_HEADER, write_tagging_header
+
+_REDIRECT: Final = "x-amz-website-redirect-location"
+_ATTRIBUTE_HEADERS: Final = (
+    "x-amz-acl",
+    "x-amz-grant-",
+    "x-amz-object-lock-",
+    "x-amz-server-side-encryption",
+    "x-amz-storage-class",
+    _REDIRECT,
+    TAGGING_HEADER,
+)
+
+
+def rename_headers(sent: Mapping[str, str], version: Version, bucket: Bucket) -> dict[str, str]:
+    """The headers of a rename, with the attributes that the object keeps in place of those that the client sent."""
+    attributes = replace(version.attributes, lock=NO_LOCK)
+    headers = {name: value for name, value in sent.items() if not name.startswith(_ATTRIBUTE_HEADERS)}
+    if _REDIRECT in attributes.headers:
+        headers[_REDIRECT] = attributes.headers[_REDIRECT]
+    return headers | write_headers(attributes, grants_of(version, bucket))
 
 
 def write_headers(attributes: Attributes, grants: tuple[acl.Grant, ...] = ()) -> dict[str, str]:

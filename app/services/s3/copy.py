@@ -37,6 +37,7 @@ from app.core.s3.headers import TAGGING_HEADER as TAGGING
 from app.core.s3.inheritance import APPEND, COPY, RENAME, inherit
 from app.core.s3.object_lock import lock_of_new_version
 from app.core.s3.versions import least_seq, written_version_id
+from app.core.s3.write_headers import rename_headers
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import Append, MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorization, Authorizer
@@ -379,25 +380,36 @@ class ObjectRenamer:
         AccessDenied (also for a locked object), IdempotencyParameterMismatch, SlowDown and what the preconditions
         raise."""
         target, source_key = request.target, request.source_key
-        authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
         source_authorization = self._guard.authorize(
             call, target.bucket, "s3:DeleteObject", source_key, target.expected_owner
         )
         if source_key == target.key:
             raise S3Error("InvalidRequest", "The source and the destination of a rename are the same object.")
-        earlier = self._find_earlier_result(authorization, request)
+        bucket = source_authorization.bucket
+        earlier = self._find_earlier_result(call, bucket, request)
         if earlier is not None:
             return earlier
         tried: list[Version] = []
         for _ in range(RENAME_ATTEMPTS_MAX):
             source = self._source(call, request)
             source_authorization.check_object(source)
+            authorization = self._authorize_result(call, bucket, target, source)
             try:
                 return self._rename_once(call, authorization, source, request)
             except (Conflict, Missing):
                 tried.append(source)
                 continue  # the source was replaced meanwhile
         raise exhausted_attempts_error(tried, "renamed")
+
+    def _authorize_result(
+        self, call: RequestContext, bucket: Bucket, target: ObjectRef, version: Version
+    ) -> Authorization:
+        """Authorize the PUT that would give the new key the attributes of `version`."""
+        call = call._replace(facts=call.facts._replace(headers=rename_headers(call.facts.headers, version, bucket)))
+        authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
+        if version.attributes.tags:
+            self._guard.require_permission(call, authorization.bucket, "s3:PutObjectTagging", target.key)
+        return authorization
 
     def _source(self, call: RequestContext, request: RenameRequest) -> Version:
         source = request.target._replace(key=request.source_key)
@@ -458,16 +470,16 @@ class ObjectRenamer:
         ):
             yield pending
 
-    def _find_earlier_result(self, authorization: Authorization, request: RenameRequest) -> PutResult | None:
+    def _find_earlier_result(self, call: RequestContext, bucket: Bucket, request: RenameRequest) -> PutResult | None:
         """The result of an earlier rename with the same token, None for none. It is looked up before the source,
         because another object may have been written to the source key since."""
-        current = self._objects.current_or_none(authorization.bucket, request.target.key) if request.token else None
+        current = self._objects.current_or_none(bucket, request.target.key) if request.token else None
         if current is None:
             return None
         token, _, source = current.attributes.headers.get(RENAME_CLIENT_HEADER, "").partition(" ")
         if token != request.token:
             return None
-        authorization.check_object(current)
+        self._authorize_result(call, bucket, request.target, current).check_object(current)
         if source != _source_name(request.source_key):
             raise S3Error("IdempotencyParameterMismatch")
         return PutResult(current, "")

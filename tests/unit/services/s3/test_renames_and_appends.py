@@ -8,14 +8,15 @@ import pytest
 
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import S3Error
-from app.core.model import Version
+from app.core.model import Attributes, Version
 from app.core.s3.encryption import EncryptionRequest
 from app.core.s3.headers import NO_WRITE_OPTIONS, WriteOptions
 from app.core.s3.listing import ListingQuery
-from app.services.context import ObjectRef, UploadBody
+from app.services.context import ObjectRef, RequestFacts, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import RenameRequest
 from app.services.s3.objects import ReadSelection
+from tests.support.identities import refused, text
 from tests.support.in_process_server import MIB, BytesBody, InProcessServer, noise
 from tests.support.versioned_bucket import Versioned
 
@@ -137,3 +138,24 @@ def test_repeated_rename_does_not_move_new_object_at_source(zapfs: Versioned) ->
     zapfs.write(b"old", b"second")
     zapfs.renaming.rename(zapfs.call(), request)
     assert (zapfs.read(b"new"), zapfs.read(b"old")) == (b"first", b"second")
+
+
+def test_rename_is_authorized_by_the_attributes_of_its_result(zapfs: Versioned) -> None:
+    kms = {"x-amz-server-side-encryption": "aws:kms"}
+    zapfs.write(b"plain", b"1")
+    zapfs.write(b"sealed", b"1", WriteOptions(encryption=EncryptionRequest(kms)))
+    zapfs.write(b"tagged", b"1", WriteOptions(Attributes(tags={"a": "b"}), encryption=EncryptionRequest(kms)))
+    denial = {"Effect": "Deny", "Principal": "*", "Resource": "arn:aws:s3:::bucket/vault/*"}
+    unencrypted = {"StringNotEquals": {"s3:x-amz-server-side-encryption": "aws:kms"}}
+    policy = text(
+        {**denial, "Action": "s3:PutObject", "Condition": unencrypted}, {**denial, "Action": "s3:PutObjectTagging"}
+    )
+    bucket = zapfs.store.bucket_get("bucket")
+    zapfs.store.bucket_amend(bucket.bucket_id, lambda _: replace(bucket, configs={"policy": policy.encode()}))
+
+    def rename(key: bytes, headers: dict[str, str]) -> Version:
+        call = zapfs.call()._replace(facts=RequestFacts(headers))
+        return zapfs.renaming.rename(call, RenameRequest(ObjectRef("bucket", b"vault/" + key), key, token="t")).version
+
+    assert refused(rename, b"plain", kms) == refused(rename, b"tagged", kms) == "AccessDenied"
+    assert rename(b"sealed", {}).version_id == rename(b"sealed", {}).version_id
