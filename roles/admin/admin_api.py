@@ -22,6 +22,7 @@ from app.core.errors import Unavailable
 from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_CHECK_SECONDS
 from app.core.model import iso_time_or_empty
+from app.core.s3.event_targets import without_secrets
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import DataDir
 from app.ports.cluster import BackupTarget, Cluster, ManagerRegistry, Survivors
@@ -30,7 +31,8 @@ from app.ports.remotes import Remotes
 from app.runtime.telemetry import traces
 from app.runtime.telemetry.key_use import read_key_use
 from app.services.auth.access_preview import AccessPreviewer
-from app.services.auth.authentication import BearerTokens, CredentialStore, SessionTokenReader
+from app.services.auth.authentication import AccountDirectory, BearerTokens, CredentialStore, SessionTokenReader
+from app.services.auth.authorization import Authorizer
 from app.services.auth.simulator import PolicySimulator, RequestTraces
 from app.services.background.lifecycle import LifecycleSweeper
 from app.services.background.lifecycle_preview import LifecyclePreviewer
@@ -78,6 +80,7 @@ def settings_endpoints(settings: Settings) -> list[Endpoint]:
     plain = settings.plain() | {"data_dir": str(settings.data_dir.absolute())}
     secrets = {name for name in plain if SETTINGS[name].metadata["secret"]}
     shown = {**plain, **{name: _MASKED if plain[name] else "" for name in secrets}}
+    shown["notification_targets"] = [without_secrets(each, _MASKED) for each in settings.notification_targets]
     return system.configuration_endpoints(shown | {old: shown[new] for old, new in OLD_NAMES.items() if new in shown})
 
 
@@ -236,4 +239,5 @@ def bucket_summary_endpoints(store: MetadataStore, cluster: Cluster, sweeper: Li
     """For processes that have the metadata database: buckets with their usage, and previews of their settings."""
     overview, simulator = BucketSummaries(store, cluster), PolicySimulator(cluster, CLOCK_AND_IDS, store)
     lifecycle, access = LifecyclePreviewer(sweeper, CLOCK_AND_IDS), AccessPreviewer(cluster, simulator)
-    return [*buckets.bucket_endpoints(overview), *buckets.preview_endpoints(overview, lifecycle, access)]
+    guard = Authorizer(store, AccountDirectory(cluster))
+    return [*buckets.bucket_endpoints(overview), *buckets.preview_endpoints(overview, lifecycle, access, guard)]

@@ -21,6 +21,7 @@ from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import SHARED_CONFIG
 from app.services.auth.access_preview import Access, AccessPreviewer, Extent
 from app.services.auth.acls import is_public
+from app.services.auth.authorization import Authorizer
 from app.services.background.lifecycle import LifecycleStatus
 from app.services.background.lifecycle_preview import LifecyclePreviewer
 from app.services.deferred.principals import PRINCIPAL_SUFFIX
@@ -414,13 +415,18 @@ class AccessPreviewShape(Shape):
 
 
 def preview_endpoints(
-    overview: BucketSummaries, lifecycle: LifecyclePreviewer, access: AccessPreviewer
+    overview: BucketSummaries, lifecycle: LifecyclePreviewer, access: AccessPreviewer, guard: Authorizer
 ) -> list[Endpoint]:
     """Nodes with the metadata database serve them."""
 
     def preview_lifecycle(request: AdminRequest) -> LifecyclePreviewShape:
         bucket = overview.bucket(account_filter(request), request.path_parameters["bucket"]).bucket
-        return LifecyclePreviewShape(**asdict(lifecycle.preview(bucket, request.body.configuration)))
+        found = lifecycle.preview(bucket, request.body.configuration)
+        for effect in found.effects:
+            effect.examples = [
+                key for key in effect.examples if guard.may_list_key(request.call, bucket, key.encode(), b"")
+            ]
+        return LifecyclePreviewShape(**asdict(found))
 
     def preview_access(request: AdminRequest) -> AccessPreviewShape:
         account = account_filter(request)

@@ -163,7 +163,7 @@ class AccessLogDetails(NamedTuple):
             auth_type=identity.auth_type,
             host=headers.get("host", ""),
             user_agent=headers.get("user-agent", ""),
-            referer=headers.get("referer", ""),
+            referer=_SECRET.sub(r"\1=-", headers.get("referer", "")),
             host_id=host_id,
         )
 

@@ -419,7 +419,7 @@ class Statement:
         if self.actions.include(action):
             return True
         withholds = self.allows is self.negation.action
-        return withholds and action.startswith(_ADMIN) and self.actions.include("iam:" + action[len(_ADMIN) :])
+        return withholds and action.startswith(_ADMIN) and any(map(self.actions.include, _iam_equivalents(action)))
 
     def _has_resource(self, request: PolicyRequest) -> bool:
         return any(pattern.matches(request.resource, request.context) for pattern in self.resources or ())
@@ -801,3 +801,16 @@ def _values(value: object) -> tuple[str, ...]:
     if not texts:
         raise ValueError("no value")
     return tuple(texts)
+
+
+def _iam_equivalents(action: str) -> tuple[str, ...]:
+    """The IAM actions that do the same as an action of the admin API, in lower case."""
+    name = action[len(_ADMIN) :]
+    if name == "updateoidcprovider":
+        return (
+            f"iam:{name}",
+            "iam:addclientidtoopenidconnectprovider",
+            "iam:removeclientidfromopenidconnectprovider",
+            "iam:updateopenidconnectproviderthumbprint",
+        )
+    return f"iam:{name}", f"iam:{name.replace('oidcprovider', 'openidconnectprovider')}"

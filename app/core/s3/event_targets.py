@@ -80,6 +80,16 @@ def broker_kind(url: str) -> str:
     return next((kind for kind in _KINDS if scheme in (kind, f"{kind}s")), "")
 
 
+def without_secrets(target: str, mask: str) -> str:
+    """An entry of `notification_targets` with the credentials and the query values of a webhook's URL masked."""
+    arn, url, *files = target.split(" ")
+    if not broker_kind(url):
+        address, mark, query = url.partition("?")
+        pairs = (f"{pair.partition('=')[0]}={mask}" if "=" in pair else mask for pair in query.split("&") if pair)
+        url = re.sub(r"(?<=://)[^/]*@", f"{mask}@", address) + mark + "&".join(pairs)
+    return " ".join((arn, url, *files))
+
+
 def parse_broker_url(url: str) -> BrokerAddress:
     """Raises ValueError with what is wrong, without quoting the URL."""
     kind, match = broker_kind(url), _URL.fullmatch(url)

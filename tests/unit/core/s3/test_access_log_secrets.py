@@ -28,6 +28,9 @@ from app.services.auth.authentication import VERIFIED_ANONYMOUS
     ],
 )
 def test_access_log_has_no_signature_or_key(query: str, expected: str) -> None:
-    request = Request("GET", f"/bucket/k?{query}", {}, InputBody(None, 0), "192.0.2.1", False)
+    request = Request(
+        "GET", f"/bucket/k?{query}", {"referer": f"/page?{query}"}, InputBody(None, 0), "192.0.2.1", False
+    )
     details = AccessLogDetails.of(request, Operation("GetObject", "bucket", b"k", {}), VERIFIED_ANONYMOUS, "")
     assert details.target == f"/bucket/k?{expected}"
+    assert details.referer == f"/page?{expected}"
