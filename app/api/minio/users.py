@@ -5,6 +5,7 @@ from typing import Final
 from app.api.minio.request import AdminCall, AdminRoute, Fields, is_disabled, json_response
 from app.api.wsgi import Response
 from app.core.cluster import Group, User
+from app.core.errors import S3Error
 from app.services.iam.minio_identities import policy_names, shown_name
 
 
@@ -42,6 +43,9 @@ def _add_user(call: AdminCall) -> Response:
     if user is None:
         identities.create_user(name, secret, disabled=disabled)
         return Response()
+    signer = identities.find_service_account(call.context.caller.long_term_key)
+    if signer is not None and signer.service.parent == user.unique_id:
+        raise S3Error("AccessDenied", "A service account cannot change its parent's secret. Use the parent's key.")
     if disabled != user.disabled:
         call.require("UpdateUser", user)
     identities.set_secret(user, secret)

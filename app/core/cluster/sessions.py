@@ -17,6 +17,7 @@ from app.core.cluster.state import (
     Role,
     User,
     entity_arn,
+    expiry_policies,
     is_user_enabled,
     policy_text,
     principal_of_role,
@@ -137,6 +138,8 @@ def resolve_session(state: ClusterState, session: Session) -> Standing | None:
         return None
     account, entity = acts
     principal = _session_principal(account, entity, session)
+    for user in _users(state, session.chain):
+        principal = replace(principal, identity=(*expiry_policies(user), *principal.identity))
     session_policies = (
         *(AttachedPolicy("session", "inline", text) for text in session.policies),
         *(
@@ -158,6 +161,16 @@ def resolve_session(state: ClusterState, session: Session) -> Standing | None:
             principal, session=principal.session + session_policies, tags=tags, keys=_session_condition_keys(session)
         ),
     )
+
+
+def limit_expiry(state: ClusterState, parties: tuple[Party, ...], expires_ms: int) -> int:
+    """Shorten the life of a session to that of a service account among its parties."""
+    return min([expires_ms, *(user.service.expires_ms or expires_ms for user in _users(state, parties))])
+
+
+def _users(state: ClusterState, parties: tuple[Party, ...]) -> list[User]:
+    found = (_resolve_party(state, party) for party in parties)
+    return [each.entity for each in found if each is not None and isinstance(each.entity, User)]
 
 
 def _resolve_party(state: ClusterState, party: Party) -> _Found | None:

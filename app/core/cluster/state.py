@@ -171,6 +171,8 @@ class ServiceTerms:
 
 
 NO_SERVICE_TERMS: Final = ServiceTerms()
+SERVICE_ACCOUNT_PATH: Final = "/service-accounts/"
+_KEY_CREATION: Final = ("iam:CreateAccessKey", "admin:CreateAccessKey", "admin:CreateAccountKey", "admin:CreateAccount")
 
 
 @dataclass(frozen=True, slots=True)
@@ -632,11 +634,23 @@ def _principal_of_service_account(account: Account, user: User) -> Principal:
         parent = replace(user, service=NO_SERVICE_TERMS, attached=attached)
     principal = principal_of_user(account, parent)
     own = (AttachedPolicy(SERVICE_ACCOUNT_POLICY, user.name, terms.policy),) if terms.policy else ()
-    if not terms.expires_ms:
-        return replace(principal, session=own)
-    expired = {"DateGreaterThanEquals": {"aws:CurrentTime": iso_time(terms.expires_ms)}}
-    expiry = AttachedPolicy("inline", f"{user.name}/expiration", _denying_all(Condition=expired))
-    return replace(principal, identity=(expiry, *principal.identity), session=own)
+    denials = expiry_policies(user)
+    if terms.policy:  # another key of the parent, or of one of its service accounts, would escape the policy
+        siblings = f"arn:aws:iam::{account.account_id}:user{SERVICE_ACCOUNT_PATH}*"
+        wider = [principal.arn, siblings, f"arn:aws:zapfs:::accounts/{account.name}/*"]
+        denials += (AttachedPolicy("inline", f"{user.name}/keys", _denying_all(Action=_KEY_CREATION, Resource=wider)),)
+    return replace(principal, identity=(*denials, *principal.identity), session=own)
+
+
+def expiry_policies(user: User) -> tuple[AttachedPolicy, ...]:
+    """For an expiring service account and its sessions: they end with it, and create no key that would outlast it."""
+    if not user.service.expires_ms:
+        return ()
+    expired = {"DateGreaterThanEquals": {"aws:CurrentTime": iso_time(user.service.expires_ms)}}
+    return (
+        AttachedPolicy("inline", f"{user.name}/expiration", _denying_all(Condition=expired)),
+        AttachedPolicy("inline", f"{user.name}/lasting-keys", _denying_all(Action=_KEY_CREATION)),
+    )
 
 
 def _denying_all(**elements: object) -> str:

@@ -29,6 +29,7 @@ from app.core.cluster.state import (
     BUILT_IN_POLICIES,
     BUILT_IN_POLICY_PREFIX,
     MINIO_IDENTITIES,
+    SERVICE_ACCOUNT_PATH,
     ServiceTerms,
     entity_arn,
     is_name_taken,
@@ -42,7 +43,6 @@ from app.services.iam.iam import CreatedKey, EntityFields, Iam, normalize_policy
 from app.services.iam.identity_import import Sealing
 from app.services.iam.names import NAME_RULES
 
-SERVICE_ACCOUNT_PATH: Final = "/service-accounts/"
 _RULES: Final = value_rules(
     access_key=(r"[A-Za-z0-9_.@+'!#$&~^-]{3,128}", "3..128 letters, digits or one of _.@+'!#$&~^-"),
     secret_key=(r"[^\x00-\x1f\x7f\ud800-\udfff]{8,256}", "8..256 characters without control characters"),

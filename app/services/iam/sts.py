@@ -26,6 +26,7 @@ from app.core.cluster.sessions import (
     WEB_IDENTITY,
     Party,
     Session,
+    limit_expiry,
 )
 from app.core.cluster.state import entity_arn, policy_text
 from app.core.errors import CommandRefused, S3Error
@@ -111,14 +112,16 @@ class SessionIssuer:
         _check_policies(account, policy, policy_arns, grant.policy_chars_max)
         _check_tags(tags, transitive)
         now_ms = self._sources.now_ms()
+        expires_ms = limit_expiry(self._cluster.state(), (grant.acts, *grant.chain), now_ms + grant.seconds * 1000)
+        if expires_ms <= now_ms:
+            raise S3Error("AccessDenied", "The service account has expired. Use other credentials.")
         session = Session(
             grant.kind,
             "ASIA" + self._identities.access_key()[4:],
             self._identities.secret_key(),
             grant.acts,
             issued_ms=now_ms,
-            # Whole seconds, because responses give the expiry in seconds.
-            expires_ms=now_ms // 1000 * 1000 + grant.seconds * 1000,
+            expires_ms=expires_ms // 1000 * 1000,  # responses give the expiry in seconds
             chain=grant.chain,
             name=grant.name,
             policies=(policy,) if policy else (),
