@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from app.core import limits
 from app.core.cluster.commands import SeedEntity, SeedKey, SeedPolicy
-from app.core.cluster.state import BUILT_IN_POLICY_PREFIX
+from app.core.cluster.state import BUILT_IN_POLICY_PREFIX, ServiceTerms
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import minio
 from app.core.typed_text import decode_text, parse_json
@@ -34,7 +34,7 @@ class IdentityExport:
     """The contents of an export, in the order of creation. `source`: the store it is of. `disabled`: names of users
     that must not sign requests. `revoked_keys`: access keys that the source refuses. `unreadable`: policy name -> the
     reason. `remarks`: a line for each thing that is different here. `incomplete`: the remarks on what is missing
-    here."""
+    here. `services`: the users that are service accounts, with the parent's name at the source ("" for root)."""
 
     source: str
     policies: list[SeedPolicy] = field(default_factory=list)
@@ -44,6 +44,7 @@ class IdentityExport:
     unreadable: dict[str, str] = field(default_factory=dict)
     remarks: list[str] = field(default_factory=list)
     incomplete: list[str] = field(default_factory=list)
+    services: dict[str, ServiceTerms] = field(default_factory=dict)
 
     def report_missing(self, remark: str) -> None:
         """Record something that the source has and the import does not."""
@@ -258,8 +259,8 @@ class _MinioReader:
         return SeedEntity("user", name, attached=attached, groups=self._memberships(name, groups) + further, keys=keys)
 
     def _add_service_account(self, users: Mapping[str, SeedEntity], name: str, entry: Mapping[str, Any]) -> None:
-        """A service account becomes a user with the groups and policies of its parent. Its own policy becomes its
-        permissions boundary."""
+        """Describe a service account both by its terms and as an equivalent user, which is what earlier releases
+        imported: with the groups and policies of its parent, and its own policy as the permissions boundary."""
         export, parent = self._export, _text(entry, "parent")
         if reason := self._why_left_out(users, name, entry):
             export.report_missing(f"service account {name} is skipped: {reason}")
@@ -285,6 +286,15 @@ class _MinioReader:
             keys=_keys(export, name, [(name, _text(entry, "secretKey"))]),
         )
         export.entities.append(user)
+        if set(user.groups) != set(owner.groups):
+            export.remarks.append(f"service account {name} has groups that its parent lacks, and becomes a user")
+        elif boundary not in export.unreadable:
+            export.services[name] = ServiceTerms(
+                parent if parent in users else "",
+                export.policies[-1].text if boundary else "",
+                json.dumps(own, separators=(",", ":")) if boundary else "",
+                int(ends.timestamp()) * 1000 if ends else 0,
+            )
 
     def _why_left_out(self, users: Collection[str], name: str, entry: Mapping[str, Any]) -> str:
         parent, claims = _text(entry, "parent"), entry.get("claims") or {}

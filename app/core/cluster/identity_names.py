@@ -100,6 +100,10 @@ class LocalNames:
             return local
         return self._user(account, local)
 
+    def user_name(self, source_name: str) -> str:
+        """The local name of a user that this import has accepted."""
+        return self._reference("user", source_name)
+
     def _reference(self, kind: str, name: str) -> str:
         if (kind, name) not in self._local:
             raise CommandRefused("NoSuchEntity", f"its {kind} {name} was not imported")

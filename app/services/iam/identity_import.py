@@ -11,14 +11,23 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from app.core.cluster import Account, Role, User, Who
-from app.core.cluster.commands import SeedAccount, SeedEntity, SeedPolicy
+from app.core.cluster.commands import CreateUserWithKey, SeedAccount, SeedEntity, SeedPolicy, UpdateServiceAccount
 from app.core.cluster.identity_exports import AWS, SEAWEEDFS, IdentityExport, read_export
-from app.core.cluster.identity_names import ORIGIN_TAG, LocalNames, permissions_digest
-from app.core.cluster.state import ENTITY_FIELDS, Holder, principal_of_user
+from app.core.cluster.identity_names import ORIGIN_TAG, LocalNames, digest, permissions_digest
+from app.core.cluster.state import (
+    ENTITY_FIELDS,
+    MINIO_IDENTITIES,
+    SERVICE_ACCOUNT_PATH,
+    Holder,
+    ServiceTerms,
+    find_access_key_holder,
+    principal_of_user,
+)
 from app.core.errors import CommandRefused
+from app.core.policy.document import IDENTITY_POLICY
 from app.core.policy.minio import USER_NAME_TAG
 from app.services.context import ClockAndIds, CommandSubmitter
-from app.services.iam.iam import Accounts, DryRunCluster, Iam, InvalidSeed, Seeder
+from app.services.iam.iam import Accounts, DryRunCluster, Iam, InvalidSeed, Seeder, normalize_policy
 
 _PERMISSIONS_TAG: Final = "imported-permissions"
 """The digest of a user's permissions after its last import. If it still matches, they have no local changes."""
@@ -96,10 +105,14 @@ class _Plan:
         self.refused = [f"{name}: {reason}" for name, reason in export.unreadable.items()]
 
     def make(self) -> None:
+        services = {each.name: each for each in self._export.entities if self._becomes_service_account(each)}
+        unused = {each.boundary for each in services.values() if each.boundary}
         for policy in self._export.policies:
-            self._step("policy", policy.name, partial(self._policy, policy))
+            if policy.name not in unused:
+                self._step("policy", policy.name, partial(self._policy, policy))
         for entity in self._export.entities:
-            self._step(entity.kind, entity.name, partial(self._entity, entity))
+            apply = self._service_account if services.get(entity.name) is entity else self._entity
+            self._step(entity.kind, entity.name, partial(apply, entity))
         for entity in self._export.entities:
             if entity.kind == "user" and not self._names.is_accepted(entity):
                 self._disable_earlier_import(entity)
@@ -168,6 +181,51 @@ class _Plan:
             for key in seed.keys:
                 Accounts(commands, self._sealing.seal).add_key(holder, key.access_key, key.secret_key)
         return seed.name, lines
+
+    def _becomes_service_account(self, source: SeedEntity) -> bool:
+        """One that an earlier release imported stays a user, because policies may name it since."""
+        if source.kind != "user" or source.name not in self._export.services or not source.keys:
+            return False
+        _, user = find_access_key_holder(self._trial.state(), source.name) or (None, None)
+        if self._trial.state().written_formats >= MINIO_IDENTITIES and (user is None or user.service.parent):
+            return True
+        self._export.remarks.append(
+            f"service account {source.name} is an independent user here; to bind it to its parent, delete it and "
+            "import again when all nodes are upgraded"
+        )
+        return False
+
+    def _service_account(self, source: SeedEntity, commands: CommandSubmitter) -> tuple[str, list[str]]:
+        account, terms = self._account(commands), self._export.services[source.name]
+        parent = account.users[self._names.user_name(terms.parent)].unique_id if terms.parent else account.account_id
+        terms = replace(terms, parent=parent, policy=terms.policy and normalize_policy(terms.policy, IDENTITY_POLICY))
+        terms = replace(terms, description=_import_mark(terms))
+        seed = self._names.entity(account, replace(source, inline={}, attached=(), boundary="", groups=()))
+        is_disabled = source.name in self._export.disabled
+        if seed.name in account.users:
+            lines = self._revoke(commands, account.users[seed.name], seed, is_disabled=is_disabled)
+            return seed.name, lines + self._update_terms(commands, self._account(commands).users[seed.name], terms)
+        draft = self._submitter(DryRunCluster(commands.cluster.state()))  # validates the name, and seals the key
+        self._create(draft, SeedAccount(account.name, entities=(replace(seed, path=SERVICE_ACCOUNT_PATH),)))
+        user = replace(self._account(draft).users[seed.name], service=terms, disabled=is_disabled)
+        commands.submit(lambda command_id: CreateUserWithKey(command_id, account.name, user))
+        return seed.name, [f"service account {seed.name} of {account.name}{' remains disabled' if is_disabled else ''}"]
+
+    def _update_terms(self, commands: CommandSubmitter, user: User, terms: ServiceTerms) -> list[str]:
+        old, who = user.service, Who(self._account_name, "user", user.name)
+        if old.parent != terms.parent:
+            raise CommandRefused("EntityAlreadyExists", "it has another parent here; delete it and import again")
+        if _import_mark(old) == _import_mark(terms):
+            return []
+        if old.description != _import_mark(old):
+            self._export.report_missing(
+                f"service account {user.name} was changed locally and differs from the source; to replace it, delete "
+                "it and import again"
+            )
+            return []
+        terms = replace(terms, name=old.name)
+        commands.submit(lambda command_id: UpdateServiceAccount(command_id, who, old, terms, user.disabled, ()))
+        return [f"service account {user.name} of {who.account} was updated with the source's permissions"]
 
     def _check_user_name(self, commands: CommandSubmitter, source_name: str, name: str) -> None:
         """Only MinIO's policies are translated for users who have another name here."""
@@ -259,3 +317,8 @@ class _Plan:
         iam.set_tags(who, {**user.tags, **seed.tags})
         self._record_permissions(commands, user.name)
         iam.set_disabled(holder, user.disabled)
+
+
+def _import_mark(terms: ServiceTerms) -> str:
+    """A description that serves as _PERMISSIONS_TAG, because the tags of a service account cannot be changed."""
+    return f"imported with permissions {digest(terms.policy, terms.expires_ms)}"

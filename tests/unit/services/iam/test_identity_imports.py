@@ -127,8 +127,8 @@ def test_users_of_minio_keep_keys_groups_and_policies(cluster, identities):
 def test_imported_service_accounts_never_have_more_access_than_in_minio(cluster, identities):
     report = identities.run("root", archive(MINIO), dry_run=False, root_user="minioadmin")
     users = cluster.state().accounts["root"].users
-    assert users["ALICEJOB"].attached == users["alice"].attached
-    assert users["ALICEJOB"].boundary.endswith("policy/service-account-ALICEJOB")
+    assert users["ALICEJOB"].service.parent == users["alice"].unique_id
+    assert json.loads(users["ALICEJOB"].service.source) == MINIO["svcaccts"]["ALICEJOB"]["sessionPolicy"]
     assert "LDAPJOB" not in users
     assert any("LDAPJOB is skipped" in line for line in report.remarks)
     assert any("ROOTJOB belonged to root" in line for line in report.remarks)
@@ -406,3 +406,12 @@ def test_every_action_that_is_checked_has_a_translation():
     files = [*(root / "services").rglob("*.py"), *(root / "api/s3").glob("*.py"), root / "core/s3/buckets.py"]
     named = {action for file in files for action in re.findall(r'"(s3:[A-Z]\w+)"', file.read_text())}
     assert named - TRANSLATED_ACTIONS <= {"s3:TestEvent"}
+
+
+def test_imported_service_account_follows_its_parent_and_its_policy_at_the_source(cluster, identities):
+    for own, readable in (("a", "a"), ("b", ""), ("a", "a")):
+        job = {"parent": "ann", "secretKey": "job-secret", "status": "on", "sessionPolicy": allowing(own)}
+        report = identities.run("root", archive(team("staff", "ann", "a") | {"svcaccts": {"JOB": job}}), dry_run=False)
+        assert (report.refused, report.incomplete, readable_buckets(cluster, "JOB")) == ([], [], readable)
+    identities.run("root", archive(team("staff", "ann", "b")), dry_run=False)
+    assert readable_buckets(cluster, "JOB") == ""
