@@ -96,6 +96,7 @@ class LdapDirectory:
                 group_filter = settings.group_filter.replace(_DN, escape_filter_chars(dn))
                 group_filter = group_filter.replace(_USER, escape_filter_chars(username))
                 groups = _search(service, settings.group_base, group_filter, limits.LDAP_GROUPS_MAX)
+                _require_complete(service)
         return DirectoryUser(dn, groups)
 
     @contextmanager
@@ -122,3 +123,12 @@ def _search(connection: ldap3.Connection, base: str, search_filter: str, limit: 
     """The DNs of at most `limit` entries that match the filter."""
     connection.search(base, search_filter, ldap3.SUBTREE, attributes=ldap3.NO_ATTRIBUTES, size_limit=limit)
     return tuple(entry["dn"] for entry in connection.response or () if entry.get("type") == "searchResEntry")
+
+
+def _require_complete(connection: ldap3.Connection) -> None:
+    """Raises Unavailable unless the last search found all groups, because a policy may deny one that is missing."""
+    if connection.result["result"] != 0:
+        raise Unavailable(
+            f"the LDAP group search is incomplete ({connection.result['description']}); check ldap_group_base, narrow "
+            "ldap_group_filter, or raise the directory's limits"
+        )

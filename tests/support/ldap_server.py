@@ -20,6 +20,7 @@ class Directory:
     def __init__(self, people, groups, pem=None):
         self.people, self.groups = people, groups
         self.asked, self.binds = [], []
+        self.group_result = 0  # the result code of searches by member
         self._server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), self._handler())
         self._server.daemon_threads = True
         self._scheme = "ldap" if pem is None else "ldaps"
@@ -73,7 +74,8 @@ class Directory:
                 entry["object"] = dn
                 entry["attributes"] = ldap.PartialAttributeList()
                 yield _message(message, "searchResEntry", entry)
-            yield _message(message, "searchResDone", _result(ldap.SearchResultDone(), 0))
+            code = self.group_result if "member" in self.asked[-1] else 0
+            yield _message(message, "searchResDone", _result(ldap.SearchResultDone(), code))
         elif kind == "extendedReq":  # StartTLS: not here
             yield _message(message, "extendedResp", _result(ldap.ExtendedResponse(), 2))
 

@@ -185,3 +185,10 @@ def test_password_guessing_is_throttled_before_reaching_directory(directory, env
     assert len(directory.binds) == heard
     env.now_ms += 1000 * limits.ADMIN_WAIT_SECONDS_MAX
     assert code("ann's password") == ""
+
+
+@pytest.mark.parametrize(("code", "name"), [(3, "timeLimitExceeded"), (4, "sizeLimitExceeded"), (32, "noSuchObject")])
+def test_incomplete_group_search_refuses_the_sign_in(directory, ldap, code, name):
+    directory.group_result = code
+    with pytest.raises(Unavailable, match=name):
+        ldap.authenticate("ann", "ann's password")
