@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import gevent
 
@@ -39,7 +39,6 @@ from app.services.background.lifecycle_preview import LifecyclePreviewer
 from app.services.backup.independence import require_other_installation
 from app.services.cluster.backups import BackupSchedule, ScheduledBackups
 from app.services.context import CommandSubmitter
-from app.services.iam.identity_import import IdentityImport, Sealing
 from app.services.limits import BucketSummaries, LimitSettings
 from app.services.remotes import RemoteSettings
 from app.services.tiering.admin import try_changed_remote
@@ -48,6 +47,9 @@ from roles.admin.auditing import AuditLog
 from roles.control import control_plane
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
+
+if TYPE_CHECKING:
+    from app.services.iam.identity_import import IdentityImport
 
 _MASKED = "********"
 
@@ -227,7 +229,12 @@ def principal_simulation_endpoints(cluster: Cluster) -> list[Endpoint]:
 
 def command_endpoints(submitter: CommandSubmitter, sealer: Sealer, remotes: Remotes) -> list[Endpoint]:
     """For processes that submit commands: limits, remotes, and the import of users and policies of other stores."""
-    identities = IdentityImport(submitter, CLOCK_AND_IDS, Sealing(sealer.seal, sealer.unseal))
+
+    def identities() -> "IdentityImport":
+        from app.services.iam.identity_import import IdentityImport, Sealing  # most servers do not need it
+
+        return IdentityImport(submitter, CLOCK_AND_IDS, Sealing(sealer.seal, sealer.unseal))
+
     return [
         *buckets.limit_endpoints(LimitSettings(submitter)),
         *remote_endpoints(RemoteSettings(submitter, sealer.seal, remotes, try_changed_remote)),

@@ -1,11 +1,13 @@
 """The endpoint that creates the users and policies which another store has exported."""
 
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
 
 from app.api.admin.endpoints import AdminRequest, Endpoint, ExtraPermission, Shape
 from app.core.limits import IDENTITY_EXPORT_BYTES_MAX
-from app.services.iam.identity_import import IdentityImport
+
+if TYPE_CHECKING:
+    from app.services.iam.identity_import import IdentityImport
 
 _NEEDED: Final = (
     *(f"Create{word}" for word in ("User", "Group", "Role", "Policy", "AccessKey")),
@@ -27,13 +29,13 @@ class ImportedShape(Shape):
     incomplete: list[str]
 
 
-def import_endpoints(identities: IdentityImport) -> list[Endpoint]:
+def import_endpoints(identities: Callable[[], "IdentityImport"]) -> list[Endpoint]:
     """For processes that submit commands."""
 
     def run(request: AdminRequest) -> ImportedShape:
         dry_run = request.query.get("dry_run", "") not in ("", "false", "0")
         root_user = request.query.get("root_user", "")
-        report = identities.run(request.account, request.content, dry_run=dry_run, root_user=root_user)
+        report = identities().run(request.account, request.content, dry_run=dry_run, root_user=root_user)
         return ImportedShape(**report._asdict())
 
     def permissions(account_id: str, _: Mapping[str, str], __: Any) -> list[ExtraPermission]:
