@@ -13,6 +13,7 @@ from app.api.admin import buckets, iam, live, system
 from app.api.admin.app import AdminAuthenticator, AdminCallRecord
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.identity_import import import_endpoints
+from app.api.admin.own_access import own_access_endpoints
 from app.api.admin.probes import MetricsAccess
 from app.api.admin.remotes import remote_endpoints
 from app.config.settings import OLD_NAMES, SETTINGS, Settings
@@ -33,6 +34,7 @@ from app.runtime.telemetry.key_use import read_key_use
 from app.services.auth.access_preview import AccessPreviewer
 from app.services.auth.authentication import AccountDirectory, BearerTokens, CredentialStore, SessionTokenReader
 from app.services.auth.authorization import Authorizer
+from app.services.auth.own_access import OwnAccess
 from app.services.auth.simulator import PolicySimulator, RequestTraces
 from app.services.background.lifecycle import LifecycleSweeper
 from app.services.background.lifecycle_preview import LifecyclePreviewer
@@ -247,4 +249,8 @@ def bucket_summary_endpoints(store: MetadataStore, cluster: Cluster, sweeper: Li
     overview, simulator = BucketSummaries(store, cluster), PolicySimulator(cluster, CLOCK_AND_IDS, store)
     lifecycle, access = LifecyclePreviewer(sweeper, CLOCK_AND_IDS), AccessPreviewer(cluster, simulator)
     guard = Authorizer(store, AccountDirectory(cluster))
-    return [*buckets.bucket_endpoints(overview), *buckets.preview_endpoints(overview, lifecycle, access, guard)]
+    return [
+        *buckets.bucket_endpoints(overview),
+        *buckets.preview_endpoints(overview, lifecycle, access, guard),
+        *own_access_endpoints(OwnAccess(store, guard.directory)),
+    ]

@@ -34,6 +34,7 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import WorkerProcess
 
 _OF_GATEWAYS: Final = {
+    "GetJob": "/jobs/{job}",
     "CancelJob": "/jobs/{job}",
     **dict.fromkeys(
         (

@@ -59,7 +59,7 @@ def test_large_upload_needs_no_permission_to_list_parts(page, s3, keys, tmp_path
     (tmp_path / "large").write_bytes(bytes(9 << 20))
     sign_in(page, keys.access_key, keys.secret_key)
     accessible(page)
-    page.get_by_role("link", name="limited-a/").click()
+    page.get_by_role("link", name="limited-a").click()
     expect(page.locator("#uploading")).to_be_visible()
     page.locator("#uploading input[type=file]").first.set_input_files(tmp_path / "large")
     expect(page.get_by_role("link", name="large", exact=True)).to_be_visible()

@@ -216,12 +216,12 @@ def asks_for_object_tags(call: RequestContext, bucket: Bucket) -> bool:
     """Whether a policy that applies to the call has conditions on the object's tags. An unreadable policy has none:
     it denies everything."""
     try:
-        return any(policy.asks_object_tags for policy in _applicable_policies(call, bucket))
+        return any(policy.asks_object_tags for policy in applicable_policies(call, bucket))
     except S3Error:
         return False
 
 
-def _applicable_policies(call: RequestContext, bucket: Bucket) -> Iterator[Policy]:
+def applicable_policies(call: RequestContext, bucket: Bucket) -> Iterator[Policy]:
     """Those of the bucket and of the caller. Raises MalformedPolicy."""
     if (policy := _policy(bucket, deny_only=False)) is not None:
         yield policy
@@ -446,7 +446,7 @@ class Authorizer:
         """
         if call.caller.root or (call.caller.canonical_id == bucket.owner and _is_root(call)):
             return
-        for key in example_keys(_applicable_policies(call, bucket), prefix.decode("utf-8", "replace")):
+        for key in example_keys(applicable_policies(call, bucket), prefix.decode("utf-8", "replace")):
             each = [RequestedAction(bucket, action, key.encode("utf-8", "replace")) for action in actions]
             decisions = [(requested, self._evaluator.evaluate(call, requested)) for requested in each]
             denied = [found for found in decisions if found[1].effect is Effect.EXPLICIT_DENY]

@@ -1,7 +1,7 @@
 """One request of a signed-in user. Pages call the admin API and S3 through it, with that user's credentials."""
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from io import BytesIO
 from typing import Any, Final, NamedTuple, Protocol
@@ -10,12 +10,13 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 from flask import g, redirect, render_template
 from werkzeug.wrappers import Response
 
+from app.api.admin.console.rights import Rights
 from app.api.admin.console.texts import say
 from app.core.auth import sigv4
 from app.core.limits import KIB, PRESIGN_SECONDS_MAX
 from app.ports.nodes import ConsoleNodes, HttpResponse, NodeAddress, NodeHttp, Readable
 from app.services.auth.viewers import HEADER, Viewer, ViewerSeal
-from app.services.context import Caller
+from app.services.context import Caller, RequestContext, RequestFacts, RequestTrace
 
 ADMIN_SERVICE: Final = "zapfs"
 _PAGES_MAX: Final = 50
@@ -88,6 +89,21 @@ class ConsoleContext:
     caller: Caller
     viewer: Viewer
     host: str
+    rights: Rights = field(init=False)
+
+    def __post_init__(self) -> None:
+        facts = RequestFacts({}, {}, self.viewer.address, self.viewer.secure, "REST-HEADER", "AWS4-HMAC-SHA256")
+        call = RequestContext(self.caller, "", self.parts.now_ms(), RequestTrace(), facts)
+        self.rights = Rights(call, self._own_access)
+
+    def _own_access(self, actions: list[str], paths: Sequence[str]) -> list[list[str]]:
+        if not self.caller.root:
+            try:
+                return list(self.admin("POST", "/v1/own-access", {"actions": actions, "paths": paths})["allowed"])
+            except ApiError as error:
+                if error.code != "NoSuchPath":  # a gateway of 0.3.0 cannot tell, so everything is offered
+                    raise
+        return [actions] * len(paths)
 
     @property
     def name(self) -> str:

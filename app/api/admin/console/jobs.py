@@ -49,7 +49,9 @@ def show_job(console: ConsoleContext, bucket: str) -> Any:
         job=job,
         prefix=prefix,
         selected=selected,
-        back="/console/buckets" if bucket == "*" else list_address(changed, prefix),
+        back="/console/buckets"
+        if bucket == "*" or not console.rights.may_open(changed, prefix)
+        else list_address(changed, prefix),
         names=names,
     )
 

@@ -51,8 +51,8 @@ class MenuSection(NamedTuple):
 
 
 def show_start(console: ConsoleContext) -> Any:
-    """The first section that the person may see."""
-    return console.go(f"/console{next(section.path for section in MENU if section.visible(console))}")
+    """The overview for operators, and their buckets for other users."""
+    return console.go("/console/overview" if overview.is_visible(console) else buckets.start_address(console))
 
 
 def _may(action: str) -> Callable[[ConsoleContext], bool]:
@@ -193,7 +193,10 @@ MENU: Final[Sequence[MenuSection]] = (
     MenuSection("overview", "/overview", overview.is_visible),
     MenuSection("buckets", "/buckets"),
     MenuSection("jobs", "/jobs"),
-    MenuSection("people", "/people", more=("/access",)),
+    MenuSection("people", "/people", people.is_visible, more=("/access",)),
+    MenuSection(
+        "own_keys", "/people/keys", lambda console: people.has_own_keys(console) and not people.is_visible(console)
+    ),
     MenuSection("migrations", "/migrations", _may("ListMigrations"), group="data"),
     MenuSection("replication", "/replication", _may("GetReplicationStatus"), group="data"),
     MenuSection("tiers", "/tiers", _may("ListTiers"), group="data"),

@@ -27,7 +27,7 @@ _REFUSED = ("AccessDenied", "AccessForbidden")
 class Summary(NamedTuple):
     """The summary of one setting in the bucket overview.
 
-    `state`: its text is ui.state.<state>; "" for a setting that is not a switch. Both are "" if it is unknown.
+    `state`: its text is ui.state.<state>; "" for a setting that is not a switch.
     """
 
     state: str
@@ -53,9 +53,9 @@ _STATES: Mapping[str, Callable[[Any], str]] = {
 def show_settings(console: ConsoleContext, bucket: str) -> Any:
     """How the bucket is set, with On or Off and a sentence for each setting."""
     about = about_bucket(console, bucket)
-    summaries = {
-        one.name: _summary(one, _document(console, bucket, one, about)) for one in SETTINGS if one.visible(console)
-    }
+    readable = [one for one in SETTINGS if console.rights.setting("Get", bucket, one.subresource or one.name)]
+    documents = [(one, _document(console, bucket, one, about)) for one in readable if one.visible(console)]
+    summaries = {one.name: _summary(one, document) for one, document in documents if document is not None}
     groups = [(group, [one for one in SETTINGS if one.group == group and one.name in summaries]) for group in GROUPS]
     return console.page(
         "buckets/settings.html",
@@ -64,7 +64,7 @@ def show_settings(console: ConsoleContext, bucket: str) -> Any:
         summaries=summaries,
         about=about,
         anonymous=_anonymous_access(console, bucket),
-        without_form=WITHOUT_FORM,
+        without_form=[kind for kind in WITHOUT_FORM if console.rights.setting("Get", bucket, kind)],
         replication=_replication(console, bucket, about),
     )
 
@@ -130,8 +130,6 @@ def _document(console: ConsoleContext, bucket: str, setting: BucketSetting, abou
 
 
 def _summary(setting: BucketSetting, document: Any) -> Summary:
-    if document is None:
-        return Summary("", "")
     sentence = setting.sentence(document)
     if setting.name in _STATES:
         return Summary(_STATES[setting.name](document), sentence)

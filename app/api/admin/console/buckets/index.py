@@ -14,7 +14,7 @@ from app.api.admin.console.buckets.bucket_settings import about_bucket, save_or_
 from app.api.admin.console.buckets.own_buckets import listable_places
 from app.api.admin.console.charts import usage_charts
 from app.api.admin.console.context import ApiError, ConsoleContext
-from app.api.admin.console.objects.index import list_address
+from app.api.admin.console.objects.index import list_address, show_places
 from app.api.admin.console.texts import say
 
 _ROWS: Final = 100  # of one page
@@ -22,6 +22,12 @@ _FEW: Final = 10  # buckets that need no filter
 _SORTS: Final = {"name": False, "objects": True, "bytes": True, "created": True}
 """Column -> whether the largest come first."""
 _SPANS: Final = ("24h", "7d", "30d", "400d")
+
+
+def start_address(console: ConsoleContext) -> str:
+    """The user's only bucket or folder; otherwise the list of buckets."""
+    places = [] if console.rights.anywhere("ListAllMyBuckets") else listable_places(console)
+    return list_address(places[0].bucket, places[0].prefix) if len(places) == 1 else "/console/buckets"
 
 
 def show_buckets(console: ConsoleContext) -> Any:
@@ -40,15 +46,18 @@ def show_buckets(console: ConsoleContext) -> Any:
     except ClientError as error:
         if error.response["Error"]["Code"] != "AccessDenied":
             raise
-        places = [(list_address(name, folder), f"{name}/{folder}") for name, folder, _ in listable_places(console)]
-        return console.page("buckets/own.html", places=places)
+        return show_places(console, listable_places(console))
     rows = [bucket for bucket in found if wanted in bucket["name"]]
     rows.sort(key=lambda bucket: bucket[sort] if known else bucket["name"], reverse=_SORTS[sort] and known)
     first = int(request.args["from"]) if request.args.get("from", "").isdecimal() else 0
     following = f"after={next_name}" if next_name else f"from={first + _ROWS}" if len(rows) > first + _ROWS else ""
+    shown, folders = rows[first : first + _ROWS], [place for place in listable_places(console) if place.prefix]
+    listable = console.rights.among("ListBucket", [bucket["name"] for bucket in shown])
     return console.page(
         "buckets/list.html",
-        buckets=rows[first : first + _ROWS],
+        buckets=shown,
+        folders=folders,
+        listable=listable | {place.bucket for place in folders},
         known=known,
         all=len(found),
         filters=bool(wanted) or "after" in request.args or len(found) > _FEW,
@@ -115,7 +124,8 @@ def _is_taken(console: ConsoleContext, name: str) -> bool:
 
 
 def _offered(console: ConsoleContext) -> list[BucketSetting]:
-    return [setting for setting in SETTINGS if setting.new and setting.visible(console)]
+    offered = [setting for setting in SETTINGS if setting.new and setting.visible(console)]
+    return [setting for setting in offered if console.rights.setting("Put", "", setting.subresource)]
 
 
 def _new_page(console: ConsoleContext, wrong: WrongField | None = None) -> Any:
@@ -146,7 +156,10 @@ def delete_bucket(console: ConsoleContext, bucket: str) -> Any:
     except ClientError as error:
         if error.response["Error"]["Code"] != "BucketNotEmpty":
             raise
-        return console.page("buckets/delete.html", bucket=bucket, **_left(console, bucket))
+        left = _left(console, bucket)
+        if not left["held"] and not left["uploads"]:
+            raise
+        return console.page("buckets/delete.html", bucket=bucket, **left)
     return console.go("/console/buckets", "bucket_deleted")
 
 
@@ -156,8 +169,9 @@ def _left(console: ConsoleContext, bucket: str) -> dict[str, Any]:
     `held`: versions and delete markers; `uploads`: whether some are unfinished.
     """
     about = about_bucket(console, bucket)
-    versions = console.s3.list_object_versions(Bucket=bucket, MaxKeys=1)
-    uploads = console.s3.list_multipart_uploads(Bucket=bucket, MaxUploads=1)
+    can, s3 = console.rights.at(bucket), console.s3
+    versions = s3.list_object_versions(Bucket=bucket, MaxKeys=1) if can["ListBucketVersions"] else {}
+    uploads = s3.list_multipart_uploads(Bucket=bucket, MaxUploads=1) if can["ListBucketMultipartUploads"] else {}
     return {
         "about": about,
         "held": bool(versions.get("Versions") or versions.get("DeleteMarkers")),

@@ -1,47 +1,30 @@
 """Finds the buckets named in a user's policies, for users who lack s3:ListAllMyBuckets."""
 
 import re
-from collections.abc import Iterator
 from typing import Final
 
-from app.api.admin.console.context import ApiError, ConsoleContext
-from app.api.admin.console.objects.listings import ListingScope, list_objects
-from app.core.errors import S3Error
-from app.core.policy.document import IDENTITY_POLICY, parse_policy
+from app.api.admin.console.context import ConsoleContext
+from app.api.admin.console.objects.listings import ListingScope
 
-_PLACES_MAX: Final = 50  # each costs a request
-_RESOURCE: Final = re.compile(r"arn:aws[a-z-]*:s3:::([A-Za-z0-9._-]+)(?:/([^*?$]*).*)?", re.DOTALL)
+_PLACES_MAX: Final = 500
+_PATH: Final = re.compile(r"([A-Za-z0-9._-]+)\*?(?:/([^*?]*/)?.*)?", re.DOTALL)
 
 
 def listable_places(console: ConsoleContext) -> list[ListingScope]:
-    """The named buckets that S3 lets the person list; of other named buckets, the folders that it does."""
-    found: list[ListingScope] = []
-    for place in sorted(set(_named_places(console)))[:_PLACES_MAX]:
-        covered = any(place.bucket == one.bucket and place.prefix.startswith(one.prefix) for one in found)
-        if not covered and _may_list(console, place):
-            found.append(place)
-    return found
+    """The named buckets and folders that the user may list. A folder inside another place is omitted, unless only the
+    folder is writable, as a home folder is."""
+    named = filter(None, map(_PATH.fullmatch, console.rights.named_paths()))
+    paths = sorted({f"{each[1]}/{folder}" for each in named for folder in ("", each[2] or "")})[:_PLACES_MAX]
+    listable = sorted(console.rights.among("ListBucket", paths))
+    writable = console.rights.among("PutObject", listable)
+    found: list[str] = []
+    for path in listable:
+        if not any(path.startswith(outer) and (outer in writable or path not in writable) for outer in found):
+            found.append(path)
+    return [ListingScope(bucket, folder, "/") for bucket, _, folder in (path.partition("/") for path in found)]
 
 
-def _named_places(console: ConsoleContext) -> Iterator[ListingScope]:
-    principal = console.caller.identity
-    for attached in principal.identity:
-        try:
-            statements = parse_policy(attached.text, IDENTITY_POLICY).statements
-        except S3Error:
-            continue  # a policy that cannot be read allows nothing
-        for resource in (one for statement in statements if statement.allows for one in statement.resources or ()):
-            if named := _RESOURCE.fullmatch(resource.text.replace("${aws:username}", principal.name)):
-                start = named[2] or ""
-                yield ListingScope(named[1], "", "/")
-                yield ListingScope(named[1], start[: start.rfind("/") + 1], "/")
-
-
-def _may_list(console: ConsoleContext, place: ListingScope) -> bool:
-    try:
-        list_objects(console, place, rows=1)
-    except ApiError as error:
-        if error.status >= 500:
-            raise
-        return False
-    return True
+def places_below(console: ConsoleContext, bucket: str, folder: str) -> list[ListingScope]:
+    """The places to offer instead of a folder that the user may not list."""
+    own = [each for each in listable_places(console) if each.bucket == bucket]
+    return [each for each in own if each.prefix.startswith(folder) and each.prefix != folder]

@@ -11,6 +11,7 @@ from app.api.admin.console.objects.index import list_address, versioning
 from app.api.admin.console.objects.jobs import JobView
 from app.api.admin.console.objects.listings import ROWS, ListingScope, list_versions
 from app.api.admin.console.objects.selections import Selection
+from app.api.admin.console.snapshots.coverage import Coverage, coverage_of
 from app.api.admin.console.texts import say, texts_below
 
 _BUCKETS_OFFERED: Final = 200
@@ -24,7 +25,10 @@ def ask_before_deleting(console: ConsoleContext, bucket: str, error: str = "", j
     too_many = selection.nested and len(selection.keys) > _SCATTERED_KEYS_MAX
     found = None if too_many else _sum(selection._replace(folders=()).pages(console))
     state = versioning(console, bucket, denied="Unknown")
-    return _confirmation(console, "objects/delete.html", selection, found=found, versioning=state, error=error, job=job)
+    kept = Coverage() if state == "Enabled" else coverage_of(console, selection)
+    return _confirmation(
+        console, "objects/delete.html", selection, found=found, versioning=state, kept=kept, error=error, job=job
+    )
 
 
 def count_folder(console: ConsoleContext, bucket: str) -> Any:
@@ -200,9 +204,12 @@ def _run(console: ConsoleContext, selection: Selection, action: str, **options: 
         kept = [(name, value) for name in _REPEATED_FIELDS for value in request.form.getlist(name)]
         report = _job_address(job, selection.prefix)
         return _confirmation(console, "objects/consent.html", selection, job=job, kept=kept, report=report)
-    if job.ended and not job.failed and not job.error:
-        return console.go(_origin(selection), f"objects_{action}")
-    return console.go(_job_address(job, selection.prefix))
+    is_done = job.ended and not job.failed and not job.error
+    address = _origin(selection) if is_done else _job_address(job, selection.prefix)
+    recovery = {name: request.form[name] for name in ("restorable", "snapshot") if name in request.form}
+    if recovery and action == "delete":
+        address += f"{'&' if '?' in address else '?'}{urlencode(recovery)}"
+    return console.go(address, f"objects_{action}" if is_done else "")
 
 
 def _job_address(job: JobView, prefix: str) -> str:

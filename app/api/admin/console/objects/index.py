@@ -1,13 +1,13 @@
 """The paginated object list of a bucket."""
 
 from collections.abc import Callable, Sequence
-from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
 from urllib.parse import quote
 
 from flask import request
 
+from app.api.admin.console.buckets.own_buckets import places_below
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import jobs, names
 from app.api.admin.console.objects.listings import (
@@ -28,10 +28,25 @@ _SPARSE_PAGES_MAX: Final = 5  # a page of versions may hold nothing but old ones
 _SORTED_PAGES_MAX: Final = 5  # S3 lists only by name, so every page in another order reads them all
 _SORTS: Final = {"name": "key", "size": "size", "changed": "modified"}
 """The columns, and their fields of Found. In an address, a minus before the column reverses the order."""
-_PARENTS_CHECKED_MAX: Final = 6  # each costs a request
+
+
+def show_places(console: ConsoleContext, places: Sequence[ListingScope]) -> Any:
+    """The page with the user's own buckets and folders."""
+    return console.page("buckets/own.html", places=places)
 
 
 def show_objects(console: ConsoleContext, bucket: str) -> Any:
+    """A folder; for a user who may list only folders below it, those."""
+    try:
+        return _show_folder(console, bucket)
+    except ApiError as error:
+        places = places_below(console, bucket, request.args.get("prefix", "")) if error.status == 403 else []
+        if not places:
+            raise
+    return show_places(console, places)
+
+
+def _show_folder(console: ConsoleContext, bucket: str) -> Any:
     """One level of folders. In the address: `prefix`, the folder; `begins`, how names in it begin; `deleted`, when
     deleted objects are listed too; `sort`; `after`, the marks of all pages up to this one or, with `sort`, the number
     of rows before it."""
@@ -63,6 +78,8 @@ def show_objects(console: ConsoleContext, bucket: str) -> Any:
         deleted=deleted,
         versioned=versioning(console, bucket) != "",
         page=page,
+        listable=console.rights.among("ListBucketVersions" if deleted else "ListBucket", page.folders, bucket),
+        readable=console.rights.among("GetObject", [each.key for each in page.found], bucket),
         known=known,
         whole=not known.mark and (sort != "name" or not marks),
         sort=sort,
@@ -100,18 +117,10 @@ def _sorted_page(known: Listed, sort: str, first: int) -> Listed:
 
 
 def place_values(console: ConsoleContext, bucket: str, folder: str) -> dict[str, Any]:
-    """What the head of a page about a folder needs (objects/tabs.html). `closed`: how many of the folders above it,
-    from the bucket down, the user may not list."""
+    """What the head of a page about a folder needs (objects/tabs.html). `closed`: the folders above it that
+    the user may not list."""
     parents = ["", *(prefix for _, prefix in names.folders_of(folder))][:-1]
-    closed = 0
-    for parent in islice(parents, 0 if console.caller.root else _PARENTS_CHECKED_MAX):
-        try:
-            list_objects(console, ListingScope(bucket, parent, "/"), rows=1)
-            break
-        except ApiError as error:
-            if error.status != 403:
-                raise
-            closed += 1
+    closed = set(parents) - console.rights.among("ListBucket", parents, bucket)
     return {"bucket": bucket, "folder": folder, "closed": closed, "names": names}
 
 

@@ -61,7 +61,9 @@ def search_step(console: ConsoleContext, bucket: str) -> Any:
     asked = posted_json()
     prefix, query = str(asked.get("prefix", "")), dict(parse_qsl(str(asked.get("query", ""))))
     found = _search(console, bucket, asked, query.get("order") or "key", asked.get("limit", ROWS))
+    readable = console.rights.among("GetObject", [each["key"] for each in found["objects"]], bucket)
     for each in found["objects"]:
+        each["readable"] = each["key"] in readable
         name = each["key"][len(prefix) :]
         each |= {"shown": names.shown(name) or "/", "sent": names.sent(name), "icon": names.icon_of(each["key"])}
     return found
@@ -90,7 +92,9 @@ def sizes_step(console: ConsoleContext, bucket: str) -> Any:
     asked = posted_json()
     prefix = str(asked.get("prefix", ""))
     found = folder_sizes(console, bucket, prefix, str(asked.get("cursor", "")))
+    listable = console.rights.among("ListBucket", [each["folder"] for each in found["folders"]], bucket)
     for each in found["folders"]:
+        each["listable"] = each["folder"] in listable
         each["shown"] = names.shown(each["folder"][len(prefix) :])
     return found
 

@@ -11,7 +11,7 @@ from app.api.admin.console import edits
 from app.api.admin.console.buckets.policy_editor import policy_fault
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.formats import span
-from app.api.admin.console.people.bucket_access import bucket_access, bucket_names
+from app.api.admin.console.people.bucket_access import bucket_access, bucket_names, posted_access
 from app.api.admin.console.people.index import KINDS, People, check_kind, iam, people_of, posted_policy, steps
 from app.api.admin.console.texts import say
 from app.core.cluster.state import BUILT_IN_POLICIES
@@ -112,9 +112,8 @@ def change_holder(console: ConsoleContext, kind: str, name: str) -> Any:
 
 def _give_access(people: People, path: str) -> None:
     """Add a policy for one bucket, named after it."""
-    bucket, level = request.form["bucket"].strip(), request.form["level"]
-    content = {"document": bucket_access(bucket, level)}
-    people.ask("PUT", path + steps("inline-policies", f"{bucket}-{level}"), content)
+    policy, document = posted_access()
+    people.ask("PUT", path + steps("inline-policies", policy), {"document": document})
 
 
 def _delete(people: People, kind: str, name: str) -> None:

@@ -22,6 +22,8 @@ _LISTED: Final = {
     "oidc-providers": ("ListOidcProviders", "oidc_providers"),
 }
 """Collection -> the action that lists it, and its field in the response."""
+_TABS: Final = {name: f"List{name.title()}" for name in ("users", "groups", "roles", "policies", "accounts")}
+_CHECKS: Final = ("SimulatePrincipalPolicy", "GetRequest")
 
 
 class People(NamedTuple):
@@ -70,21 +72,32 @@ class People(NamedTuple):
 
     def page(self, template: str, **values: object) -> Response:
         """A page of the section."""
-        return self.console.page(f"people/{template}", people=self, tabs=self._tabs(), **values)
+        return self.console.page(f"people/{template}", people=self, tabs=self.tabs(), **values)
 
     def _about(self, path: str) -> str:
         if not self.account:
             return path
         return f"{path}{'&' if '?' in path else '?'}account={quote(self.account, safe='')}"
 
-    def _tabs(self) -> list[tuple[str, str]]:
+    def tabs(self) -> list[tuple[str, str]]:
         """(path below /console, text) of the pages that the person may see."""
         may = self.console.may
-        shown = [name for name in ("users", "groups", "roles", "policies") if may(_LISTED[name][0])]
-        if may("ListAccounts"):
-            shown.append("accounts")
-        tabs = [(self.at(name).removeprefix("/console"), say(f"people.tab.{name}")) for name in shown]
-        return [*tabs, ("/people/keys", say("people.tab.keys")), ("/access", say("people.tab.access"))]
+        paths = {name: self.at(name).removeprefix("/console") for name, action in _TABS.items() if may(action)}
+        if has_own_keys(self.console):
+            paths["keys"] = "/people/keys"
+        if any(map(may, _CHECKS)):
+            paths["access"] = "/access"
+        return [(path, say(f"people.tab.{name}")) for name, path in paths.items()]
+
+
+def is_visible(console: ConsoleContext) -> bool:
+    """Whether the section has more for the user than their own access keys."""
+    return any(map(console.may, (*_TABS.values(), *_CHECKS)))
+
+
+def has_own_keys(console: ConsoleContext) -> bool:
+    """Whether the user may see their own access keys."""
+    return console.rights.on_self("ListAccessKeys")
 
 
 def people_of(console: ConsoleContext) -> People:
@@ -94,7 +107,8 @@ def people_of(console: ConsoleContext) -> People:
 
 def show_start(console: ConsoleContext) -> Any:
     """The first page of the section that the person may see."""
-    return console.go("/console/people/users" if console.may("ListUsers") else "/console/people/keys")
+    tabs = People(console, "").tabs()
+    return console.go(f"/console{tabs[0][0] if tabs else '/people/keys'}")
 
 
 # Lists.

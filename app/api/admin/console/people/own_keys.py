@@ -7,7 +7,7 @@ from defusedxml import ElementTree
 from flask import request
 
 from app.api.admin.console.context import ApiError, ConsoleContext, s3_error
-from app.api.admin.console.people.index import People
+from app.api.admin.console.people.index import People, has_own_keys
 from app.core.auth import sigv4
 from app.core.limits import MIB
 
@@ -26,6 +26,8 @@ def show_keys(console: ConsoleContext, error: str = "") -> Any:
     keys, reason = [], ""
     if console.caller.identity.kind == "role":
         reason = "role"
+    elif not has_own_keys(console):
+        reason = "managed"
     else:
         try:
             keys = [_key(member) for member in _ask(console, "ListAccessKeys").iter(f"{_IAM}member")]

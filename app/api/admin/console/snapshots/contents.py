@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 from flask import request
 
 from app.api.admin.console.buckets.bucket_fields import of_bucket
-from app.api.admin.console.buckets.own_buckets import listable_places
+from app.api.admin.console.buckets.own_buckets import places_below
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import names
 from app.api.admin.console.objects.listings import Listed, ListingScope, list_objects
@@ -17,6 +17,7 @@ from app.core.snapshot_rules import split_alias
 
 _ROWS: Final = 100
 _SPARSE_PAGES_MAX: Final = 10  # a page of differences can be empty
+_COMPARED_PAGES_MAX: Final = 5  # for the marks on folders
 READING_PAGES: Final = ("/buckets/<bucket>/content", "/buckets/<bucket>/zip")
 """The ordinary pages of a bucket that also serve an alias."""
 
@@ -47,11 +48,15 @@ def _objects_page(console: ConsoleContext, alias: str, bucket: str, snapshot: Ma
             False,
         )
     except ApiError as error:
-        places = listable_places(console) if error.status == 403 else []
-        own = [each.prefix for each in places if each.bucket == (bucket or split_alias(alias)[0])]
-        page, limited = Listed([], [each for each in own if each.startswith(prefix) and each != prefix], ""), True
+        places = places_below(console, bucket or split_alias(alias)[0], prefix) if error.status == 403 else []
+        page, limited = Listed([], [each.prefix for each in places], ""), True
         if not page.folders:
             raise
+    since, is_compared = dict[str, str](), True
+    if snapshot and not limited:
+        if page.folders and console.may("DiffSnapshots", bucket=bucket, snapshot=snapshot["name"]):
+            since, is_compared = _changes_below(console, bucket, snapshot["name"], prefix)
+        since |= _changes_since(console, ListingScope(bucket, prefix, "/"), page)
     return console.page(
         "snapshots/objects.html",
         bucket=bucket,
@@ -60,9 +65,25 @@ def _objects_page(console: ConsoleContext, alias: str, bucket: str, snapshot: Ma
         prefix=prefix,
         page=page,
         limited=limited,
-        since=_changes_since(console, ListingScope(bucket, prefix, "/"), page) if bucket and not limited else {},
+        since=since,
+        is_compared=is_compared,
         names=names,
     )
+
+
+def _changes_below(console: ConsoleContext, bucket: str, name: str, prefix: str) -> tuple[dict[str, str], bool]:
+    """The subfolders that contain deletions or other changes, and whether the comparison reached the end."""
+    found, following = dict[str, str](), ""
+    for _ in range(_COMPARED_PAGES_MAX):
+        asked = urlencode({"prefix": prefix, "after": following})
+        page = console.admin("GET", f"/v1/buckets/{bucket}/snapshots/{name}/diff?{asked}")
+        for each in page["changes"]:
+            folder, slash, _ = each["key"].removeprefix(prefix).partition("/")
+            if slash and found.get(f"{prefix}{folder}/") != "has_deleted":
+                found[f"{prefix}{folder}/"] = "has_deleted" if each["change"] == "deleted" else "has_changed"
+        if not (following := page["next"]):
+            break
+    return found, not following
 
 
 def _changes_since(console: ConsoleContext, live: ListingScope, page: Listed) -> dict[str, str]:

@@ -43,6 +43,10 @@ def named(snapshots: Any, name: str) -> Any:
     raise ApiError(404, "NoSuchSnapshot", say("snapshots.missing", name=name[:100]))
 
 
+def _default_name(console: ConsoleContext) -> str:
+    return f"{datetime.fromtimestamp(console.parts.now_ms() / 1000, UTC):manual-%Y%m%d-%H%M%S}"
+
+
 @of_bucket
 def show_snapshots(console: ConsoleContext, bucket: str) -> Any:
     """In the address: `page`, from 0, and `prefix`, the folder at which the snapshots open."""
@@ -59,7 +63,7 @@ def show_snapshots(console: ConsoleContext, bucket: str) -> Any:
         more=len(found["snapshots"]) > (page + 1) * _ROWS,
         schedules=None if schedules is None else schedules["schedules"],
         presets=PRESETS,
-        suggestion=f"{datetime.fromtimestamp(console.parts.now_ms() / 1000, UTC):manual-%Y%m%d-%H%M%S}",
+        suggestion=_default_name(console),
         versioned=console.may("RestoreBucket", bucket=bucket) and versioning(console, bucket) == "Enabled",
     )
 
@@ -71,7 +75,9 @@ def change_snapshots(console: ConsoleContext, bucket: str) -> Any:
     action = chosen_action("create", "delete", "preset", "schedule", "unschedule")
     snapshots, schedules = f"/v1/buckets/{bucket}/snapshots", f"/v1/buckets/{bucket}/snapshot-schedules"
     if action == "create":
-        console.admin("POST", snapshots, {"name": text("name"), "keep": text("expiry") or None})
+        console.admin(
+            "POST", snapshots, {"name": text("name") or _default_name(console), "keep": text("expiry") or None}
+        )
     elif action == "delete":
         console.admin("DELETE", snapshots + step(text("which")))
     elif action == "unschedule":

@@ -58,6 +58,7 @@ export async function show(address) {
   localTimes();
   addDownloads();
   update();
+  document.dispatchEvent(new Event("list-shown"));
 }
 
 /** Show what has changed, unless the person is choosing or typing something. */
@@ -72,7 +73,7 @@ document.addEventListener("click", async (event) => {
   if (!link || event.ctrlKey || event.metaKey || event.shiftKey || link.pathname !== location.pathname) return;
   event.preventDefault();
   await show(link.href);
-  document.querySelector("main > .notice.good")?.remove(); // it was about the previous list
+  for (const each of document.querySelectorAll("main > .notice.good, #recovery")) each.remove(); // they were about the previous list
   history.pushState(null, "", link.href);
   window.scrollTo(0, 0);
 });

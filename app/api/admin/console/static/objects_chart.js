@@ -51,7 +51,7 @@ function rowOf(sum, longest) {
     link.href = `${ROOT}${base}?sort=-size&prefix=${encodeURIComponent(prefix)}`;
   } else {
     link.textContent = sum.shown;
-    link.href = `${ROOT}${base}/sizes?prefix=${encodeURIComponent(sum.folder)}`;
+    if (sum.listable) link.href = `${ROOT}${base}/sizes?prefix=${encodeURIComponent(sum.folder)}`;
   }
   stack.ariaLabel = stack.title = percent.format(weight(sum) / (weight(total) || 1));
   [sum.bytes, sum.noncurrent_bytes].forEach((bytes, index) => {

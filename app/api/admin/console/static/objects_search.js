@@ -23,7 +23,7 @@ function rowOf(hit) {
   box.value = hit.sent;
   box.ariaLabel = hit.shown;
   link.append(...hit.shown.split(/(?<=\/)/).flatMap((part) => [part, document.createElement("wbr")]));
-  link.href = `${ROOT}/buckets/${bucket}/object?key=${encodeURIComponent(hit.key)}`;
+  if (hit.readable) link.href = `${ROOT}/buckets/${bucket}/object?key=${encodeURIComponent(hit.key)}`;
   setIcon(row, hit.icon);
   row.cells[2].textContent = size(hit.size);
   row.querySelector("time").dateTime = hit.modified;

@@ -16,6 +16,7 @@ const buttons = Object.fromEntries([...panel.querySelectorAll("button")].map((bu
 const uploads = new Uploads(changed);
 let drawing = false;
 let before = 0;
+let resultFolder = null; // where the last uploads ended; their result is shown only there
 
 const say = (text, values) => text.replace(/\{(\w+)\}/g, (_, name) => values[name]);
 
@@ -36,12 +37,15 @@ function changed() {
 function draw() {
   const all = uploads.sum();
   const ended = !uploads.unfinished;
-  panel.hidden = !all.files && !earlier.children.length;
+  resultFolder = ended && all.files ? resultFolder ?? here().folder : null;
+  const dismissed = ended && !all.failed && resultFolder !== here().folder;
+  panel.hidden = dismissed && !earlier.children.length;
+  document.querySelector("#list .empty")?.toggleAttribute("hidden", !ended || all.done > before);
   bar.hidden = !all.files || ended;
   bar.max = all.bytes || 1;
   bar.value = all.bytes ? all.sent : 0;
   const values = { done: number.format(all.done), files: number.format(all.files), failed: number.format(all.failed), sent: size(all.sent), size: size(all.bytes) };
-  const text = !all.files ? "" : ended ? say(all.failed ? texts.ended_failed : all.files === 1 ? texts.ended_one : texts.ended, values) : say(uploads.paused ? texts.paused : texts.sending, values);
+  const text = dismissed ? "" : ended ? say(all.failed ? texts.ended_failed : all.files === 1 ? texts.ended_one : texts.ended, values) : say(uploads.paused ? texts.paused : texts.sending, values);
   if (sum.textContent !== text) sum.textContent = text;
   buttons.pause.hidden = ended || uploads.paused;
   buttons.resume.hidden = !(uploads.paused && !ended) && !(ended && all.failed);
@@ -90,6 +94,7 @@ async function upload(files) {
     if (!way) return;
     if (way === "skip") wanted = wanted.filter((each) => !taken.has(each.key));
   }
+  resultFolder = null;
   uploads.add(wanted);
 }
 
@@ -110,7 +115,10 @@ for (const input of inputs) {
     report(upload(files));
   });
 }
-document.getElementById("uploading").hidden = false;
+const isWritable = () => "writable" in document.getElementById("list").dataset;
+const showButtons = () => { document.getElementById("uploading").hidden = !isWritable(); };
+showButtons();
+document.addEventListener("list-shown", () => { showButtons(); changed(); });
 for (const button of document.querySelectorAll("#uploading [data-opens]")) {
   button.addEventListener("click", () => document.getElementById(button.dataset.opens).click());
 }
@@ -129,7 +137,8 @@ async function report(promise) {
 document.addEventListener("dragover", (event) => {
   if (!event.dataTransfer.types.includes("Files")) return;
   event.preventDefault();
-  document.body.classList.add("dropping");
+  if (isWritable()) document.body.classList.add("dropping");
+  else event.dataTransfer.dropEffect = "none";
 });
 document.addEventListener("dragleave", (event) => { if (!event.relatedTarget) document.body.classList.remove("dropping"); });
 document.addEventListener("drop", (event) => {
