@@ -17,6 +17,8 @@ KMS_KEY = "test-key"
 """The name of the server's one static KMS key."""
 ALIAS = "minio"
 """The server's name in `mc` commands."""
+RELEASES = ("2023.08.23.10.07.06", "2024.02.06.21.36.22", "2024.12.18.13.15.44", "2025.01.20.14.49.07")
+"""Those that conda-forge serves."""
 
 
 def mc_program() -> Path:
@@ -27,7 +29,8 @@ def mc_program() -> Path:
 class MinioServer:
     """One drive in `directory`. Use it as a context manager; `stop` and `start` keep the data and the port."""
 
-    def __init__(self, directory: Path, **settings: str) -> None:
+    def __init__(self, directory: Path, release: str = RELEASES[-1], **settings: str) -> None:
+        self._release = release
         self._settings = settings
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
@@ -44,7 +47,7 @@ class MinioServer:
 
     def start(self) -> None:
         """Returns when the server accepts writes."""
-        program = fetch_from_conda_forge("minio-server ==2025.01.20.14.49.07") / "bin" / "minio"
+        program = fetch_from_conda_forge(f"minio-server =={self._release}") / "bin" / "minio"
         environment = clean_environment(
             HOME=str(self.directory),
             MINIO_ROOT_USER=ROOT_KEYS.access_key,
@@ -53,8 +56,8 @@ class MinioServer:
             MINIO_BROWSER="off",
             MINIO_UPDATE="off",
             MINIO_CI_CD="on",  # accepts a drive on the root file system
-            **self._settings,
         )
+        environment = {name: value for name, value in (environment | self._settings).items() if value}
         command = [program, "server", "--quiet", "--address", f"127.0.0.1:{self.port}", "drive"]
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(command, cwd=self.directory, env=environment, stdout=log, stderr=log)
