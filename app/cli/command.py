@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from types import MappingProxyType
@@ -20,7 +21,7 @@ from typing import Any, Final
 from app.cli.backup import arguments as backup_arguments
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
 from app.cli.serve import minio_form
-from app.config import reference
+from app.config import reference, volume
 from app.config.declaration import DATABASE_MEMBER
 from app.config.secret_files import CREDENTIALS_VARIABLE
 from app.config.settings import (
@@ -89,7 +90,9 @@ def _run_command(given: argparse.Namespace) -> int:
         for mistake in error.mistakes:
             print_error(mistake)
         return 2
-    for notice in minio.notices:
+    settings = replace(settings, data_dir=volume.find_data_dir(settings.data_dir))
+    settings, warnings = volume.with_volume_buckets(settings) if given.command == SERVER else (settings, [])
+    for notice in (*minio.notices, *warnings):
         print_error(notice)
     if given.command in ROLES:
         return _serve(given.command, settings)

@@ -29,6 +29,19 @@ def test_credentials_that_minio_accepts_sign_requests(tmp_path, pair):
         assert pair[1] not in server.log_path.read_text()
 
 
+def test_empty_directories_become_buckets_and_commands_find_the_hidden_directory(tmp_path):
+    volume = tmp_path / "data"
+    for name in ("metadata", "photos/2026", "lost+found", "Not_A_Bucket"):
+        (volume / name).mkdir(parents=True)
+    with MinioStyleServer(volume, arguments=[str(volume)]) as server:
+        assert [each["Name"] for each in server.client().list_buckets()["Buckets"]] == ["metadata", "photos"]
+        assert "Not_A_Bucket does not become a bucket" in server.log_path.read_text()
+        for command in (["health"], ["fsck"], ["admin", "bucket", "list"]):
+            assert server.launch_raw([*command, "--data-dir", str(volume)]).returncode == 0, command
+        elsewhere = ["--endpoint", server.console, "--data-dir", str(tmp_path / "absent")]
+        assert "photos" in server.launch_raw(["admin", "bucket", "list", *elsewhere]).stdout
+
+
 def test_four_directories_tolerate_a_lost_one_and_never_start_empty(tmp_path):
     body = bytes(range(256)) * 1000
     with MinioStyleServer(tmp_path / "server", arguments=[f"{tmp_path}/data{{1...4}}"]) as server:

@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from app.config import values as form
-from app.config.secret_files import read_secret_file
+from app.config.minio_credentials import PASSWORD_VARIABLES, USER_VARIABLES, minio_root_keys
 from app.config.settings import DEV_SECRET_KEY, SETTINGS, SettingsError
 from app.config.values import Bind
+from app.config.volume import MINIO_SYSTEM, choose_data_dir, find_data_dir
 from app.core.limits import DEVICES_MAX
 
 S3_PORT: Final = 9000
@@ -29,16 +30,13 @@ _SETTINGS_OF_VARIABLES: Final = {
     "MINIO_SERVER_URL": "public_s3_url",
 }
 """Of several variables for one setting, the last applies."""
-_USER_VARIABLES: Final = ("MINIO_ROOT_USER", "MINIO_ACCESS_KEY")
-_PASSWORD_VARIABLES: Final = ("MINIO_ROOT_PASSWORD", "MINIO_SECRET_KEY")
 _SUPPORTED: Final = {
     "MINIO_ADDRESS",
     "MINIO_CONSOLE_ADDRESS",
     "MINIO_VOLUMES",
     *_SETTINGS_OF_VARIABLES,
-    *(name + suffix for name in (*_USER_VARIABLES, *_PASSWORD_VARIABLES) for suffix in ("", "_FILE")),
+    *(name + suffix for name in (*USER_VARIABLES, *PASSWORD_VARIABLES) for suffix in ("", "_FILE")),
 }
-_SECRETS: Final = Path("/run/secrets")
 _RANGE: Final = re.compile(r"\{([0-9]{1,9})\.\.\.([0-9]{1,9})\}")
 _STRONG_PASSWORD_CHARS: Final = 16
 _STRONG_PASSWORD_DISTINCT_CHARS: Final = 8
@@ -96,21 +94,21 @@ def translate(given: argparse.Namespace, environ: Mapping[str, str]) -> MinioFor
 def _storage(given: argparse.Namespace, variables: Mapping[str, str]) -> dict[str, Any]:
     directories = _expand(given.directories or variables.get("MINIO_VOLUMES", "").split())
     for directory in directories:
-        if os.path.lexists(directory / ".minio.sys"):
+        if len(directories) > 1 and os.path.lexists(directory / MINIO_SYSTEM):
             raise ValueError(
-                f"{directory} contains MinIO's own data, which ZapFS cannot open; nothing was changed. Start ZapFS "
-                "with an empty directory, and migrate the buckets from the running MinIO: see docs/migrating.md"
+                f"{directory} contains MinIO's data, and only a single drive can be taken over. Start ZapFS "
+                "with empty directories, and migrate the buckets from the running MinIO: see docs/migrating.md"
             )
     if len(directories) == 1:
         if given.data_dir:
             raise ValueError(f"--data-dir and {directories[0]} both name the data directory; remove one of them")
-        return {"data_dir": directories[0]}
+        return {"data_dir": choose_data_dir(directories[0])}
     if not directories:
         return {}
     if given.devices:
         raise ValueError("--devices and the directory arguments both name the disks; remove one of them")
     for directory in directories:
-        if os.path.lexists(directory / "zapfs.json"):  # the server would start with an empty store beside this one
+        if os.path.lexists(find_data_dir(directory) / "zapfs.json"):  # an empty store would be created beside it
             raise ValueError(
                 f"{directory} is the data directory of a server with one disk. Add disks to it with --data-dir and "
                 "--devices: see docs/disks.md"
@@ -189,31 +187,13 @@ def _parse(setting: str, variable: str, value: str) -> Any:
 
 
 def _credentials(_: argparse.Namespace, variables: Mapping[str, str]) -> dict[str, Any]:
-    user, password = _credential(_USER_VARIABLES, variables), _credential(_PASSWORD_VARIABLES, variables)
-    if not (user or password):
+    if (keys := minio_root_keys(variables)) is None:
         return {}
-    if not (user and password):
-        raise ValueError("MINIO_ROOT_USER and MINIO_ROOT_PASSWORD: set both or neither")
+    user, password = keys
     return {
         "root_access_key": _parse("root_access_key", "MINIO_ROOT_USER", user),
         "root_secret_key": _parse("root_secret_key", "MINIO_ROOT_PASSWORD", password),
     }
-
-
-def _credential(names: Sequence[str], variables: Mapping[str, str]) -> str:
-    """A file overrides the variable. Its path may be relative to /run/secrets."""
-    for name in names:
-        if path := variables.get(f"{name}_FILE"):
-            try:
-                return read_secret_file(Path(path) if os.path.exists(path) else _SECRETS / path, private=False)
-            except FileNotFoundError:
-                if name not in variables:
-                    raise ValueError(f"{name}_FILE: {path} does not exist") from None
-            except ValueError as error:
-                raise ValueError(f"{name}_FILE: {error}") from None
-        if name in variables:
-            return variables[name].strip()  # as MinIO does
-    return ""
 
 
 def _is_weak(user: str, password: str) -> bool:

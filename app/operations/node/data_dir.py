@@ -325,6 +325,8 @@ def _check_writable(root: Path) -> None:
     try:
         root.mkdir(parents=True, exist_ok=True)
     except OSError as error:
+        if isinstance(error, PermissionError) and root.name.startswith(".") and os.path.isdir(root.parent):
+            raise CannotStart(f"volume {root.parent} is not writable: {_why_not_writable(root.parent)}") from error
         raise CannotStart(f"data directory {root} cannot be created: {error.strerror}") from error
     if not os.access(root, os.W_OK | os.X_OK):
         raise CannotStart(f"data directory {root} is not writable: {_why_not_writable(root)}")

@@ -25,9 +25,16 @@ def test_directory_turns_on_compatibility_and_minios_ports_over_the_images_varia
     settings, notices = start(f"{tmp_path}", ZAPFS_S3_BIND="0.0.0.0:8082", ZAPFS_DATA_DIR="/data", **STRONG)
     assert settings.minio_compatibility
     assert (settings.s3_bind, settings.admin_bind) == (Bind("0.0.0.0", 9000), Bind("127.0.0.1", 9001))
-    assert (settings.data_dir, settings.root_keys) == (tmp_path, tuple(STRONG.values()))
+    assert (settings.data_dir, settings.root_keys) == (tmp_path / ".zapfs", tuple(STRONG.values()))
     assert "minio_compatibility is on" in notices
     assert "warning" not in notices
+
+
+@pytest.mark.parametrize("file", ["zapfs.json", "position", "metadata/zapfs.db", "chunks/device-0/segment"])
+def test_existing_installation_stays_in_place_even_without_its_marker(tmp_path, file):
+    (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / file).touch()
+    assert start(str(tmp_path))[0].data_dir == tmp_path
 
 
 def test_own_flag_overrides_minios_default(tmp_path):
