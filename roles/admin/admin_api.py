@@ -240,7 +240,7 @@ def command_endpoints(submitter: CommandSubmitter, sealer: Sealer, remotes: Remo
     return [
         *buckets.limit_endpoints(LimitSettings(submitter)),
         *remote_endpoints(RemoteSettings(submitter, sealer.seal, remotes, try_changed_remote)),
-        *import_endpoints(identities),
+        *import_endpoints(identities, remotes),
     ]
 
 

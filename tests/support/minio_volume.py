@@ -1,4 +1,4 @@
-"""Fills a real MinIO server with one of everything that a takeover must carry over, and describes a server's contents."""
+"""Fills a real MinIO server with one of everything that a takeover must carry over, and describes its contents."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
@@ -45,9 +45,9 @@ def fill(minio: MinioServer) -> None:
     s3.put_object(**lock, Key="retained", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=_UNTIL)
     s3.put_object(**lock, Key="held", ObjectLockLegalHoldStatus="ON")
     s3.put_object(**lock, Key="later")
-    s3.put_object_retention(Bucket="locked", Key="later", Retention={"Mode": "GOVERNANCE", "RetainUntilDate": _UNTIL})
+    minio.mc("retention", "set", "governance", "9y", f"{ALIAS}/locked/later")
     s3.put_object(**lock, Key="free")
-    s3.put_bucket_tagging(Bucket="plain", Tagging={"TagSet": [{"Key": "team", "Value": "a"}]})
+    minio.mc("tag", "set", f"{ALIAS}/plain", "team=a")
     minio.mc("retention", "set", "--default", "governance", "3d", f"{ALIAS}/locked")
     minio.mc("anonymous", "set", "download", f"{ALIAS}/plain/public")
     minio.mc("ilm", "rule", "add", "--expire-days", "900", "--prefix", "tmp/", f"{ALIAS}/plain")

@@ -95,12 +95,12 @@ class Server:
 
     # --- life
 
-    def start(self) -> "Server":
+    def start(self, seconds: float = START_SECONDS_MAX) -> "Server":
         """Start and wait until /ready returns 200. A port lost to somebody else is chosen again."""
         for _ in range(PORT_ATTEMPTS):
             self.s3_port, self.admin_port = free_port(), free_port()
             self._launch()
-            if self._wait_ready():
+            if self._wait_ready(seconds):
                 return self
             if b"in use" not in self.log_path.read_bytes()[-4096:]:
                 break
@@ -282,8 +282,8 @@ class Server:
                 process_group=0,
             )
 
-    def _wait_ready(self) -> bool:
-        deadline = time.monotonic() + START_SECONDS_MAX
+    def _wait_ready(self, seconds: float = START_SECONDS_MAX) -> bool:
+        deadline = time.monotonic() + seconds
         while time.monotonic() < deadline and self.alive():
             with contextlib.suppress(OSError, http.client.HTTPException):
                 if self.admin_get("/ready")[0] == 200:

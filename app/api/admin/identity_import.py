@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from app.api.admin.endpoints import AdminRequest, Endpoint, ExtraPermission, Shape
 from app.core.limits import IDENTITY_EXPORT_BYTES_MAX
+from app.ports.remotes import Remotes
 
 if TYPE_CHECKING:
     from app.services.iam.identity_import import IdentityImport
@@ -29,13 +30,30 @@ class ImportedShape(Shape):
     incomplete: list[str]
 
 
-def import_endpoints(identities: Callable[[], "IdentityImport"]) -> list[Endpoint]:
+class RemoteImportShape(Shape):
+    """An import from a running MinIO. `root_user`: its root user, by default the access key of the remote."""
+
+    remote: str
+    root_user: str = ""
+    dry_run: bool = False
+
+
+def import_endpoints(identities: Callable[[], "IdentityImport"], remotes: Remotes) -> list[Endpoint]:
     """For processes that submit commands."""
 
     def run(request: AdminRequest) -> ImportedShape:
         dry_run = request.query.get("dry_run", "") not in ("", "false", "0")
         root_user = request.query.get("root_user", "")
         report = identities().run(request.account, request.content, dry_run=dry_run, root_user=root_user)
+        return ImportedShape(**report._asdict())
+
+    def run_remote(request: AdminRequest) -> ImportedShape:
+        from app.services.iam.identity_import import fetch_minio_export  # most servers do not need it
+
+        identities().require_operator(request.call.caller.account_id)  # SYSTEM_SCOPE has no account for `permissions`
+        body = request.body
+        content, key = fetch_minio_export(remotes, body.remote)
+        report = identities().run(request.account, content, dry_run=body.dry_run, root_user=body.root_user or key)
         return ImportedShape(**report._asdict())
 
     def permissions(account_id: str, _: Mapping[str, str], __: Any) -> list[ExtraPermission]:
@@ -59,5 +77,15 @@ def import_endpoints(identities: Callable[[], "IdentityImport"]) -> list[Endpoin
             },
             extra_permissions=permissions,
             body_bytes_max=IDENTITY_EXPORT_BYTES_MAX,
-        )
+        ),
+        Endpoint(
+            "POST",
+            "/iam/import-remote",
+            "ImportRemoteIdentities",
+            "Import the users, groups, policies and service accounts of a remote that is MinIO. For the operator only.",
+            run_remote,
+            body=RemoteImportShape,
+            response=ImportedShape,
+            extra_permissions=permissions,
+        ),
     ]

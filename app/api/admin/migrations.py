@@ -16,7 +16,8 @@ class NewMigrationShape(Shape):
     """A bucket migration to start. `remote`: the source. `buckets`: the buckets to copy; all of them if none is
     specified. `account`: the name of the account that will own them, by default the operator's. `paused`: copy only
     objects that clients request, until the migration is resumed. `dry_run`: only report settings that cannot be
-    migrated. `force`: start although settings that protect data cannot be read or translated."""
+    migrated. `force`: start although settings that protect data cannot be read or translated. `use_empty_buckets`:
+    accept local buckets that exist but are empty; the source's settings replace theirs."""
 
     name: str
     remote: str
@@ -25,6 +26,7 @@ class NewMigrationShape(Shape):
     paused: bool = False
     dry_run: bool = False
     force: bool = False
+    use_empty_buckets: bool = False
 
 
 class FinishShape(Shape):
@@ -48,7 +50,8 @@ class MovingBucketShape(Shape):
     """The progress of one bucket. `passes`: completed comparisons with the source. `at`: the key that the current pass
     has reached. `versions`, `bytes`: totals that the source listed in the last pass. `copied`, `copied_bytes`: totals
     copied in all passes. `removed`: versions deleted at the source after they were copied. `failed`: keys that could
-    not be copied in the last pass; `failures` lists the first ones. `problem`: why the bucket makes no progress."""
+    not be copied in the last pass; `failures` lists the first ones. `problem`: why the bucket makes no progress.
+    `quota_bytes`: in a dry run, the quota at the source; otherwise 0."""
 
     bucket: str
     passes: int
@@ -63,6 +66,7 @@ class MovingBucketShape(Shape):
     problem: str
     finished: bool
     remarks: list[str]
+    quota_bytes: int = 0
 
 
 class MigrationShape(Shape):
@@ -135,7 +139,9 @@ def migration_endpoints(migrations: Migrations) -> list[Endpoint]:
     def start(request: AdminRequest) -> MigrationShape:
         body = request.body
         account = body.account or request.account
-        wanted = MigrationRequest(body.name, body.remote, account, body.buckets, body.paused, body.force)
+        wanted = MigrationRequest(
+            body.name, body.remote, account, body.buckets, body.paused, body.force, body.use_empty_buckets
+        )
         return _shape(migrations.start(wanted, dry_run=body.dry_run))
 
     def change(act: Callable[[str], MigrationView]) -> Callable[[AdminRequest], MigrationShape]:
@@ -187,6 +193,7 @@ def _shape(view: MigrationView) -> MigrationShape:
                 problem=progress.problem,
                 finished=progress.closed,
                 remarks=list(migration.remarks.get(name, ())),
+                quota_bytes=view.quotas.get(name, 0),
             )
         )
     return MigrationShape(

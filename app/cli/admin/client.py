@@ -34,6 +34,7 @@ from app.cli.output import (
     print_error,
     print_lines,
 )
+from app.config.minio_credentials import minio_root_keys
 from app.config.settings import SETTINGS, Settings
 from app.config.values import Bind
 from app.core.auth import sigv4
@@ -213,6 +214,10 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         client = connect(given, settings)
         command.check(vars(given))
         if command.runs is not None:
+            if manager := vars(given).get("manager_endpoint"):
+                given.send_to_manager = connect(
+                    argparse.Namespace(**vars(given) | {"endpoint": manager}), settings
+                ).request
             return command.runs(client.request, vars(given)) or 0
         response = _send_command(client, command, given)
         waits = command.settled is not None and given.wait and not vars(given).get("dry_run")
@@ -449,12 +454,17 @@ def _given_root(settings: Settings) -> AdminCredentials | None:
 
 
 def _root_credentials(settings: Settings, local: ServerAddress) -> AdminCredentials:
-    """The root credentials of the server that uses this data directory. Raises CannotStart."""
+    """The root credentials of the server that uses this data directory, or else MinIO's. Raises CannotStart."""
     from app.operations.node import credentials  # what reads them takes longer to load than all the rest of a command
 
     if not settings.iam_master_key and not settings.iam_master_key_file:
         settings = replace(settings, iam_master_key_file=local.master_key_file)
-    root = credentials.installed_root(settings, DataDir(settings.data_dir))
+    try:
+        root = credentials.installed_root(settings, DataDir(settings.data_dir))
+    except CannotStart:
+        if keys := minio_root_keys(os.environ):  # last, because they may be those of a migration's source
+            return AdminCredentials(*keys)
+        raise
     return AdminCredentials(root.access_key, root.secret_key)
 
 

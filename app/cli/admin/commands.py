@@ -14,6 +14,7 @@ from app.cli.admin.health_commands import CHECK, LOSS_COMMANDS, OK_TO_STOP
 from app.cli.admin.job_commands import JOB_ARGUMENTS, JOB_COMMANDS, RESTORE_TO_TIME, SNAPSHOT_JOB_COMMANDS
 from app.cli.admin.live_commands import AUDIT_COMMANDS, BUCKET_USAGE, HISTORY, REQUESTS_COMMANDS, USAGE, WORK
 from app.cli.admin.migration_commands import MIGRATION_COMMANDS
+from app.cli.admin.migration_run import RUN_MIGRATION
 from app.cli.admin.previews import format_access, format_effects, format_key_deletion, lifecycle_rules, refused_harm
 from app.cli.admin.remote_commands import REMOTE_COMMANDS
 from app.cli.admin.replication_commands import REPLICATION_COMMANDS
@@ -834,7 +835,7 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
     "remote": REMOTE_COMMANDS,
     "replication": REPLICATION_COMMANDS,
     "tier": TIER_COMMANDS,
-    "migrate": MIGRATION_COMMANDS,
+    "migrate": {"run": RUN_MIGRATION, **MIGRATION_COMMANDS},
     "lifecycle": LIFECYCLE_COMMANDS,
     "gc": GC_COMMANDS,
     "master-key": MASTER_KEY_COMMANDS,

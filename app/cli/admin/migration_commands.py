@@ -13,11 +13,12 @@ _ONE: Final = _ALL + "/{name}"
 _COLUMNS: Final = ("bucket", "passes", "versions", "bytes", "copied", "removed", "failed", "finished")
 
 
-def _new(given: Arguments) -> RequestBody:
+def new_migration(given: Arguments) -> RequestBody:
+    """The request that starts a migration. Raises ValueError."""
     if not given.get("from"):
         raise ValueError("--from is missing: specify the name of a remote (see `zapfs admin remote list`)")
     chosen = {"buckets": given.get("bucket") or [], **{name: bool(given.get(name)) for name in ("dry_run", "paused")}}
-    chosen |= {"force": True} if given.get("force") else {}
+    chosen |= {name: True for name in ("force", "use_empty_buckets") if given.get(name)}
     return {"name": given["name"], "remote": given["from"], "account": given.get("owner") or "", **chosen}
 
 
@@ -118,8 +119,9 @@ MIGRATION_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "start migrating buckets from another S3 server; they can be used locally immediately",
         "POST",
         _ALL,
-        options=("from", "bucket*", "owner", "paused!", "dry_run!", "force!"),
-        content=_new,
+        options=("from", "bucket*", "owner", "paused!", "dry_run!", "force!", "use_empty_buckets!"),
+        helps={"use_empty_buckets": "also migrate into local buckets that exist but are empty"},
+        content=new_migration,
     ),
     "list": AdminCommand("list bucket migrations", "GET", _ALL, shown=_format_list),
     "status": _command("show the progress of a migration and the objects that could not be copied", "GET", _ONE),

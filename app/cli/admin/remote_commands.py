@@ -14,7 +14,7 @@ _REMOTE: Final = _REMOTES + "/{name}"
 _OPTIONS: Final = ("access_key", "secret_key_file", "region", "authorities", "rate*", "requests", "untried!")
 
 
-def _remote(given: Arguments) -> RequestBody:
+def remote_fields(given: Arguments) -> RequestBody:
     """Everything about a remote. Raises OSError, ValueError."""
     if not given.get("access_key"):
         raise ValueError("--access-key is missing")
@@ -26,7 +26,7 @@ def _remote(given: Arguments) -> RequestBody:
 
 
 def _new_remote(given: Arguments) -> RequestBody:
-    return {"name": given["name"], **_remote(given)}
+    return {"name": given["name"], **remote_fields(given)}
 
 
 def _rate(text: str) -> dict[str, Any]:
@@ -62,7 +62,7 @@ REMOTE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     ),
     "show": AdminCommand("show a remote", "GET", _REMOTE, ("name",)),
     "set": AdminCommand(
-        "replace all settings of a remote except its name", "PUT", _REMOTE, ("name", "url"), _OPTIONS, _remote
+        "replace all settings of a remote except its name", "PUT", _REMOTE, ("name", "url"), _OPTIONS, remote_fields
     ),
     "test": AdminCommand("test a remote by listing its buckets", "POST", _REMOTE + "/test", ("name",)),
     "remove": AdminCommand("remove a remote that no storage class uses", "DELETE", _REMOTE, ("name",)),

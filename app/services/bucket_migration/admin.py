@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, replace
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import gevent
@@ -28,6 +29,7 @@ from app.core.s3.migration import (
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
 from app.services.bucket_migration.bucket_setup import AdoptedBucket, BucketAdopter, is_redirect
+from app.services.bucket_migration.empty_buckets import replacement, why_unusable
 from app.services.bucket_migration.settings_check import (
     SettingsComparison,
     compare_settings,
@@ -56,16 +58,17 @@ _SOURCE_ERRORS: Final = (StoreError, RemoteRefusal, SourceFault, S3Error)
 
 
 class MigrationView(NamedTuple):
-    """A migration, and how far each of its buckets is."""
+    """A migration, and how far each of its buckets is. `quotas`: of a dry run, in bytes at the source."""
 
     migration: Migration
     progress: Mapping[str, BucketProgress]
+    quotas: Mapping[str, int] = MappingProxyType({})
 
 
 class MigrationRequest(NamedTuple):
     """A migration to start. `account`: name of the owner of its buckets. `buckets`: () for all. `paused`: copy only
     what clients ask for, until it is resumed. `force`: start although settings that protect data cannot be read or
-    translated."""
+    translated. `use_empty`: accept local buckets that exist but are empty."""
 
     name: str
     remote: str
@@ -73,6 +76,7 @@ class MigrationRequest(NamedTuple):
     buckets: Sequence[str] = ()
     paused: bool = False
     force: bool = False
+    use_empty: bool = False
 
 
 class MigrationParts(NamedTuple):
@@ -123,7 +127,7 @@ class Migrations:
     def start(self, wanted: MigrationRequest, *, dry_run: bool) -> MigrationView:
         """Create the buckets here, which respond at once, and begin to copy. `dry_run`: only say what cannot come
         along."""
-        name, remote_name, account, buckets, paused, force = wanted
+        name, remote_name, account, buckets, paused, force, use_empty = wanted
         if not _NAME.fullmatch(name):
             raise CommandRefused("InvalidInput", "name must be 1..64 lower-case letters, digits or inner hyphens")
         state = self._parts.state()
@@ -139,7 +143,7 @@ class Migrations:
             raise CommandRefused("NoSuchEntity", str(error)) from error
         except (RemoteRefusal, Unavailable) as error:
             raise CommandRefused("RemoteRefused", f"{remote_name} cannot be read: {error}") from error
-        self._require_free(name, adopted)
+        empty = self._require_free(name, adopted, state.accounts[account].canonical_id if use_empty else "")
         if not force:
             _refuse_any(
                 [f"{each.name}: {blocker}" for each in adopted for blocker in each.blockers],
@@ -158,20 +162,31 @@ class Migrations:
             remarks={each.name: each.remarks for each in adopted if each.remarks},
         )
         if dry_run:
-            return MigrationView(migration, {each.name: BucketProgress() for each in adopted})
+            quotas = {each.name: each.quota_bytes for each in adopted}
+            return MigrationView(migration, {each.name: BucketProgress() for each in adopted}, quotas)
         for bucket in migration.buckets:  # what an earlier migration of this name left
             self._store.note_put(progress_note(name, bucket), None)
         self._store.note_put(_REPORTS + name, None)
         self._store.note_put(_ALL_BUCKETS + name, None if buckets else b"")
         self._write(migration)
         for each in adopted:
-            self._create(migration, each)
+            self._create(migration, each, empty.get(each.name))
         return self._write(replace(migration, state="paused" if paused else "running"))
+
+    def _adopt(self, remote: RemoteStore, name: str) -> AdoptedBucket:
+        adopted = self._parts.adopter.adopt(remote, name)
+        if adopted.quota_bytes and not self._has_quota(name):
+            command = f"zapfs admin limit set bucket {name} --bytes {adopted.quota_bytes}"
+            adopted.remarks.append(f"quota: not migrated; run `{command}`")
+        return adopted
+
+    def _has_quota(self, bucket: str) -> bool:
+        return bool(self._parts.state().limits_of(Scope(SCOPE_BUCKET, bucket)).bytes)
 
     def _adopt_all(self, remote: RemoteStore, names: Sequence[str]) -> list[AdoptedBucket]:
         def adopt(name: str) -> AdoptedBucket | Exception:
             try:
-                return self._parts.adopter.adopt(remote, name)
+                return self._adopt(remote, name)
             except RemoteRefusal as refusal:
                 return _bucket_refused(remote, name, refusal)
             except Exception as error:  # noqa: BLE001 -- raised below, in the request
@@ -185,42 +200,56 @@ class Migrations:
                 adopted.append(outcome)
         return adopted
 
-    def _require_free(self, name: str, adopted: Sequence[AdoptedBucket]) -> None:
-        """Buckets that exist here are refused, except those that an interrupted start of the same migration made."""
+    def _require_free(self, name: str, adopted: Sequence[AdoptedBucket], owner: str) -> dict[str, Bucket]:
+        """Buckets that exist here are refused, except those that an interrupted start of the same migration made,
+        and the empty ones of `owner`, which are returned."""
         if not adopted:
             raise CommandRefused("InvalidInput", "The remote has no buckets.")
         present = next((view.migration for view in self.list_migrations() if view.migration.name == name), None)
         if present is not None and present.state not in (*_ENDED, "starting"):
             raise CommandRefused("EntityAlreadyExists", f"A migration named {name} already exists.")
-        taken = []
+        taken, empty = [], {}
         for each in adopted:
             try:
                 check_bucket_name(each.name)
-                moving = moving_bucket(self._store.bucket_get(each.name))
+                moving = moving_bucket(local := self._store.bucket_get(each.name))
             except S3Error as error:
                 raise CommandRefused("InvalidInput", f"{each.name} is not a valid local bucket name.") from error
             except Missing:
                 continue
-            if moving is None or moving.migration != name:
+            if moving is not None and moving.migration == name:
+                continue
+            if not owner:
                 taken.append(each.name)
+            elif reason := why_unusable(self._store, local, each, owner):
+                taken.append(f"{each.name} ({reason})")
+            else:
+                empty[each.name] = local
+                each.remarks.append("the empty local bucket is used; the source's settings replace its own")
         if taken:
             text = (
                 f"These buckets already exist locally: {', '.join(taken)}. Select other buckets with --bucket, or "
-                "delete the local ones."
+                f"delete the local ones.{'' if owner else ' If they are empty, pass --use-empty-buckets.'}"
             )
             raise CommandRefused("EntityAlreadyExists", text)
+        return empty
 
-    def _create(self, migration: Migration, adopted: AdoptedBucket) -> None:
+    def _create(self, migration: Migration, adopted: AdoptedBucket, empty: Bucket | None) -> None:
         unversioned = adopted.versioning.value == "Off"
         now_ms = self._parts.sources.now_ms()
         moving = MovingBucket(migration.name, migration.remote, adopted.name, now_ms, unversioned, adopted.disordered)
+        bucket = adopted.bucket(self._parts.sources.new_id(), migration.owner, moving)
         try:
-            self._store.bucket_create(adopted.bucket(self._parts.sources.new_id(), migration.owner, moving))
+            if empty is not None:  # with a new id, an upload in progress fails instead of being taken for a copy
+                bucket = replacement(empty, bucket, adopted, moving)
+                self._store.bucket_delete(empty.bucket_id)
+            self._store.bucket_create(bucket)
         except Conflict:
             found = moving_bucket(self._store.bucket_get(adopted.name))
             if found is None or found.migration != migration.name:
                 raise CommandRefused(
-                    "EntityAlreadyExists", f"The bucket {adopted.name} was created locally in the meantime."
+                    "EntityAlreadyExists",
+                    f"The bucket {adopted.name} was created or written to locally, or has snapshots.",
                 ) from None
         record_settings(self._store, migration.name, adopted)
 
@@ -286,8 +315,7 @@ class Migrations:
         return left + [line for lines in Pool(_BUCKETS_AT_ONCE).map(faults, migration.buckets) for line in lines]
 
     def _compare_settings(self, migration: Migration, bucket: Bucket, source: AdoptedBucket) -> SettingsComparison:
-        has_quota = bool(self._parts.state().limits_of(Scope(SCOPE_BUCKET, bucket.name)).bytes)
-        return compare_settings(self._store, migration.name, bucket, source, has_quota=has_quota)
+        return compare_settings(self._store, migration.name, bucket, source, has_quota=self._has_quota(bucket.name))
 
     def _unmigrated(self, migration: Migration) -> list[str]:
         """For a migration of all buckets, those that were created at the source since, and that no other one has."""
@@ -391,7 +419,7 @@ class Migrations:
     def _compare_bucket(self, migration: Migration, found: BucketComparison) -> None:
         remote, bucket = self._parts.remotes.get(migration.remote), self._store.bucket_get(found.bucket)
         moving = moving_bucket(bucket) or MovingBucket("", "", bucket.name, bucket.created_ms, source_versioned=False)
-        adopted = self._parts.adopter.adopt(remote, moving.source)
+        adopted = self._adopt(remote, moving.source)
         settings = self._compare_settings(migration, bucket, adopted)
         found.different_settings, found.unchecked = len(settings.different), len(settings.unchecked)
         found.differences += [*settings.different, *settings.unchecked]

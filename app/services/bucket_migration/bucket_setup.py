@@ -390,6 +390,3 @@ def _read_minio_quota(remote: RemoteStore, adopted: AdoptedBucket) -> None:
     except (RemoteRefusal, Unavailable, ValueError, AttributeError) as error:
         if not (isinstance(error, RemoteRefusal) and error.is_missing):
             adopted.remarks.append(f"quota: not migrated, and cannot be read (needs admin:GetBucketQuota): {error}")
-    if adopted.quota_bytes:
-        command = f"zapfs admin limit set bucket {adopted.name} --bytes {adopted.quota_bytes}"
-        adopted.remarks.append(f"quota: not migrated; run `{command}`")

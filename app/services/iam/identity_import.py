@@ -6,6 +6,7 @@ can be repeated: it applies the source's changes to the users it created, unless
 
 import hmac
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -23,9 +24,11 @@ from app.core.cluster.state import (
     find_access_key_holder,
     principal_of_user,
 )
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, Missing, S3Error, Unavailable
+from app.core.limits import IDENTITY_EXPORT_BYTES_MAX, MIB
 from app.core.policy.document import IDENTITY_POLICY
 from app.core.policy.minio import USER_NAME_TAG
+from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.context import ClockAndIds, CommandSubmitter
 from app.services.iam.iam import Accounts, DryRunCluster, Iam, InvalidSeed, Seeder, normalize_policy
 
@@ -61,6 +64,12 @@ class IdentityImport:
         self._sources = sources
         self._sealing = sealing
 
+    def require_operator(self, account_id: str) -> None:
+        """Raises AccessDenied for any other account: remotes belong to the operator."""
+        state = self._commands.cluster.state()
+        if not state.accounts[state.by_account_id[account_id]].root:
+            raise S3Error("AccessDenied", "Only the operator's account can import users from a remote.")
+
     def run(self, account: str, content: bytes, *, dry_run: bool, root_user: str = "") -> ImportReport:
         """Create in an account what a file has. `root_user`: see read_export. Raises CommandRefused for a file that
         cannot be read."""
@@ -80,6 +89,27 @@ class IdentityImport:
                 break
         remarks = list(dict.fromkeys(export.remarks))
         return ImportReport(export.source, plan.created, plan.refused, remarks, export.incomplete)
+
+
+def fetch_minio_export(remotes: Remotes, name: str) -> tuple[bytes, str]:
+    """The archive of `mc admin cluster iam export`, and the access key that has read it. Raises CommandRefused."""
+    content = bytearray()
+    try:
+        remote = remotes.get(name)
+        response = remote.call("get_object", Bucket="minio", Key="admin/v3/export-iam")
+        with closing(response["Body"]) as body:
+            if "ETag" in response:  # anyone who can write to a bucket named minio could otherwise create users
+                raise Unavailable("the response is a stored object")
+            while piece := body.read(MIB):
+                content += piece
+                if len(content) > IDENTITY_EXPORT_BYTES_MAX:
+                    raise Unavailable(f"the export exceeds {IDENTITY_EXPORT_BYTES_MAX} bytes")
+    except Missing as error:
+        raise CommandRefused("NoSuchEntity", str(error)) from error
+    except (RemoteRefusal, Unavailable) as error:
+        advice = "This requires MinIO and the permission admin:ExportIAM. To migrate without users, pass --no-users."
+        raise CommandRefused("RemoteRefused", f"The users of {name} cannot be read: {error}. {advice}") from error
+    return bytes(content), remote.remote.access_key
 
 
 class _Plan:
