@@ -70,7 +70,7 @@ class Move:
             zapfs.store.bucket_create(Bucket(b"b" * 16, NAME, owner, zapfs.now_ms, versioning=state, configs=configs))
         through = ReadThrough(zapfs.store, lambda: self.copier, lambda: there)
         self.store = ReadThroughStore(zapfs.store, through)
-        guard = Authorizer(self.store, zapfs.guard._directory)  # type: ignore[arg-type]
+        guard = Authorizer(self.store, zapfs.guard.directory)  # type: ignore[arg-type]
         self.objects = Objects(self.store, zapfs.blobs, zapfs.reading, guard, zapfs.drafts, limits.INLINE_BYTES_MAX)  # type: ignore[arg-type]
         reading = ObjectReader(self.store, zapfs.chunks, zapfs.sources)  # type: ignore[arg-type]
         self.copying = ObjectCopier(self.objects, zapfs.blobs, reading, guard, zapfs.drafts)
