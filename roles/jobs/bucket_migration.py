@@ -64,7 +64,7 @@ def _gauges(migrations: Migrations) -> Readings:
     failed: dict[Labels, float] = {}
     waiting: dict[Labels, float] = {}
     stalled: dict[Labels, float] = {}
-    for migration, progress in migrations.list_migrations():
+    for migration, progress, *_ in migrations.list_migrations():
         if migration.state in ("finished", "cancelled"):
             continue
         labels, buckets = (("migration", migration.name),), progress.values()
